@@ -34,5 +34,14 @@ pub struct RunValues {
     /// The same with placeholders for dynamic secrets, for comparing runs. `None`: it has no such secrets.
     pub stable: Option<RunTexts>,
     /// The leases of those secrets. They are revoked when they are dropped.
-    pub leases: Vec<Lease>,
+    pub leases: RunLeases,
+}
+
+/// The leases of the dynamic secrets of one run.
+#[derive(Debug, Default)]
+pub struct RunLeases {
+    /// Of secrets in variables of the module or the environment, which the run may pass on to an application.
+    pub of_variables: Vec<Lease>,
+    /// Of secrets with which only providers and the backend log in.
+    pub of_logins: Vec<Lease>,
 }

@@ -42,6 +42,11 @@ pub enum ReadError {
 }
 
 impl ReadError {
+    /// Whether there is no such file.
+    pub fn is_not_found(&self) -> bool {
+        matches!(self, Self::Io(error) if error.kind() == io::ErrorKind::NotFound)
+    }
+
     /// The error for a path that could not be opened.
     pub fn of_opening(path: &Path, error: io::Error) -> Self {
         let for_shell = path.iter().filter_map(|part| part.to_str()).any(is_for_shell);

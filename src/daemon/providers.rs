@@ -11,7 +11,7 @@ use percent_encoding::percent_decode_str;
 use serde_json::Value;
 
 use crate::config::{Settings, Sources};
-use crate::run::{RunValues, Secrets};
+use crate::run::{RunLeases, RunValues, Secrets};
 use crate::secret::without_credentials;
 use crate::source::consul::settings::Credentials;
 use crate::source::{consul, vault};
@@ -22,6 +22,9 @@ use crate::terraform::{ConsulAccess, ConsulTls};
 
 /// The wait before Vault is asked again for new credentials for Consul.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// How long the start of the agent, and one attempt of a run, wait for Vault Agent to write its token.
+const TOKEN_WAIT_AT_START: Duration = Duration::from_mins(5);
+const TOKEN_WAIT_OF_RUN: Duration = Duration::from_secs(15);
 
 /// The clients that fill in templates.
 #[derive(Debug, Clone)]
@@ -61,10 +64,11 @@ impl KnownKeys {
 /// What Consul and Vault have answered for some texts.
 #[derive(Default)]
 struct Fetched {
+    answers: BTreeMap<Lookup, Value>,
     /// With placeholders for dynamic secrets.
     stable: BTreeMap<Lookup, Value>,
     has_dynamic: bool,
-    leases: Vec<vault::Lease>,
+    leases: BTreeMap<Lookup, vault::Lease>,
 }
 
 impl TemplateClients {
@@ -81,6 +85,14 @@ impl TemplateClients {
     pub(super) async fn close(&self) {
         if let Some(Ok(vault)) = &self.vault {
             vault.close().await;
+        }
+    }
+
+    /// Waits for the file with the token of Vault, if the texts need it.
+    async fn wait_for_token(&self, texts: &impl Texts, limit: Duration) {
+        let needs_vault = lookups(texts, true).is_ok_and(|asks| asks.keys().any(Lookup::is_of_vault));
+        if let (true, Ok(vault)) = (needs_vault, self.vault()) {
+            vault.wait_for_token_file(limit).await;
         }
     }
 
@@ -113,9 +125,10 @@ impl TemplateClients {
         let vault::Secret { answer, is_dynamic, lease } = secret.map_err(|error| error.to_string())?;
         let stable = if is_dynamic { stable::placeholder(&lookup, &answer) } else { answer.clone() };
         let mut fetched = fetched.lock().unwrap_or_else(PoisonError::into_inner);
-        fetched.stable.insert(lookup, stable);
+        fetched.answers.insert(lookup.clone(), answer.clone());
+        fetched.stable.insert(lookup.clone(), stable);
         fetched.has_dynamic |= is_dynamic;
-        fetched.leases.extend(lease);
+        fetched.leases.extend(lease.map(|lease| (lookup, lease)));
         Ok(answer)
     }
 
@@ -148,11 +161,34 @@ impl AtRun {
     async fn values(&self, texts: &RunTexts) -> Result<RunValues, DynamicError> {
         let asks = lookups(texts, self.asked.vault.is_some())?;
         if asks.keys().all(|lookup| matches!(lookup, Lookup::File(_))) {
-            return Ok(RunValues { filled: fill_here(texts, &self.env)?, stable: None, leases: Vec::new() });
+            return Ok(RunValues { filled: fill_here(texts, &self.env)?, stable: None, leases: RunLeases::default() });
         }
-        let (filled, Fetched { stable, has_dynamic, leases }) = self.asked.fill(texts, &self.env).await?;
+        self.asked.wait_for_token(texts, TOKEN_WAIT_OF_RUN).await;
+        let (filled, Fetched { answers, stable, has_dynamic, leases }) = self.asked.fill(texts, &self.env).await?;
         let stable = if has_dynamic { Some(stable::texts(texts, &self.env, &stable).await?) } else { None };
-        Ok(RunValues { filled, stable, leases })
+        Ok(RunValues { filled, stable, leases: self.by_use(texts, &answers, leases).await? })
+    }
+
+    /// Sorts the leases by where their secrets go. A template may compute its path, so the variables are evaluated again.
+    async fn by_use(
+        &self,
+        texts: &RunTexts,
+        answers: &BTreeMap<Lookup, Value>,
+        mut leases: BTreeMap<Lookup, vault::Lease>,
+    ) -> Result<RunLeases, DynamicError> {
+        if leases.is_empty() {
+            return Ok(RunLeases::default());
+        }
+        let variables = RunTexts { settings: crate::terraform::Settings::default(), ..texts.clone() };
+        let (note, used) = std::sync::mpsc::channel();
+        let known = |lookup| {
+            let answer = answers.get(&lookup).cloned().unwrap_or_default();
+            note.send(lookup).ok();
+            std::future::ready(Ok(answer))
+        };
+        fill(&variables, &self.env, true, known).await?;
+        let of_variables = used.try_iter().filter_map(|lookup| leases.remove(&lookup)).collect();
+        Ok(RunLeases { of_variables, of_logins: leases.into_values().collect() })
     }
 }
 
@@ -197,6 +233,7 @@ pub(super) async fn fetched(
     if let Some(consul) = &mut settings.sources.consul {
         let templates = Credentials { token: consul.token.clone(), auth: consul.auth.clone() };
         if !lookups(&templates, asked.vault.is_some())?.is_empty() {
+            asked.wait_for_token(&templates, TOKEN_WAIT_AT_START).await;
             let (filled, Fetched { leases, .. }) = asked.fill(&templates, env).await?;
             if !leases.is_empty() {
                 consul.leased.set(filled.texts.clone());
@@ -206,6 +243,7 @@ pub(super) async fn fetched(
         }
         asked.consul = Some(consul::Client::new(consul).await.map_err(|error| error.to_string()));
     }
+    asked.wait_for_token(&settings.terraform, TOKEN_WAIT_AT_START).await;
     asked.fill(&settings.terraform, env).await?;
     Ok((settings, asked))
 }
@@ -217,11 +255,11 @@ async fn replace_expiring(
     templates: Credentials,
     env: BTreeMap<String, String>,
     shared: consul::settings::Leased,
-    mut leases: Vec<vault::Lease>,
+    mut leases: BTreeMap<Lookup, vault::Lease>,
 ) {
     let mut old = Vec::new();
     while !leases.is_empty() {
-        futures_util::future::select_all(leases.iter().map(|lease| Box::pin(lease.expiring()))).await;
+        futures_util::future::select_all(leases.values().map(|lease| Box::pin(lease.expiring()))).await;
         let mut known_error = None;
         let (filled, fetched) = loop {
             match asked.fill(&templates, &env).await {
@@ -236,7 +274,7 @@ async fn replace_expiring(
         };
         tracing::info!("the agent has new credentials for Consul from Vault");
         shared.set(filled.texts);
-        old.extend(std::mem::replace(&mut leases, fetched.leases));
+        old.extend(std::mem::replace(&mut leases, fetched.leases).into_values());
         old.retain(|lease| !lease.is_over());
     }
 }

@@ -43,23 +43,35 @@ pub(super) struct Http {
     has_client_certificate: bool,
     /// The connection uses TLS.
     uses_tls: bool,
-    /// `None`: the server is on a socket, or behind a proxy.
+    /// `None`: the server is on a socket.
     probe: Option<Probe>,
-    /// The words about the proxy that errors end with; empty: there is none.
-    pub(super) via: String,
+    /// The configured address, whatever the name in its certificate is.
+    server: Url,
 }
 
 impl Http {
+    /// Sends a request of [`Self::client`].
+    pub(super) async fn send(&self, request: reqwest::RequestBuilder) -> reqwest::Result<reqwest::Response> {
+        http_client::send_to(Some(&self.server), request).await
+    }
+
+    /// The words about the proxy that errors end with; empty: there is none.
+    pub(super) fn via(&self) -> String {
+        http_client::via(&self.server)
+    }
+
     /// The TLS problem behind an error. If the error does not show it and `may_ask` is set, the server is probed.
     pub(super) async fn reason(&self, error: &reqwest::Error, may_ask: bool) -> Option<TlsProblem> {
-        if let Some(tls_problem) = tls::tls_problem(error, self.has_client_certificate) {
-            return Some(tls_problem);
-        }
+        let known = tls::tls_problem(error, self.has_client_certificate);
         let hung_up = !error.is_connect() && !error.is_timeout();
-        let (probe, uses_tls) = (self.probe.clone().filter(|_| hung_up && may_ask)?, self.uses_tls);
+        let is_unclear = known.map_or(hung_up, |known| known == TlsProblem::HandshakeFailure);
+        let Some(probe) = self.probe.clone().filter(|_| is_unclear && may_ask && self.via().is_empty()) else {
+            return known;
+        };
+        let uses_tls = self.uses_tls;
         let ask =
             move || if uses_tls { probe.reason() } else { probe.speaks_tls().then_some(TlsProblem::ServerNeedsTls) };
-        tokio::task::spawn_blocking(ask).await.ok().flatten()
+        tokio::task::spawn_blocking(ask).await.ok().flatten().or(known)
     }
 
     /// Whether the client sends no certificate.
@@ -83,14 +95,13 @@ pub(super) async fn client(
     let trust = client_tls(tls);
     let config = tokio::task::spawn_blocking(move || trust.config()).await;
     let config = config.map_err(|error| HttpError::Settings(error.to_string()))??;
-    let via = http_client::via(&place.base);
+    let server = place.base.clone();
     let base = &mut place.base;
     let (host, port) = (base.host_str().unwrap_or_default().to_owned(), base.port_or_known_default().unwrap_or(port));
     let name = tls.server_name.as_deref().filter(|name| !name.is_empty());
     let (uses_tls, has_client_certificate) = (base.scheme() == "https", tls.cert.is_some());
     let probe = match place.socket {
         Some(_) => None,
-        None if !via.is_empty() => None,
         None if uses_tls => Some(Probe::new(&host, port, name.unwrap_or(&host), has_client_certificate, &config)),
         None => Probe::for_anybody(&host, port),
     };
@@ -106,13 +117,12 @@ pub(super) async fn client(
         .connect_timeout(transport.dial_timeout)
         .tcp_keepalive(transport.dial_keep_alive)
         .pool_idle_timeout(transport.idle_conn_timeout)
-        .pool_max_idle_per_host(idle)
-        .redirect(reqwest::redirect::Policy::limited(3));
+        .pool_max_idle_per_host(idle);
     if let Some(socket) = &place.socket {
         builder = builder.unix_socket(socket.as_path());
     }
     let client = builder.build().map_err(|error| HttpError::Settings(causes(&error)))?;
-    Ok(Http { client, has_client_certificate, uses_tls, probe, via })
+    Ok(Http { client, has_client_certificate, uses_tls, probe, server })
 }
 
 /// Whether [`client`] would accept these settings and their files.

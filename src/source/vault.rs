@@ -1,6 +1,7 @@
 //! Vault: reads secrets, and keeps the token and the leases of dynamic secrets alive.
 
 pub mod client;
+mod generated;
 mod lease;
 mod probe;
 mod renewal;

@@ -1,4 +1,4 @@
-//! `HTTP_PROXY` is used as Go programs use it.
+//! `HTTP_PROXY` is used as Go programs use it, and `ALL_PROXY` where a direct connection fails.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpListener;
@@ -12,6 +12,17 @@ const TASK: &str = "task {\n name = \"t\"\n command = [\"true\"]\n condition \"s
 
 #[test]
 fn the_loopback_is_asked_directly_and_an_error_names_the_proxy() {
+    check("HTTP_PROXY", "localhost");
+}
+
+#[test]
+fn all_proxy_is_only_for_servers_without_a_direct_connection() {
+    // This address leads to the own machine, but the rule for the loopback does not cover it.
+    check("ALL_PROXY", "0.0.0.0");
+}
+
+/// `direct`: a name for this machine that is reached without the proxy.
+fn check(variable: &str, direct: &str) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let proxy = listener.local_addr().unwrap();
     let (sender, seen) = mpsc::channel();
@@ -28,19 +39,20 @@ fn the_loopback_is_asked_directly_and_an_error_names_the_proxy() {
         (sandbox.consul, sandbox.more) = (address.to_owned(), more.to_owned());
         sandbox.configure(TASK);
         let mut command = sandbox.command(&["start", "-once", "-config-file=config.hcl"]);
-        command.env("HTTP_PROXY", format!("me:hunter2@{proxy}")).env_remove("NO_PROXY").env_remove("no_proxy");
+        command.env_remove("HTTP_PROXY").env_remove("http_proxy");
+        command.env(variable, format!("me:hunter2@{proxy}")).env_remove("NO_PROXY").env_remove("no_proxy");
         let output = command.output().unwrap();
         (output.status.success(), String::from_utf8_lossy(&output.stderr).into_owned())
     };
     // The host decides, and not the name of its certificate.
     for more in ["", "tls {\n enabled = false\n server_name = \"consul.invalid\"\n }"] {
-        let (is_done, log) = once(&consul.address().replace("127.0.0.1", "localhost"), more);
+        let (is_done, log) = once(&consul.address().replace("127.0.0.1", direct), more);
         assert!(is_done, "{log}");
     }
     assert_eq!(seen.try_recv().ok(), None);
 
     let (is_done, log) = once("consul.invalid:8500", "");
-    assert!(!is_done && log.contains(&format!("the proxy http://{proxy} of HTTP_PROXY")), "{log}");
+    assert!(!is_done && log.contains(&format!("the proxy http://{proxy} of {variable}")), "{log}");
     assert!(!log.contains("hunter2"), "{log}");
     let request = seen.recv().unwrap();
     assert!(request.starts_with("GET http://consul.invalid:8500/v1/status/leader"), "{request}");

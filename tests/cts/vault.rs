@@ -10,6 +10,8 @@ use test_support::{Consul, Running, client, free_port, until, wait_for};
 use crate::harness::{CtsAgent, CtsSandbox, conda, task};
 use crate::state::SERVICES;
 
+const ACL: &str = "acl { enabled = true default_policy = \"deny\" tokens { master = \"root\" agent = \"root\" } }";
+
 /// With Vault's default policy, a token can renew its leases and cannot revoke them.
 const POLICY: &str = r#"
 path "consul/creds/*" { capabilities = ["read"] }
@@ -77,6 +79,11 @@ impl Vault {
         self.put("sys/unseal", &json!({"key": self.key}));
     }
 
+    fn mount_consul(&self, consul: &Consul) {
+        self.put("sys/mounts/consul", &json!({"type": "consul"}));
+        self.put("consul/config/access", &json!({"address": consul.address(), "token": "root"}));
+    }
+
     /// The ids of the leases of a role.
     fn leases(&self, role: &str) -> Vec<String> {
         let listed = self.send("LIST", &format!("sys/leases/lookup/consul/creds/{role}"), &[], &json!({}));
@@ -95,12 +102,10 @@ fn template(path: &str, field: &str) -> Value {
 
 #[test]
 fn tokens_and_leases_live_as_long_as_they_are_used() {
-    let acl = "acl { enabled = true default_policy = \"deny\" tokens { master = \"root\" agent = \"root\" } }";
-    let (consul, vault) = (Consul::start_with(acl, Some("root")), Vault::start());
+    let (consul, vault) = (Consul::start_with(ACL, Some("root")), Vault::start());
     a_wrapped_token_is_unwrapped_once_and_renewed(&consul, &vault);
 
-    vault.put("sys/mounts/consul", &json!({"type": "consul"}));
-    vault.put("consul/config/access", &json!({"address": consul.address(), "token": "root"}));
+    vault.mount_consul(&consul);
     // The agent's lease cannot be extended.
     for (role, max_ttl) in [("agent", "30s"), ("run", "1h")] {
         let terms = json!({"consul_policies": ["global-management"], "ttl": "30s", "max_ttl": max_ttl});
@@ -112,7 +117,11 @@ fn tokens_and_leases_live_as_long_as_they_are_used() {
     sandbox.more = format!("token = {}", template("consul/creds/agent", "token"));
     sandbox.driver = vault.block(&token["auth"]["client_token"], "");
     let variables = format!("variables = {{ token = {} }}", template("consul/creds/run", "token"));
-    let agent = sandbox.serve(&task("edge", "token", &format!("approval = \"always\"\n{variables}\n{SERVICES}")));
+    let agent = sandbox.serve(&task(
+        "edge",
+        "token",
+        &format!("approval = \"always\"\npolicy {{ revoke_secrets = true }}\n{variables}\n{SERVICES}"),
+    ));
     let first = vault.leases("agent");
     let plan =
         wait_for("a plan waits", || agent.get("cluster/tasks")["tasks"][0]["plan"]["id"].as_str().map(str::to_owned));
@@ -168,4 +177,84 @@ fn a_wrapped_token_is_unwrapped_once_and_renewed(consul: &Consul, vault: &Vault)
         vault.put("auth/token/lookup-accessor", &accessor)["data"]["last_renewal"].is_string()
     });
     assert!(agent.interrupt().success());
+}
+
+#[test]
+fn secrets_that_others_may_need_outlive_their_run() {
+    let (consul, vault) = (Consul::start_with(ACL, Some("root")), Vault::start());
+    vault.mount_consul(&consul);
+    for role in ["login", "module", "command", "cached"] {
+        vault.put(&format!("consul/roles/{role}"), &json!({"consul_policies": ["global-management"], "ttl": "1h"}));
+    }
+    // With this right, a revocation is complete when the agent has ended.
+    vault.put("sys/policies/acl/agent", &json!({"policy": POLICY.replace("creds/agent/", "creds/")}));
+    let mut sandbox = CtsSandbox::new(&consul);
+    "token = \"root\"".clone_into(&mut sandbox.more);
+    sandbox.module("app", "variable \"services\" {}\nvariable \"token\" {}\n");
+    let secret = |role: &str| template(&format!("consul/creds/{role}"), "token");
+    let command = |value: Value, more: &str| {
+        format!(
+            "task {{\n name = \"cmd\"\n command = [\"true\"]\n run_env {{ set {{ A = {value} }} }}\n {more}\n {SERVICES}\n}}\n"
+        )
+    };
+
+    // The agent starts before Vault Agent, and needs a secret for that.
+    let (address, sink) = (format!("http://127.0.0.1:{}", vault.port), sandbox.path().join("token"));
+    sandbox.driver = format!(
+        "vault {{ address = \"{address}\" vault_agent_token_file = {} }}\nterraform_provider \"terraform\" {{ task_env {{ A = {} }} }}\n",
+        json!(sink),
+        secret("login")
+    );
+    let rest = format!("providers = [\"terraform\"]\nvariables = {{ token = {} }}\n{SERVICES}", secret("module"));
+    sandbox.configure(&(task("app", "app", &rest) + &command(secret("command"), "")));
+    let agent = sandbox.spawn();
+    until("the file is missed", || sandbox.log().contains("has Vault Agent logged in?"));
+    let (_vault_agent, cache) = start_vault_agent(&vault, &sandbox);
+    agent.wait_up(2);
+    agent.wait_ready();
+    assert_eq!([agent.status("app"), agent.status("cmd")], ["successful"; 2]);
+    assert!(agent.interrupt().success());
+    assert_eq!(["login", "module", "command"].map(|role| vault.leases(role).len()), [0, 1, 1]);
+
+    // Any other client of the cache gets the same secret.
+    sandbox.driver = format!("vault {{ address = \"http://127.0.0.1:{cache}\" }}\n");
+    let (code, log) = sandbox.start(&command(secret("cached"), "policy { revoke_secrets = true }"), &["-once"]);
+    assert_eq!((code, vault.leases("cached").len()), (0, 1), "{log}");
+
+    let batch = vault.put("auth/token/create", &json!({"policies": ["agent"], "type": "batch", "ttl": "1h"}));
+    sandbox.driver = vault.block(&batch["auth"]["client_token"], "");
+    vault.put("sys/mounts/pki", &json!({"type": "pki"}));
+    vault.put("pki/root/generate/internal", &json!({"common_name": "authority", "key_type": "ec"}));
+    // The check goes through the paths by name. The first one needs no policy.
+    let paths = "{{ with secret \"pki/cert/ca\" }}{{ end }}{{ with secret \"pki/roles/web\" }}{{ end }}";
+    let _agent = sandbox.serve(&command(json!(paths), ""));
+    until("the end of the token is announced", || sandbox.log().contains("because it cannot be renewed"));
+    let lacks = wait_for("a right is missed", || {
+        sandbox.log().lines().find(|it| it.contains("lacks `read`")).map(str::to_owned)
+    });
+    assert!(lacks.contains("pki/roles/web"), "{lacks}");
+}
+
+/// Starts Vault Agent with the configuration of docs/vault.md and a cache. Returns the port of the cache.
+fn start_vault_agent(vault: &Vault, sandbox: &CtsSandbox) -> (Running, u16) {
+    vault.put("sys/auth/approle", &json!({"type": "approle"}));
+    vault.put(
+        "auth/approle/role/quorate",
+        &json!({"token_policies": ["agent"], "token_period": "1h", "role_id": "role"}),
+    );
+    let login = vault.put("auth/approle/role/quorate/secret-id", &json!({}));
+    let (dir, port) = (sandbox.path(), free_port());
+    fs::write(dir.join("role-id"), "role").unwrap();
+    fs::write(dir.join("secret-id"), login["data"]["secret_id"].as_str().unwrap()).unwrap();
+    let page = include_str!("../../docs/vault.md");
+    let shown = page.split("```").find(|block| block.contains("auto_auth {")).unwrap().trim_start_matches("hcl");
+    let shown = shown.replace("https://vault.example.com:8200", &format!("http://127.0.0.1:{}", vault.port));
+    let cache = format!(
+        "cache {{}}\napi_proxy {{ use_auto_auth_token = true }}\nlistener \"tcp\" {{ address = \"127.0.0.1:{port}\" tls_disable = true }}"
+    );
+    fs::write(dir.join("vault.hcl"), shown.replace("/etc/vault.d/", "./").replace("/run/vault/", "./") + &cache)
+        .unwrap();
+    let mut command = test_support::programs::isolated(conda("vault").join("bin/vault"));
+    command.args(["agent", "-config=vault.hcl"]).current_dir(dir).env("HOME", dir);
+    (Running::logging(&mut command, None, &dir.join("vault.log")), port)
 }

@@ -85,6 +85,7 @@ raw! {
         retry_later_cap: Duration = "retry_later_cap",
         command: Vec<Spanned<String>> = "command",
         lost_apply: String = "lost_apply",
+        revoke_secrets: bool = "revoke_secrets",
     }
     /// `condition "schedule"`
     RawSchedule { cron: String = "cron", timezone: String = "timezone" }

@@ -177,8 +177,13 @@ pub(super) fn vault(
     let own = own.unwrap_or_default();
     let token = vault::token::token(at.as_deref(), &own, env("VAULT_TOKEN", world), home.as_deref());
     let token = token.unwrap_or_else(|error| {
-        let message = format!("`vault_agent_token_file` cannot be read: {error}");
-        let diagnostic = Diagnostic::error(message);
+        let name = at.as_deref().map(crate::text_file::name).unwrap_or_default();
+        let diagnostic = if error.is_not_found() {
+            Diagnostic::warning(format!("`vault_agent_token_file` does not exist yet: {name}"))
+                .help("the agent waits until Vault Agent has written it")
+        } else {
+            Diagnostic::error(format!("`vault_agent_token_file` cannot be read: {name} {error}"))
+        };
         problems.add(match file {
             Some(file) => diagnostic.at(&file.span, "this file"),
             None => diagnostic,

@@ -29,6 +29,7 @@ pub(super) fn task(task: &RawTask, work: &Work, problems: &mut Problems) -> RunO
         no_new_privs: task.no_new_privs.as_ref().is_some_and(|it| it.value),
         limits: task.limits.as_ref().map(|raw| limits(&raw.value, problems)).unwrap_or_default(),
         sensitive: sensitive(task, work, problems),
+        revokes_secrets: task.policy.iter().flat_map(|policy| &policy.value.revoke_secrets).any(|it| it.value),
         review: review(task, work, problems),
         drift: drift(task, work, problems),
         holds_lost_apply: holds_lost_apply(task, work, problems),

@@ -84,9 +84,7 @@ fn vault_is_configured_when_its_address_is_known() {
     assert_eq!((vault.address.as_str(), vault.token.expose(), vault.tls.verify), ("https://v:8200", "vt", false));
     assert_eq!(with("vault { enabled = false }", &env).sources.vault, None);
     assert!(errors("vault { enabled = true }").contains("has no `address`"));
-    assert!(
-        errors("vault { address = \"http://v\" vault_agent_token_file = \"/no/such\" }").contains("cannot be read")
-    );
+    assert!(errors("vault { address = \"http://v\" vault_agent_token_file = \"/\" }").contains("cannot be read"));
 }
 
 #[test]

@@ -32,6 +32,9 @@ pub struct RunOptions {
     /// Names of variables whose values are never shown.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub sensitive: BTreeSet<String>,
+    /// The dynamic secrets in its variables are revoked after an apply too.
+    #[serde(skip_serializing_if = "is_false")]
+    pub revokes_secrets: bool,
     /// The review of its plans before they are applied.
     #[serde(skip_serializing_if = "Review::is_off")]
     pub review: Review,

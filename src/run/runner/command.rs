@@ -44,6 +44,7 @@ impl CommandRun<'_> {
     /// Runs the prepared process to its end.
     pub(super) async fn execute(&self, spawn: Box<Spawn>) -> Result<(), Stopped> {
         let program = self.argv.first().map_or("", String::as_str);
+        self.run.secrets.pass_on();
         let ended = self.run.exec_program(*spawn, "command").await?;
         match (&ended.by, ended.exit) {
             (Cause::Itself, Exit::Code(0)) => Ok(()),

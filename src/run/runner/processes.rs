@@ -28,6 +28,8 @@ pub(super) type Told<'a> = &'a mut (dyn FnMut(Stream, &[u8], u64) + Send);
 pub(super) enum OutputKind {
     /// Text for people.
     Text,
+    /// Text that names the sources of modules. Those of nested modules may have credentials that the agent does not know.
+    Sources,
     /// Terraform's events: one JSON object in each line.
     Events,
     /// Data that is not written to the log.

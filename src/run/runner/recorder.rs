@@ -4,8 +4,10 @@
 use std::sync::Arc;
 
 use super::mask::Mask;
+use super::processes::OutputKind;
 use crate::guardian::Stream;
 use crate::run::logs::Live;
+use crate::task::address::hide_credentials;
 use crate::terraform::events;
 
 /// Limit of a line with an event. Longer lines contain the output of a provisioner, and are written as they are.
@@ -15,8 +17,7 @@ const LINE_MAX: usize = 256 * 1024;
 pub(super) struct Recorder {
     live: Option<Arc<Live>>,
     mask: Mask,
-    /// Whether standard output has events: one JSON object in each line.
-    events: bool,
+    prints: OutputKind,
     /// For standard output and standard error: an incomplete event or bytes that may be the beginning of a secret, then
     /// bytes of an incomplete character.
     streams: [(Vec<u8>, Vec<u8>); 2],
@@ -25,8 +26,8 @@ pub(super) struct Recorder {
 }
 
 impl Recorder {
-    pub(super) fn new(live: Option<Arc<Live>>, mask: Mask, events: bool) -> Self {
-        Self { live, mask, events, streams: Default::default(), cut: [false; 2] }
+    pub(super) fn new(live: Option<Arc<Live>>, mask: Mask, prints: OutputKind) -> Self {
+        Self { live, mask, prints, streams: Default::default(), cut: [false; 2] }
     }
 
     /// Writes output. `lost` bytes before it are missing.
@@ -44,7 +45,7 @@ impl Recorder {
             bytes = bytes.get(end + 1..).unwrap_or_default();
             self.cut[number] = false;
         }
-        if self.events && stream == Stream::Stdout {
+        if self.prints == OutputKind::Events && stream == Stream::Stdout {
             self.handle_events(&live, bytes);
         } else {
             self.streams[number].0.extend_from_slice(bytes);
@@ -55,12 +56,13 @@ impl Recorder {
     /// The process has ended, so the rest of the output is written.
     pub(super) fn end(mut self) {
         let Some(live) = self.live.clone() else { return };
-        if self.events && !self.streams[0].0.is_empty() {
+        if self.prints == OutputKind::Events && !self.streams[0].0.is_empty() {
             self.record_event(&live);
         }
         for (raw, mut characters) in std::mem::take(&mut self.streams) {
             characters.extend_from_slice(&self.mask.hide(&raw));
-            live.push(&String::from_utf8_lossy(&characters));
+            let rest = String::from_utf8_lossy(&characters);
+            live.push(&if self.prints == OutputKind::Sources { hide_credentials(&rest).into() } else { rest });
         }
     }
 
@@ -79,7 +81,11 @@ impl Recorder {
     fn record_text(&mut self, live: &Live, number: usize) {
         let (raw, characters) = &mut self.streams[number];
         characters.extend(self.mask.take(raw));
-        live.push(&text(characters));
+        if self.prints != OutputKind::Sources || characters.len() > LINE_MAX {
+            live.push(&text(characters));
+        } else if let Some(end) = characters.iter().rposition(|byte| *byte == b'\n') {
+            live.push(&hide_credentials(&String::from_utf8_lossy(characters.drain(..=end).as_slice())));
+        }
     }
 
     /// Writes the line of standard output as a sentence.
@@ -121,10 +127,10 @@ mod tests {
     use super::*;
     use crate::task::RunId;
 
-    fn recorded(events: bool, pieces: &[(Stream, &[u8])]) -> String {
+    fn recorded(prints: OutputKind, pieces: &[(Stream, &[u8])]) -> String {
         let live = Arc::new(Live::new("web".into(), RunId::from_u128(0), 1 << 20));
         let mask = Mask::of(&["hunter2".to_owned()]).unwrap();
-        let mut recorder = Recorder::new(Some(live.clone()), mask, events);
+        let mut recorder = Recorder::new(Some(live.clone()), mask, prints);
         for (stream, bytes) in pieces {
             recorder.handle(*stream, bytes, 0);
         }
@@ -135,7 +141,7 @@ mod tests {
     #[test]
     fn a_secret_that_comes_in_two_pieces_is_hidden() {
         let text = recorded(
-            false,
+            OutputKind::Text,
             &[
                 (Stream::Stdout, b"pw=hun"),
                 (Stream::Stderr, b"oops\n"),
@@ -149,7 +155,8 @@ mod tests {
     #[test]
     fn no_part_of_a_secret_in_lost_output_is_recorded() {
         let live = Arc::new(Live::new("web".into(), RunId::from_u128(0), 1 << 20));
-        let mut recorder = Recorder::new(Some(live.clone()), Mask::of(&["hunter2".to_owned()]).unwrap(), false);
+        let mut recorder =
+            Recorder::new(Some(live.clone()), Mask::of(&["hunter2".to_owned()]).unwrap(), OutputKind::Text);
         recorder.handle(Stream::Stdout, b"pw=hun", 0);
         recorder.handle(Stream::Stdout, b"er2", 1);
         recorder.handle(Stream::Stdout, b"x\nnext hunter2\n", 0);
@@ -162,7 +169,7 @@ mod tests {
     #[test]
     fn events_are_reported_as_sentences_without_secrets() {
         let text = recorded(
-            true,
+            OutputKind::Events,
             &[
                 (Stream::Stdout, br#"{"@message":"a: Creating...","type":"apply_start"}"#),
                 (Stream::Stdout, b"\n{\"@message\":\"pw \\u0068unter2\"}\nno event hunter2\n"),
@@ -176,7 +183,7 @@ mod tests {
     fn a_secret_that_is_a_word_of_json_leaves_events_readable() {
         let live = Arc::new(Live::new("web".into(), RunId::from_u128(0), 1 << 20));
         let mask = Mask::of(&["true".to_owned(), "message".to_owned()]).unwrap();
-        let mut recorder = Recorder::new(Some(live.clone()), mask, true);
+        let mut recorder = Recorder::new(Some(live.clone()), mask, OutputKind::Events);
         recorder.handle(Stream::Stdout, b"{\"@message\":\"it is true\",\"sensitive\":true}\n", 0);
         recorder.end();
         assert_eq!(live.read(0, 1 << 20).unwrap().0.text, "it is (sensitive value)\n");
@@ -185,7 +192,7 @@ mod tests {
     #[test]
     fn a_secret_is_hidden_where_a_long_line_is_cut() {
         let long = [vec![b'x'; LINE_MAX], b"hun".to_vec()].concat();
-        let text = recorded(true, &[(Stream::Stdout, &long), (Stream::Stdout, b"ter2!\n")]);
+        let text = recorded(OutputKind::Events, &[(Stream::Stdout, &long), (Stream::Stdout, b"ter2!\n")]);
         assert_eq!(text.trim_start_matches('x'), "(sensitive value)!\n");
     }
 }

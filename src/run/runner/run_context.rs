@@ -153,7 +153,7 @@ impl RunContext<'_> {
         let took = clock::now().mono.saturating_sub(asked.mono);
         debug!(task = start.task.as_str(), run = %start.run, pid, ?took, "the guardian has started a process");
         let live = self.log().filter(|_| prints != OutputKind::Data);
-        let mut recorder = Recorder::new(live, self.mask().clone(), prints == OutputKind::Events);
+        let mut recorder = Recorder::new(live, self.mask().clone(), prints);
         let told = &mut |stream, bytes: &[u8], lost| {
             recorder.handle(stream, bytes, lost);
             told(stream, bytes, lost);

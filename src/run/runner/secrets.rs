@@ -1,7 +1,8 @@
 //! The secrets of a run from files, the environment and Vault: read when it starts, and kept in memory until it ends.
 //!
 //! The workspace and the hash of the run's inputs use the same values, so each secret is read only once: Vault can
-//! create a new one for each request. The leases of such secrets end with the run.
+//! create a new one for each request. The leases of such secrets end with the run, except for those that it may
+//! have passed on ([`RunSecrets::pass_on`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -13,8 +14,8 @@ use super::revision::RunRevision;
 use super::run_user::RunUser;
 use super::stopped::Stopped;
 use crate::guardian::{Bounds, Launch, run_env};
-use crate::run::{RunValues, Secrets};
-use crate::secret::is_secret_name;
+use crate::run::{RunLeases, RunValues, Secrets};
+use crate::secret::{credentials_of, is_secret_name};
 use crate::source::vault::Lease;
 use crate::task::Start;
 use crate::task::spec::{Inherit, Limits, RunEnv, TaskSpec, TerraformWork, Work};
@@ -36,13 +37,20 @@ pub(super) struct RunSecrets {
     pub(super) account: Option<RunUser>,
     /// The same with placeholders for dynamic secrets; `None`: the run has none.
     stable: Option<Arc<Self>>,
-    _leases: Vec<Lease>,
+    leases: RunLeases,
 }
 
 impl RunSecrets {
     /// Whether some values are new for each run.
     pub(super) fn is_dynamic(&self) -> bool {
         self.stable.is_some()
+    }
+
+    /// An apply or a command starts. It may give its variables to an application, so their secrets outlive the run.
+    pub(super) fn pass_on(&self) {
+        if !self.spec.run.revokes_secrets {
+            self.leases.of_variables.iter().for_each(Lease::share);
+        }
     }
 
     /// The values by which runs are compared. They are of no use for running.
@@ -63,7 +71,7 @@ impl RunSecrets {
             provider.by_env |= providers.contains(&provider.name);
         }
         let (settings, set, mask) = (texts.settings, texts.set, Mask::default());
-        Self { settings, spec, set, mask, account: None, stable: None, _leases: Vec::new() }
+        Self { settings, spec, set, mask, account: None, stable: None, leases: RunLeases::default() }
     }
 
     /// The settings for starting each process of the run.
@@ -162,6 +170,7 @@ impl Environment {
         let mut secrets = filled.secrets;
         if let Work::Terraform(work) = &mut spec.work {
             work.variables = texts.variables;
+            secrets.extend(credentials_of(&work.module));
             let hidden = work.variables.iter().filter(|(name, _)| spec.run.sensitive.contains(*name));
             secrets.extend(leaves(hidden.map(|(_, text)| text.clone()).collect()).await?);
         }
@@ -171,15 +180,7 @@ impl Environment {
         secrets.extend(named_secrets(&texts.settings, &texts.set));
         let mask =
             Mask::of(&secrets).map_err(|why| Stopped::Failed(format!("task {:?} cannot run: {why}", start.task)))?;
-        Ok(Arc::new(RunSecrets {
-            settings: texts.settings,
-            spec,
-            set: texts.set,
-            mask,
-            account,
-            stable,
-            _leases: leases,
-        }))
+        Ok(Arc::new(RunSecrets { settings: texts.settings, spec, set: texts.set, mask, account, stable, leases }))
     }
 
     /// All texts of a run that may be templates.
@@ -225,17 +226,21 @@ async fn leaves(texts: Vec<String>) -> Result<Vec<String>, Stopped> {
     tokio::task::spawn_blocking(read).await.map_err(|error| Stopped::Failed(error.to_string()))
 }
 
-/// The values that are written in the configuration under a name such as `password` or `AWS_SECRET_ACCESS_KEY`.
+/// The values that are written in the configuration under a name such as `password` or `AWS_SECRET_ACCESS_KEY`, and
+/// the credentials in its addresses.
 fn named_secrets(settings: &terraform::Settings, set: &BTreeMap<String, String>) -> Vec<String> {
     let variables = settings.providers.iter().flat_map(|provider| &provider.task_env).chain(set);
-    let mut found: Vec<String> =
-        variables.filter(|(name, _)| is_secret_name(name)).map(|(_, text)| text.clone()).collect();
+    let secrets = |name: &str, text: &String| {
+        let in_address = if text.contains("://") && !text.contains(' ') { credentials_of(text) } else { Vec::new() };
+        in_address.into_iter().chain(is_secret_name(name).then(|| text.clone()))
+    };
+    let mut found: Vec<String> = variables.flat_map(|(name, text)| secrets(name, text)).collect();
     let blocks =
         settings.providers.iter().map(|provider| &provider.args).chain(settings.backend.iter().map(|it| &it.body));
     let mut open: Vec<(&String, &serde_json::Value)> = blocks.flatten().collect();
     while let Some((name, value)) = open.pop() {
         match value {
-            serde_json::Value::String(text) if is_secret_name(name) => found.push(text.clone()),
+            serde_json::Value::String(text) => found.extend(secrets(name, text)),
             serde_json::Value::Array(items) => open.extend(items.iter().map(|item| (name, item))),
             serde_json::Value::Object(fields) => open.extend(fields),
             _ => {}

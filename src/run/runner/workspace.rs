@@ -137,6 +137,9 @@ impl Workspace<'_> {
         let (run, task, kind, events) = (self.run, &self.run.start.task, step.kind, step.events);
         debug!(task = task.as_str(), step = kind.as_str(), "terraform");
         run.note(kind.as_str());
+        if matches!(kind, StepKind::Apply | StepKind::ApplyPlan) {
+            run.secrets.pass_on();
+        }
         let mut spawn = run.spawn(step.argv, run.dir());
         spawn.env = os_env(env);
         let span = run.span(kind.as_str());
@@ -158,7 +161,11 @@ impl Workspace<'_> {
         let ended = if is_data {
             self.data(spawn, kind == StepKind::ShowPlan, printed).await
         } else {
-            let prints = if events { OutputKind::Events } else { OutputKind::Text };
+            let prints = match kind {
+                StepKind::Init => OutputKind::Sources,
+                _ if events => OutputKind::Events,
+                _ => OutputKind::Text,
+            };
             run.exec(spawn, prints, &mut |stream, bytes, lost| listener.handle(stream, bytes, lost)).await
         };
         if let Some(planned) = listener.planned() {

@@ -182,7 +182,7 @@ impl Client {
 
     /// The error for an answer that is no success.
     pub(super) fn refusal(&self, status: StatusCode, body: &[u8]) -> ConsulError {
-        refusal(status, body, &self.http.via)
+        refusal(status, body, &self.http.via())
     }
 
     /// Sends a change to the API of the Consul agent. `path`: its segments.
@@ -248,7 +248,7 @@ impl Client {
     }
 
     pub(super) async fn send(&self, request: reqwest::RequestBuilder) -> Result<reqwest::Response, ConsulError> {
-        match request.send().await {
+        match self.http.send(request).await {
             Ok(response) => Ok(response),
             Err(error) => {
                 // A server that has answered once uses the right protocol, so it need not be probed.
@@ -268,7 +268,7 @@ impl Client {
             why.push_str("; no client certificate is configured (`cert` and `key` in the `tls` block)");
         }
         self.forget_acls();
-        why.push_str(&self.http.via);
+        why.push_str(&self.http.via());
         ConsulError::Unreachable { address: self.address.clone(), why, is_closed: is_closed(error) }
     }
 }

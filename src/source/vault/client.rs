@@ -11,10 +11,10 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::{Lease, Settings, renewal};
+use super::{Lease, Settings, generated, renewal};
 use crate::secret::{SecretString, without_credentials};
 use crate::source::http::{self, Http, HttpError, ServerAddress, causes, socket_of};
-use crate::text_file;
+use crate::text_file::{self, ReadError};
 use crate::tls::TlsProblem;
 
 /// Largest answer that is read.
@@ -30,8 +30,6 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The endpoints of KV version 2 that a template can read. Other paths name a secret, as in CTS.
 const KV_ENDPOINTS: [&str; 3] = ["data", "metadata", "subkeys"];
-/// Engines that give a new value for each read, without a lease.
-const CHANGING_ENGINES: [&str; 3] = ["identity", "ns_identity", "totp"];
 
 /// Why Vault gave no secret. These texts never contain a token.
 #[derive(Debug, thiserror::Error)]
@@ -47,6 +45,9 @@ pub enum VaultError {
         /// The reason.
         why: String,
     },
+    /// The file of the token is missing. Vault Agent writes it after its login.
+    #[error("vault: the file of the token, {}, does not exist yet; has Vault Agent logged in?", text_file::name(.0))]
+    NoTokenFile(std::path::PathBuf),
     /// It cannot be reached. Retrying is sensible.
     #[error("cannot reach Vault at {address}: {why}")]
     Unreachable {
@@ -89,7 +90,10 @@ pub enum VaultError {
 impl VaultError {
     /// Whether the same request may work later.
     pub(super) fn is_passing(&self) -> bool {
-        matches!(self, Self::Unreachable { .. } | Self::Refused { status: 412 | 429 | 500.., .. })
+        matches!(
+            self,
+            Self::NoTokenFile(_) | Self::Unreachable { .. } | Self::Refused { status: 412 | 429 | 500.., .. }
+        )
     }
 }
 
@@ -108,6 +112,14 @@ impl std::fmt::Debug for Secret {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Secret").field("is_dynamic", &self.is_dynamic).finish_non_exhaustive()
     }
+}
+
+/// A successful response.
+pub(super) struct Response {
+    /// Null if there is none.
+    pub(super) body: Value,
+    /// It has passed Vault Proxy or another cache, which may give the same secret to others.
+    pub(super) is_cached: bool,
 }
 
 /// A client with its token. An agent has one, because a wrapping token works only once.
@@ -145,9 +157,7 @@ impl Client {
             closing: CancellationToken::new(),
             tasks: watch::Sender::new(()),
         }));
-        if settings.renew_token || settings.unwrap_token {
-            client.spawn(client.closing().clone().run_until_cancelled_owned(renewal::keep_token(client.clone())));
-        }
+        client.spawn(client.closing().clone().run_until_cancelled_owned(renewal::keep_token(client.clone())));
         Ok(client)
     }
 
@@ -157,7 +167,20 @@ impl Client {
         http::check(&settings.tls, &mut place).map_err(refused)
     }
 
-    /// Revokes all leases, and waits a few seconds at most for that.
+    /// Waits until the file of the token exists, for this time at most.
+    pub async fn wait_for_token_file(&self, limit: Duration) {
+        let wait = async {
+            while matches!(self.given_token().await, Err(VaultError::NoTokenFile(_)))
+                && self.0.unwrapped.lock().await.is_none()
+            {
+                tokio::time::sleep(RETRY_PAUSE).await;
+            }
+        };
+        // The next request reports a file that is still missing.
+        tokio::time::timeout(limit, wait).await.ok();
+    }
+
+    /// Revokes the leases that nobody else uses, and waits a few seconds at most for that.
     pub async fn close(&self) {
         self.0.closing.cancel();
         if tokio::time::timeout(CLOSE_TIMEOUT, self.0.tasks.closed()).await.is_err() {
@@ -191,8 +214,10 @@ impl Client {
         let path = versioned.as_deref().unwrap_or(path).to_owned();
         let body = values.map(|values| if versioned.is_some() { json!({"data": values}) } else { values });
         let (method, asked) = (if body.is_some() { Method::PUT } else { Method::GET }, Instant::now());
-        let answer = self.ask_as(&token, method, &format!("{path}{query}"), body.as_ref()).await?;
-        let lease = Lease::of(self, &path, &answer, asked);
+        let target = format!("{path}{query}");
+        let response = self.send(&token, method, &target, body.as_ref()).await?;
+        let lease = Lease::of(self, &path, &response, asked);
+        let mut answer = response.body;
         // This is how KV version 2 answers for a deleted version.
         if answer["data"].get("data").is_some_and(Value::is_null) {
             return Err(VaultError::Absent(path));
@@ -200,8 +225,16 @@ impl Client {
         if !(answer["data"].is_object() || answer["auth"].is_object() || body.is_some()) {
             return Err(VaultError::Answer { path, why: "there is no `data` in it" });
         }
-        let is_changing = CHANGING_ENGINES.iter().any(|engine| mount["type"] == *engine);
-        Ok(Secret { is_dynamic: lease.is_some() || body.is_some() || is_changing, answer, lease })
+        let mut is_dynamic = lease.is_some() || body.is_some();
+        if !is_dynamic && !generated::is_storage(&mount) {
+            is_dynamic = generated::is_short_lived(&answer["data"]);
+            if !is_dynamic && let Ok(again) = self.ask_as(&token, Method::GET, &target, None).await {
+                is_dynamic = generated::differs(&answer["data"], &again["data"]);
+                // A new secret may have replaced the first one.
+                answer = again;
+            }
+        }
+        Ok(Secret { answer, is_dynamic, lease })
     }
 
     /// What Vault says about the mount of a path; null for a token that may not ask.
@@ -245,9 +278,11 @@ impl Client {
     async fn given_token(&self) -> Result<SecretString, VaultError> {
         let Some(path) = self.0.settings.token_file.clone() else { return Ok(self.0.settings.token.clone()) };
         let file = path.clone();
-        let read = tokio::task::spawn_blocking(move || text_file::read_secret(&file).map_err(|why| why.to_string()));
-        let read = read.await.unwrap_or_else(|error| Err(error.to_string()));
-        let text = read.map_err(|why| VaultError::File { path, why: format!("the file of the token {why}") })?;
+        let read = tokio::task::spawn_blocking(move || text_file::read_secret(&file)).await;
+        let text = read.unwrap_or_else(|error| Err(ReadError::Io(error.into()))).map_err(|why| match why {
+            why if why.is_not_found() => VaultError::NoTokenFile(path),
+            why => VaultError::File { path, why: format!("the file of the token {why}") },
+        })?;
         // Vault's agent writes a wrapping token as JSON.
         let wrapped = serde_json::from_str::<Value>(text.expose()).unwrap_or_default();
         Ok(wrapped["token"].as_str().unwrap_or(text.expose()).into())
@@ -283,6 +318,16 @@ impl Client {
         target: &str,
         body: Option<&Value>,
     ) -> Result<Value, VaultError> {
+        self.send(token, method, target, body).await.map(|response| response.body)
+    }
+
+    async fn send(
+        &self,
+        token: &SecretString,
+        method: Method,
+        target: &str,
+        body: Option<&Value>,
+    ) -> Result<Response, VaultError> {
         let (path, query) = target.split_once('?').map_or((target, None), |(path, query)| (path, Some(query)));
         let mut url = self.0.base.clone();
         if let Ok(mut segments) = url.path_segments_mut() {
@@ -314,18 +359,22 @@ impl Client {
     }
 
     fn unreachable(&self, why: String) -> VaultError {
-        VaultError::Unreachable { address: without_credentials(&self.0.settings.address), why: why + &self.0.http.via }
+        VaultError::Unreachable {
+            address: without_credentials(&self.0.settings.address),
+            why: why + &self.0.http.via(),
+        }
     }
 
-    async fn once(&self, request: reqwest::RequestBuilder, path: &str) -> Result<Value, VaultError> {
+    async fn once(&self, request: reqwest::RequestBuilder, path: &str) -> Result<Response, VaultError> {
         let unreachable = |error: &reqwest::Error, reason: Option<TlsProblem>| {
             self.unreachable(reason.map_or_else(|| causes(error), |tls_problem| tls_problem.to_string()))
         };
-        let mut response = match request.send().await {
+        let mut response = match self.0.http.send(request).await {
             Ok(response) => response,
             Err(error) => return Err(unreachable(&error, self.0.http.reason(&error, true).await)),
         };
         let status = response.status();
+        let is_cached = ["x-cache", "age"].into_iter().any(|name| response.headers().contains_key(name));
         let mut body = Vec::new();
         while let Some(chunk) = response.chunk().await.map_err(|error| unreachable(&error, None))? {
             if body.len() + chunk.len() > ANSWER_MAX {
@@ -347,13 +396,12 @@ impl Client {
             } else {
                 errors
             };
-            let why = why + &self.0.http.via;
+            let why = why + &self.0.http.via();
             return Err(VaultError::Refused { status: status.as_u16(), path: path.to_owned(), why });
         }
-        if status == StatusCode::NO_CONTENT {
-            return Ok(Value::Null);
-        }
-        answer.ok_or(VaultError::Answer { path: path.to_owned(), why: "it is not JSON" })
+        let answer = answer.or((status == StatusCode::NO_CONTENT).then_some(Value::Null));
+        let body = answer.ok_or(VaultError::Answer { path: path.to_owned(), why: "it is not JSON" })?;
+        Ok(Response { body, is_cached })
     }
 }
 

@@ -1,5 +1,7 @@
-//! The lease of a dynamic secret: renewed while it is held, and revoked when it is dropped.
+//! The lease of a dynamic secret: renewed while it is held, and revoked when it is dropped, unless others may need it.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use reqwest::Method;
@@ -8,7 +10,7 @@ use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tracing::{debug, info, warn};
 
-use super::client::{Client, VaultError};
+use super::client::{Client, Response, VaultError};
 
 /// The shortest time between two renewals.
 const PAUSE_MIN: Duration = Duration::from_millis(500);
@@ -21,13 +23,15 @@ const REVOKE_PAUSE: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub struct Lease {
     _release: DropGuard,
+    is_shared: Arc<AtomicBool>,
     expiring: CancellationToken,
     keeper: tokio::task::JoinHandle<()>,
 }
 
 impl Lease {
     /// Starts to renew the lease in an answer for `path`, if it has one. `asked`: when the request was sent.
-    pub(super) fn of(client: &Client, path: &str, answer: &Value, asked: Instant) -> Option<Self> {
+    pub(super) fn of(client: &Client, path: &str, response: &Response, asked: Instant) -> Option<Self> {
+        let (answer, is_cached) = (&response.body, response.is_cached);
         let text = |value: &Value| value.as_str().filter(|text| !text.is_empty()).map(ToOwned::to_owned);
         let subject = text(&answer["lease_id"]).map(Subject::Secret);
         let subject =
@@ -45,8 +49,14 @@ impl Lease {
             expiring: CancellationToken::new(),
         };
         let (release, expiring) = (client.closing().child_token(), keeper.expiring.clone());
-        let keeper = client.spawn(keeper.run(release.clone()));
-        Some(Self { _release: release.drop_guard(), expiring, keeper })
+        let is_shared = Arc::new(AtomicBool::new(is_cached));
+        let keeper = client.spawn(keeper.run(release.clone(), is_shared.clone()));
+        Some(Self { _release: release.drop_guard(), is_shared, expiring, keeper })
+    }
+
+    /// Others may use the secret from now on, so the lease is not revoked. It stays until it expires.
+    pub fn share(&self) {
+        self.is_shared.store(true, Ordering::SeqCst);
     }
 
     /// Waits until the lease cannot be renewed any more. It usually has two thirds of its duration left then.
@@ -100,11 +110,14 @@ struct Keeper {
 }
 
 impl Keeper {
-    async fn run(mut self, released: CancellationToken) {
+    async fn run(mut self, released: CancellationToken, is_shared: Arc<AtomicBool>) {
         let has_expired = released.run_until_cancelled(self.keep()).await.is_some();
         if has_expired {
             self.expiring.cancel();
             return info!(path = self.path, "the lease of a secret of Vault has expired");
+        }
+        if is_shared.load(Ordering::SeqCst) {
+            return debug!(path = self.path, left = ?self.left(), "the lease of a secret of Vault stays until it expires");
         }
         loop {
             match self.revoke().await {

@@ -50,14 +50,22 @@ impl Probe {
 
 async fn allows(client: &Client, asked: &[(String, Access)]) -> Result<(), VaultError> {
     let token = client.token().await?;
-    let Some((first, _)) = asked.first() else {
+    if asked.is_empty() {
         return client.ask_as(&token, Method::GET, "auth/token/lookup-self", None).await.map(drop);
-    };
+    }
     let paths: Vec<&String> = asked.iter().map(|(path, _)| path).collect();
     let answer = match client.ask_as(&token, Method::POST, CAPABILITIES, Some(&json!({"paths": paths}))).await {
         // A token without Vault's default policy may not ask. If it sees the mount, it is valid at least.
         Err(refusal @ VaultError::Refused { status: 403, .. }) => {
-            return if client.mount(&token, first).await?.is_null() { Err(refusal) } else { Ok(()) };
+            for (path, access) in asked {
+                if !client.mount(&token, path).await?.is_null() {
+                    return Ok(());
+                }
+                if !needs_no_policy(client, path, *access).await? {
+                    return Err(refusal);
+                }
+            }
+            return Ok(());
         }
         // A gateway does not pass this request.
         Err(VaultError::Absent(_)) => return Ok(()),
@@ -66,9 +74,24 @@ async fn allows(client: &Client, asked: &[(String, Access)]) -> Result<(), Vault
     for (path, access) in asked {
         let enough: &[&str] = if *access == Access::Read { &["read", "root"] } else { &["update", "create", "root"] };
         let granted = answer["data"][path].as_array();
-        if granted.is_some_and(|granted| !granted.iter().any(|it| enough.iter().any(|word| it == word))) {
+        if granted.is_some_and(|granted| !granted.iter().any(|it| enough.iter().any(|word| it == word)))
+            && !needs_no_policy(client, path, *access).await?
+        {
             return Err(VaultError::Lacks { capability: enough[0], path: path.clone() });
         }
     }
     Ok(())
+}
+
+/// Whether a path for which the token has no right is open to everybody, as `pki/cert/ca` is. Vault does not list such
+/// paths, so this tries the read. That creates no secret, because Vault refuses any other path.
+async fn needs_no_policy(client: &Client, path: &str, access: Access) -> Result<bool, VaultError> {
+    if access == Access::Write {
+        // A failed login could lock its user out.
+        return Ok(path.split('/').skip_while(|part| *part != "auth").any(|part| part == "login"));
+    }
+    match client.ask_as(&client.token().await?, Method::GET, path, None).await {
+        Err(error) if error.is_passing() => Err(error),
+        answer => Ok(!matches!(answer, Err(VaultError::Refused { status: 403, .. }))),
+    }
 }

@@ -1,4 +1,4 @@
-//! Keeps the agent's own token alive.
+//! Keeps the agent's own token alive, and warns before it expires.
 
 use std::time::Duration;
 
@@ -13,11 +13,14 @@ use super::lease::{duration, pause};
 /// The wait while Vault is away and the end of the token is unknown. Wrapping tokens have little time.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
+/// The wait before Vault is asked again when a token ends.
+const LOOKUP_PAUSE: Duration = Duration::from_secs(10);
+
 /// Unwraps the token as soon as Vault answers, and renews it if the settings say so. Returns when nothing is left to do.
 pub(super) async fn keep_token(client: Client) {
     let settings = client.settings();
     let (mut ends, mut longest) = (None, Duration::ZERO);
-    let (mut known_error, mut is_capped) = (None, false);
+    let (mut known_error, mut warning) = (None, ExpiryWarning::default());
     loop {
         let asked = Instant::now();
         let wait = match renew(&client).await {
@@ -26,26 +29,34 @@ pub(super) async fn keep_token(client: Client) {
                     info!("the token of Vault is renewed again");
                 }
                 (ends, longest) = (Some(asked + granted), longest.max(granted));
-                let was_capped = std::mem::replace(&mut is_capped, granted * 3 < longest * 2);
-                if is_capped && !was_capped {
-                    warn!(left = ?granted, "the token of Vault has reached its maximum TTL; use a periodic token or `vault_agent_token_file`");
-                }
+                let reason = "it has reached its maximum TTL";
+                warning.update(granted, (granted * 3 < longest * 2).then_some(reason));
                 pause(granted)
             }
-            Ok(_) => {
-                debug!("the token of Vault needs no renewal, or allows none");
-                // A file may get another token.
-                if settings.token_file.is_none() {
-                    return;
+            Ok(_) => match look_up(&client).await {
+                Ok(about) if !about.left.is_zero() => {
+                    let is_left_to_others =
+                        !settings.renew_token && (about.is_renewable || settings.token_file.is_some());
+                    let reason = if is_left_to_others {
+                        // Vault Agent renews or replaces a token before its last tenth.
+                        (about.left * 10 <= about.full).then_some("no other program has renewed or replaced it")
+                    } else {
+                        Some("it cannot be renewed")
+                    };
+                    warning.update(about.left, reason);
+                    pause(about.left)
                 }
-                pause(Duration::MAX)
-            }
+                Err(error) if error.is_passing() => LOOKUP_PAUSE,
+                // A file may get another token.
+                _ if settings.token_file.is_some() => pause(Duration::MAX),
+                _ => return debug!("the token of Vault has no known end"),
+            },
             Err(error) => {
                 let left = ends.and_then(|ends: Instant| ends.checked_duration_since(Instant::now()));
                 let wait = left.map_or(if error.is_passing() { RETRY_PAUSE } else { pause(Duration::MAX) }, pause);
                 if known_error.replace(error.to_string()) != known_error {
                     let left = left.map(tracing::field::debug);
-                    warn!(%error, left, "the token of Vault cannot be unwrapped or renewed; trying again");
+                    warn!(%error, left, "the token of Vault cannot be read, unwrapped or renewed; trying again");
                 }
                 wait
             }
@@ -61,8 +72,49 @@ async fn renew(client: &Client) -> Result<Duration, VaultError> {
         return Ok(Duration::ZERO);
     }
     match client.ask_as(&token, Method::PUT, "auth/token/renew-self", Some(&json!({}))).await {
-        // Root tokens and batch tokens cannot be renewed.
+        // Root tokens, batch tokens and tokens with `renewable = false`.
         Err(VaultError::Refused { status: 400, .. }) => Ok(Duration::ZERO),
         answer => Ok(duration(&answer?["auth"])),
+    }
+}
+
+/// How long a token lives. Zero: for ever.
+#[derive(Default)]
+struct Lifetime {
+    left: Duration,
+    full: Duration,
+    is_renewable: bool,
+}
+
+async fn look_up(client: &Client) -> Result<Lifetime, VaultError> {
+    let token = client.token().await?;
+    // Vault Proxy adds its own token, and takes care of it.
+    if token.is_empty() {
+        return Ok(Lifetime::default());
+    }
+    let about = &client.ask_as(&token, Method::GET, "auth/token/lookup-self", None).await?["data"];
+    let seconds = |name: &str| Duration::from_secs(about[name].as_u64().unwrap_or(0).min(u32::MAX.into()));
+    Ok(Lifetime { left: seconds("ttl"), full: seconds("creation_ttl"), is_renewable: about["renewable"] == true })
+}
+
+/// Warns as soon as the token is known to expire, and again each time that half of the remaining time has passed.
+#[derive(Default)]
+struct ExpiryWarning {
+    /// The remaining time at the last warning.
+    warned_at: Option<Duration>,
+}
+
+impl ExpiryWarning {
+    /// `reason`: why the token will expire; `None`: it will not.
+    fn update(&mut self, left: Duration, reason: Option<&str>) {
+        self.warned_at.take_if(|then| reason.is_none() || left * 2 <= *then || left > *then);
+        if let (Some(reason), None) = (reason, self.warned_at) {
+            self.warned_at = Some(left);
+            let time = crate::task::duration::show(left);
+            warn!(
+                ?left,
+                "the token of Vault expires in {time}, because {reason}; use a periodic token, or Vault Agent with `vault_agent_token_file`"
+            );
+        }
     }
 }

@@ -1,9 +1,8 @@
 //! Where the token comes from, as in CTS: the agent's file, the configuration, the environment, the home directory.
 
-use std::io;
 use std::path::Path;
 
-use crate::text_file;
+use crate::text_file::{self, ReadError};
 
 /// The token from the first source that has one; may be empty. Only a configured agent token file must be readable.
 ///
@@ -13,10 +12,9 @@ pub fn token(
     configured: &str,
     env: Option<&str>,
     home: Option<&Path>,
-) -> io::Result<String> {
+) -> Result<String, ReadError> {
     if let Some(file) = agent_file {
-        let named = |error| io::Error::other(format!("{} {error}", text_file::name(file)));
-        return text_file::read_secret(file).map(|token| token.expose().to_owned()).map_err(named);
+        return text_file::read_secret(file).map(|token| token.expose().to_owned());
     }
     let given = [configured, env.unwrap_or_default()].into_iter().map(str::trim).find(|token| !token.is_empty());
     if let Some(token) = given {

@@ -104,6 +104,17 @@ async fn settings_that_cannot_work_are_errors() {
     assert!(error.contains("/no/such.pem"), "{error}");
 }
 
+#[tokio::test]
+async fn the_answers_show_whether_a_secret_without_a_lease_is_dynamic() {
+    let client = Client::connect(&Vault::start().await.settings()).await.unwrap();
+    for path in ["plugin/new", "plugin/token", "plugin/code"] {
+        assert!(client.read(path).await.unwrap().is_dynamic, "{path}");
+    }
+    for path in ["plugin/rotated", "kv/token"] {
+        assert!(!client.read(path).await.unwrap().is_dynamic, "{path}");
+    }
+}
+
 type ReceivedRequests = Arc<Mutex<Vec<(String, String)>>>;
 
 /// A server that speaks the documented endpoints, one request a connection.
@@ -143,7 +154,8 @@ impl Vault {
     }
 
     fn requests(&self) -> Vec<(String, String)> {
-        self.asked.lock().unwrap().clone()
+        // The token is looked up in the background, at any time.
+        self.asked.lock().unwrap().iter().filter(|(line, _)| !line.contains("lookup-self")).cloned().collect()
     }
 
     fn settings(&self) -> Settings {
@@ -173,6 +185,13 @@ fn answer(line: &str, headers: &str, again: bool) -> (&'static str, String) {
         path if path.starts_with("/v1/sys/internal/ui/mounts/secret/") => {
             ok(json!({"data": {"path": "secret/", "type": "kv", "options": {"version": "2"}}}))
         }
+        path if path.starts_with("/v1/sys/internal/ui/mounts/plugin/") => {
+            ok(json!({"data": {"path": "plugin/", "type": "unheard-of", "options": null}}))
+        }
+        "/v1/plugin/new" => ok(json!({"data": {"key": again.to_string()}})),
+        "/v1/plugin/token" | "/v1/kv/token" => ok(json!({"data": {"token": "t", "token_ttl": 3599}})),
+        "/v1/plugin/code" => ok(json!({"data": {"code": "123456"}})),
+        "/v1/plugin/rotated" => ok(json!({"data": {"password": "p", "ttl": 60 - u8::from(again)}})),
         path if path.starts_with("/v1/sys/internal/ui/mounts/") => {
             ok(json!({"data": {"path": "kv/", "type": "kv", "options": {"version": "1"}}}))
         }

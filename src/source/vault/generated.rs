@@ -1,0 +1,25 @@
+//! Tells a secret that Vault generates for each request from a stored one, when the answer has no lease.
+
+use serde_json::Value;
+
+/// Whether a mount only gives back what people have stored, under any names.
+pub(super) fn is_storage(mount: &Value) -> bool {
+    matches!(mount["type"].as_str(), Some("kv" | "generic" | "cubbyhole"))
+}
+
+/// Whether the data is a token with its lifetime, or a one-time code. Vault may derive these from the time, so two
+/// requests within a second can get the same value.
+pub(super) fn is_short_lived(data: &Value) -> bool {
+    let Some(fields) = data.as_object() else { return false };
+    let has_lifetime = fields.keys().any(|name| name.ends_with("ttl") || name.starts_with("expir"));
+    fields.contains_key("token") && has_lifetime || fields.keys().eq(["code"])
+}
+
+/// Whether the data of two answers has other texts. Numbers do not count: the time until a rotation falls each second.
+pub(super) fn differs(one: &Value, other: &Value) -> bool {
+    match one {
+        Value::Object(fields) => fields.iter().any(|(name, value)| differs(value, &other[name])),
+        Value::Number(_) => false,
+        _ => one != other,
+    }
+}
