@@ -29,6 +29,10 @@ access:
 # Listens on IPv6 and IPv4. Needed where the first address of a pod is an IPv6 address.
 ipv6: false
 
+# OnDelete: the script `rollout` replaces the pods. RollingUpdate: `helm upgrade` does, also after a change of `config`.
+# Kubernetes may then delete a pod while another one is not ready, which can leave the cluster without a majority for a while.
+updateStrategy: OnDelete
+
 # Settings other than tasks, as HCL: consul, vault, driver. A change needs new pods, which the script `rollout` makes.
 settings: ""
 

@@ -3,6 +3,8 @@
 {{- if has "gossip" $secrets }}
 {{- fail "secrets: /etc/quorate/secrets/gossip holds the key of the traffic, so give the secret \"gossip\" another name" }}
 {{- end -}}
+{{- $strategy := .Values.updateStrategy | default "OnDelete" -}}
+{{- $restartsFor := ternary .Values.config "" (eq $strategy "RollingUpdate") -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -18,7 +20,7 @@ spec:
   # With that policy, RollingUpdate deletes a pod while another one is not ready. The script `rollout` of this chart
   # replaces the pods instead, and the disruption budget guards each of its steps.
   updateStrategy:
-    type: OnDelete
+    type: {{ $strategy }}
   # `rollout` waits after each pod until the leadership is stable again.
   minReadySeconds: 20
   selector:
@@ -27,8 +29,8 @@ spec:
     metadata:
       labels: {{- include "quorate.labels" . | nindent 8 }}
       annotations:
-        # Only of what needs a restart. The agents reload their tasks.
-        checksum/config: {{ print (include "quorate.settings" .) (.Values.settings | default "") | sha256sum | quote }}
+        # Only of what needs a restart. The agents reload their tasks, but with RollingUpdate `config` may have settings too.
+        checksum/config: {{ print (include "quorate.settings" .) (.Values.settings | default "") $restartsFor | sha256sum | quote }}
         {{- with .Values.podAnnotations }}{{ toYaml . | nindent 8 }}{{- end }}
     spec:
       automountServiceAccountToken: false
