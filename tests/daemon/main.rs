@@ -3,12 +3,15 @@
 #![expect(clippy::disallowed_methods, reason = "tests wait on the real clock")]
 
 mod cancel;
+mod certificates;
 mod check;
 mod commands;
 mod commands_tls;
+mod files;
 mod input;
 mod large;
 mod process;
+mod restart;
 mod socket;
 mod support;
 mod syslog;

@@ -16,7 +16,8 @@ use super::vault::Vault;
 fn a_planted_secret_is_in_no_output() {
     let sandbox = Sandbox::new();
     let (server, vault) = (Server::new(), Vault::new("hvs.Zq9xKw7v", "vault-Zq9xKw7v"));
-    let good = planted::configuration(&sandbox, server.addr, vault.addr, free_port());
+    let good = planted::configuration(&sandbox, server.addr, vault.addr, free_port())
+        + &planted::downloads(&sandbox, server.addr);
     sandbox.file("agent.hcl", &good);
     let agent = sandbox.begin_with(&["start", "-config-file", "agent.hcl"], &ENV);
     agent.wait_leading();
@@ -24,6 +25,10 @@ fn a_planted_secret_is_in_no_output() {
 
     let failed = agent.event("cmd")["error"]["message"].to_string();
     assert!(failed.contains("(sensitive value) (sensitive value)"), "{failed}");
+    for task in planted::DOWNLOADS {
+        let failed = agent.event(task)["error"]["message"].to_string();
+        assert!(failed.contains("download") && failed.contains("(sensitive value)"), "{failed}");
+    }
     run(&["task", "run", "net"]);
     // This run replaces the plan that the run of the take-over has made.
     wait_idle(&agent, "net");
@@ -99,7 +104,7 @@ fn every_command(sandbox: &Sandbox, agent: &Agent) {
         let arguments: &[&[&str]] = match words.as_slice() {
             ["config", ..] => &[&["-config-file", "agent.hcl"]],
             ["task", "run"] => &[&["cmd"]],
-            _ if help.contains("TASK NAME") => &[&["net"], &["made"]],
+            _ if help.contains("TASK NAME") => &[&["net"], &["made"], &["git"]],
             _ => &[&[]],
         };
         for argument in arguments {
@@ -119,8 +124,11 @@ fn routes(agent: &Agent) -> Vec<(String, String)> {
     let ids: Vec<&str> = runs.iter().filter_map(|run| run["id"].as_str()).collect();
     let mut all = Vec::new();
     for (path, methods) in agent.json("/openapi.json")["paths"].as_object().unwrap() {
-        let (name, values) =
-            if path.contains("{run}") { ("{run}", ids.as_slice()) } else { ("{name}", &["net", "cmd", "made"][..]) };
+        let (name, values) = if path.contains("{run}") {
+            ("{run}", ids.as_slice())
+        } else {
+            ("{name}", &["net", "cmd", "made", "archive"][..])
+        };
         for method in methods.as_object().unwrap().keys().filter(|key| *key != "parameters") {
             all.extend(
                 values.iter().map(|value| (method.to_uppercase(), path.replace(name, value).replace(['{', '}'], ""))),

@@ -11,6 +11,9 @@ pub(crate) const MARK: &str = "Zq9xKw7v";
 pub(crate) const ENV: [(&str, &str); 3] =
     [("DB_PW", "env-Zq9xKw7v"), ("SKIP_VERIFY", "true"), ("VAULT_TOKEN", "hvs.Zq9xKw7v")];
 
+/// The tasks of [`downloads`].
+pub(crate) const DOWNLOADS: [&str; 3] = ["git", "archive", "nested"];
+
 /// The task of `task create`.
 pub(crate) const TASK_FILE: &str = r#"task {
   name                = "made"
@@ -117,6 +120,21 @@ task {
   policy { retries = 0 }
 }
 "#;
+
+/// Tasks whose modules cannot be downloaded from this server. Their addresses have credentials.
+pub(crate) fn downloads(sandbox: &Sandbox, server: SocketAddr) -> String {
+    let inner = format!("http://nested-{MARK}@{server}/fw.zip?sig=nested-{MARK}");
+    sandbox.file("outer/main.tf", format!("variable \"services\" {{}}\nmodule \"inner\" {{ source = \"{inner}\" }}\n"));
+    let sources = [
+        format!("git::http://deploy:p%40ss-{MARK}@{server}/fw.git?ref=main"),
+        format!("http://{server}/fw?private_token=a/b+{MARK}&archive=zip"),
+        "./outer".to_owned(),
+    ];
+    let task = |(name, source)| {
+        format!("task {{ name = \"{name}\" module = \"{source}\" policy {{ retries = 0 retry_later = false }} }}\n")
+    };
+    DOWNLOADS.into_iter().zip(sources).map(task).collect()
+}
 
 /// Writes the files that the configuration names, and returns its text.
 pub(crate) fn configuration(sandbox: &Sandbox, server: SocketAddr, vault: SocketAddr, gossip: u16) -> String {

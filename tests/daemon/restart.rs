@@ -1,0 +1,32 @@
+//! What an agent waits for at its start.
+
+use test_support::programs::stderr;
+use test_support::{Sandbox, eventually, free_port};
+
+#[test]
+fn a_single_agent_does_not_wait_for_the_lease_of_its_last_process() {
+    let sandbox = Sandbox::new();
+    for is_killed in [false, true, false] {
+        let agent = sandbox.start("");
+        eventually("it leads", || {
+            let status = agent.json("/v1/cluster").to_string();
+            assert!(!status.contains("leases granted before the restart"), "{status}");
+            agent.leads()
+        });
+        if is_killed {
+            agent.kill();
+        } else {
+            assert!(agent.stop().success());
+        }
+    }
+}
+
+#[test]
+fn a_new_cluster_says_that_it_waits_for_a_dead_address_in_join() {
+    let (sandbox, [own, dead]) = (Sandbox::new(), [(); 2].map(|()| format!("127.0.0.1:{}", free_port())));
+    let gossip = format!(r#"bind = "{own}" join = ["{own}", "{dead}"] expect = 3"#);
+    let agent = sandbox.start(&format!("high_availability {{ cluster {{ gossip {{ {gossip} }} }} }}"));
+    agent.wait_log(&format!("{dead} is not here yet; a new cluster waits for every address in `join`"));
+    let said = stderr(&sandbox.run(&["ready", "-http-addr", &agent.addr.to_string()]));
+    assert!(said.contains("correct `join`"), "{said}");
+}

@@ -1,0 +1,263 @@
+"""Set-ups that worked with a release still work: before the upgrade, after it, and after a take-over.
+
+    habits.py OLD NEW [NAME...]
+
+surface.py compares names; this compares what the programs do. Needs Terraform or OpenTofu, Git, and the programs of servers.py.
+"""
+
+from __future__ import annotations
+
+import json
+import signal
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from agents import NEVER, Agent, CheckError, Site, has_command, until
+from features import require
+from servers import ROOT, start_consul, start_vault
+
+ON_REQUEST = f'condition "schedule" {{ cron = "{NEVER}" }}'
+
+#: What public modules do: it calls another one, reads templates, runs a script, and writes into its own directory.
+REAL_MODULE = {
+    "main.tf": """
+variable "services" {}
+module "rules" { source = "./rules" }
+resource "terraform_data" "script" {
+  triggers_replace = [path.module, filemd5("${path.module}/render")]
+  provisioner "local-exec" { command = "${path.module}/render > ${path.module}/rendered.txt" }
+}
+""",
+    "render": "#!/bin/sh\ndate\n",
+    "rules/main.tf": """
+resource "terraform_data" "rule" {
+  for_each         = fileset("${path.module}/../templates", "*")
+  triggers_replace = templatefile("${path.module}/../templates/${each.key}", { port = 443 })
+}
+""",
+    "templates/web.tftpl": "allow ${port}\n",
+}
+
+
+class Trial:
+    """A site that is upgraded."""
+
+    def __init__(self, site: Site, old: Path, new: Path) -> None:
+        self.site, self.old, self.new = site, old, new
+        #: The place of the older program among the releases. 3 is 0.2.0.
+        self.release = 1 + sum(has_command(old, name) for name in ("ready", "snapshot", "inventory"))
+
+    def stages(self, not_in: tuple[int, ...] = ()) -> Iterator[Agent]:
+        """Gives the leader of each stage. `not_in`: the releases that cannot run this set-up."""
+        if self.release in not_in:
+            print("    the release lacks this habit, so the trial begins with the new program", flush=True)
+            yield self.site.start(self.new)
+        else:
+            yield self.site.start(self.old)
+            yield self.restart(self.new)
+        if len(self.site.agents) > 1:
+            leader = self.site.leader()
+            leader.wait_for_rest()
+            leader.stop(signal.SIGKILL)
+            yield self.site.leader()
+
+    def restart(self, program: Path) -> Agent:
+        """Restarts the followers and then the leader, with the present configuration."""
+        leader = self.site.leader()
+        for agent in sorted(self.site.running(), key=lambda agent: agent is leader):
+            agent.stop()
+            agent.start(program)
+            self.site.leader().wait_for_rest()
+        return self.site.leader()
+
+    def write(self, directory: str, files: dict[str, str]) -> Path:
+        for name, text in files.items():
+            path = self.site.dir / directory / name
+            path.parent.mkdir(parents=True, exist_ok=True)
+            path.write_text(text)
+            path.chmod(0o755 if text.startswith("#!") else 0o644)
+        return self.site.dir / directory
+
+    def recording_task(self, name: str, value: str, more: str = ON_REQUEST) -> str:
+        """A task whose module notes this expression each time that it creates its resource."""
+        module = f"""
+variable "services" {{}}
+variable "consul_kv" {{ default = {{}} }}
+variable "value" {{ default = "" }}
+resource "terraform_data" "it" {{
+  triggers_replace = [{value}]
+  provisioner "local-exec" {{ command = "echo '${{{value}}}' >> {self.site.dir}/{name}.applied" }}
+}}
+"""
+        (self.site.dir / f"{name}.applied").touch()
+        return task(name, self.write(name, {"main.tf": module}), more)
+
+    def applied(self, name: str) -> list[str]:
+        return (self.site.dir / f"{name}.applied").read_text().splitlines()
+
+    def wait_for(self, name: str, value: str) -> None:
+        until(f"{name} to apply {value!r}", lambda: self.applied(name)[-1:] == [value])
+
+
+def task(name: str, module: object, more: str = ON_REQUEST) -> str:
+    return f'task {{\n  name = "{name}"\n  module = "{module}"\n  {more}\n}}\n'
+
+
+def succeed(leader: Agent, name: str) -> None:
+    leader.wait_for_rest()
+    event = leader.run_task(name)
+    require(event["success"], f"{name} succeeds with {leader.program}: {event}")
+    leader.wait_for_rest()
+
+
+def command(agent: Agent, *words: str) -> str:
+    done = agent.command(*words)
+    require(done.returncode == 0, f"{' '.join(words)} succeeds: {done.stdout}{done.stderr}")
+    return done.stdout
+
+
+def real_modules(trial: Trial) -> None:
+    """A local module and one from Git keep their resources."""
+    repository = trial.write("repository", REAL_MODULE)
+    for words in ("init -q -b main", "add .", "-c user.name=test -c user.email=test@localhost commit -q -m module"):
+        subprocess.run(["git", *words.split()], cwd=repository, env=trial.site.environment, check=True)
+    modules = {"local": trial.write("local", REAL_MODULE), "git": f"git::file://{repository}?ref=main"}
+    trial.site.configuration = "".join(task(name, source) for name, source in modules.items())
+    first: dict[str, list[str]] = {}
+    for leader in trial.stages():
+        for name in modules:
+            succeed(leader, name)
+            resources = json.loads(command(leader, "state", "pull", name))["resources"]
+            ids = sorted(it["attributes"]["id"] for resource in resources for it in resource["instances"])
+            require(len(ids) == 2 and ids == first.setdefault(name, ids), f"{name} keeps its resources")
+
+
+def shared_directory(trial: Trial) -> None:
+    """Two modules in one directory, which has a name for a shell, keep their own states."""
+    for name in ("one", "two"):
+        trial.site.configuration += trial.recording_task(name, f'"{name}"', f'working_dir = "~/tasks"\n{ON_REQUEST}')
+    # The releases let both tasks write there at once, unless the operator prevented that.
+    in_turn = trial.site.configuration
+    trial.site.configuration += "max_parallel = 1\n" if trial.release == 2 else ""
+    for leader in trial.stages(not_in=(1, 3)):
+        trial.site.configuration = in_turn
+        leader.expect("POST", "/v1/tasks/two/run")
+        leader.run_task("one")
+        leader.wait_for_rest()
+        for name in ("one", "two"):
+            require(all(event["success"] for event in leader.events(name)), f"{name} succeeds: {leader.events(name)}")
+            require(trial.applied(name) == [name], f"{name} has created its resource once: {trial.applied(name)}")
+
+
+def limited_token(trial: Trial) -> None:
+    """With a token for some services and keys, and an empty prefix, instances come and go."""
+    rules = 'service_prefix "web" { policy = "read" } node_prefix "" { policy = "read" } key_prefix "edge/" { policy = "read" }'
+    with start_consul(trial.site) as consul:
+        consul.put("acl/policy", {"Name": "edge", "Rules": rules})
+        token = consul.put("acl/token", {"Policies": [{"Name": "edge"}]})["SecretID"]
+        watches = 'condition "services" { regexp = "^web" }\nmodule_input "consul-kv" { path = "edge/" recurse = true }'
+        trial.site.configuration = f"""
+consul {{ address = "{consul.address}" token = "{token}" service_registration {{ enabled = false }} }}
+buffer_period {{ enabled = false }}
+driver "terraform" {{ backend "local" {{ workspace_dir = "{trial.site.dir}/states" }} }}
+""" + trial.recording_task("edge", 'join(" ", [for it in var.services : it.id])', watches)
+
+        def register(name: str) -> None:
+            consul.put("catalog/register", {"Node": "n", "Address": "10.0.0.1", "Service": {"Service": name}})
+
+        register("hidden")
+        register("web-a")
+        for _ in trial.stages(not_in=(1, 3)):
+            register("web-b")
+            trial.wait_for("edge", "web-a web-b")
+            consul.put("catalog/deregister", {"Node": "n", "ServiceID": "web-b"})
+            trial.wait_for("edge", "web-a")
+
+
+def secret_for_an_application(trial: Trial) -> None:
+    """The dynamic secret that a module has handed out works after the run, and after the end of the agent."""
+    with start_consul(trial.site) as consul, start_vault(trial.site) as vault:
+        consul.put("acl/policy", {"Name": "app", "Rules": ""})
+        vault.put("sys/mounts/consul", {"type": "consul"})
+        vault.put("consul/config/access", {"address": consul.address, "token": ROOT})
+        vault.put("consul/roles/app", {"consul_policies": ["app"], "ttl": "720h"})
+        secret = json.dumps('{{ with secret "consul/creds/app" }}{{ .Data.token }}{{ end }}')
+        app = trial.recording_task("app", "var.value", f"variables = {{ value = {secret} }}\n{ON_REQUEST}")
+        trial.site.configuration = f'vault {{ address = "http://{vault.address}" token = "{ROOT}" }}\n{app}'
+        for leader in trial.stages(not_in=(1, 3)):
+            succeed(leader, "app")
+        trial.site.stop()
+        works = [consul.request("GET", "acl/token/self", token=token) for token in trial.applied("app")]
+        require(works and all(works), "the application's tokens work")
+
+
+def deployment_and_back(trial: Trial) -> None:
+    """A rolling restart deploys a value, and another one takes it back."""
+
+    def configure(value: str) -> None:
+        more = f'variables = {{ value = "{value}" }}\n{ON_REQUEST}'
+        trial.site.configuration = trial.recording_task("edge", "var.value", more)
+
+    configure("1")
+    expected = ["1"]
+    for leader in trial.stages():
+        succeed(leader, "edge")
+        # 0.2.0 could not go back in this way.
+        if len(trial.site.running()) == 3 and (leader.program == trial.new or trial.release != 3):
+            for value in ("2", "1"):
+                configure(value)
+                succeed(trial.restart(leader.program), "edge")
+                expected.append(value)
+        require(trial.applied("edge") == expected, f"{trial.applied('edge')} is {expected}")
+
+
+def waiting_plan(trial: Trial) -> None:
+    """The first plan of a task waits through the upgrade, and one approval applies it."""
+    trial.site.configuration = trial.recording_task("edge", '"made"', f'approval = "always"\n{ON_REQUEST}')
+
+    def plan(agent: Agent) -> Any:
+        return agent.get("/v1/cluster/tasks")["tasks"][0].get("plan")
+
+    for leader in trial.stages(not_in=(1,)):
+        until("a plan", partial(plan, leader))
+        leader.wait_for_rest()
+    command(trial.site.leader(), "task", "approve", "-auto-approve", "edge")
+    trial.wait_for("edge", "made")
+
+
+#: Each with its number of agents.
+HABITS: list[tuple[Callable[[Trial], None], int]] = [
+    (real_modules, 3),
+    (shared_directory, 1),
+    (shared_directory, 3),
+    (limited_token, 3),
+    (secret_for_an_application, 1),
+    (deployment_and_back, 3),
+    (waiting_plan, 1),
+]
+
+
+def main(old: Path, new: Path, names: list[str]) -> int:
+    if unknown := set(names) - {habit.__name__ for habit, _ in HABITS}:
+        sys.exit(f"there is no habit {unknown.pop()}")
+    status = 0
+    for habit, size in HABITS:
+        if not names or habit.__name__ in names:
+            try:
+                with Site(size) as site:
+                    habit(Trial(site, old, new))
+                print(f"ok: {habit.__name__}, agents: {size}", flush=True)
+            except CheckError as failure:
+                print(f"FAILED: {habit.__name__}, agents: {size}: {failure}", flush=True)
+                status = 1
+    return status
+
+
+if __name__ == "__main__":
+    if len(sys.argv) < 3:
+        sys.exit(__doc__)
+    sys.exit(main(Path(sys.argv[1]).resolve(), Path(sys.argv[2]).resolve(), sys.argv[3:]))
