@@ -1,94 +1,176 @@
 //! Checks requests against their schemas.
 //!
 //! The errors have the texts of CTS: clients look for `doesn't match schema`, the name of the field and the reason.
+//! Only the keywords that our own schemas use are implemented. The tests compare them with a complete validator.
 
-use std::sync::OnceLock;
+use std::sync::LazyLock;
 
-use jsonschema::error::{TypeKind, ValidationErrorKind};
-use jsonschema::{ValidationError, Validator};
-use serde_json::{Value, json};
+use serde_json::Value;
+
+use super::error::{ApiError, ApiResult};
 
 /// The OpenAPI document.
 pub(crate) const DOCUMENT: &str = include_str!("../openapi.json");
 /// The schemas that no type of the API describes: the task of CTS, and a few more. The document includes them.
 pub(crate) const WRITTEN: &str = include_str!("../bodies/schemas.json");
 
-/// A body that is checked.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Body {
-    /// `POST /v1/tasks`.
-    TaskRequest,
+static SCHEMAS: LazyLock<Value> = LazyLock::new(|| serde_json::from_str(WRITTEN).expect("the schemas are JSON"));
+
+/// Parses the body of a request.
+pub(crate) fn parse(body: &[u8]) -> ApiResult<Value> {
+    serde_json::from_slice(body).map_err(|error| {
+        ApiError::invalid(format!("request body has an error: failed to decode request body: {error}"))
+    })
 }
 
-/// Parses a body and checks it. `Err`: all violations with their places.
-pub(crate) fn check(body: &[u8], as_: Body) -> Result<Value, String> {
-    let value: Value = serde_json::from_slice(body)
-        .map_err(|error| format!("request body has an error: failed to decode request body: {error}"))?;
-    let Body::TaskRequest = as_;
-    let Some(validator) = task_request() else { return Ok(value) };
-    let mut errors: Vec<String> = validator.iter_errors(&value).map(|error| text(&error)).collect();
-    if errors.is_empty() {
-        return Ok(value);
+/// Checks a body against the schema of this name in [`WRITTEN`]. The error has all violations with their places.
+pub(crate) fn check(body: &Value, schema: &str) -> ApiResult<()> {
+    let mut violations = Violations::default();
+    violations.find(body, named(schema), "");
+    let Violations(mut all) = violations;
+    if all.is_empty() {
+        return Ok(());
     }
-    errors.sort();
-    errors.dedup();
-    Err(format!("request body has an error: doesn't match schema: {}", errors.join("; ")))
+    all.sort();
+    Err(ApiError::invalid(format!("request body has an error: doesn't match schema: {}", all.join("; "))))
 }
 
-fn task_request() -> Option<&'static Validator> {
-    static VALIDATOR: OnceLock<Option<Validator>> = OnceLock::new();
-    VALIDATOR.get_or_init(|| compile(&serde_json::from_str(WRITTEN).ok()?, "TaskRequest").ok()).as_ref()
+fn named(name: &str) -> &'static Value {
+    SCHEMAS.get(name.trim_start_matches("#/components/schemas/")).expect("only our own code names schemas")
 }
 
-/// A validator for one of these schemas, which can refer to the others.
-fn compile(schemas: &Value, schema: &str) -> Result<Validator, String> {
-    let root = json!({
-        "$ref": format!("#/components/schemas/{schema}"),
-        "components": {"schemas": schemas},
-    });
-    jsonschema::draft202012::new(&root).map_err(|error| error.to_string())
+#[derive(Default)]
+struct Violations(Vec<String>);
+
+impl Violations {
+    /// `place` is the JSON pointer of the value.
+    fn find(&mut self, value: &Value, schema: &Value, place: &str) {
+        if let Some(reference) = schema["$ref"].as_str() {
+            return self.find(value, named(reference), place);
+        }
+        let types: Vec<&str> = texts(&schema["type"]).collect();
+        if !types.is_empty() && !types.iter().any(|name| has_type(value, name)) {
+            let article = if types[0].starts_with(['a', 'i', 'o']) { "an" } else { "a" };
+            return self.add(place, &format!("value must be {article} {}", types.join(" or ")));
+        }
+        if schema["enum"].as_array().is_some_and(|allowed| !allowed.contains(value)) {
+            self.add(place, &format!("value is not one of the allowed values {}", schema["enum"]));
+        }
+        match value {
+            Value::String(text) if schema["minLength"].as_u64() > Some(text.chars().count() as u64) => {
+                self.add(place, &format!("minimum string length is {}", schema["minLength"]));
+            }
+            Value::Number(number) if schema["minimum"].as_f64() > number.as_f64() => {
+                self.add(place, &format!("number must be at least {}", schema["minimum"]));
+            }
+            Value::Number(number) if schema["maximum"].as_f64().is_some_and(|most| number.as_f64() > Some(most)) => {
+                self.add(place, &format!("number must be at most {}", schema["maximum"]));
+            }
+            Value::Array(items) => {
+                for (index, item) in items.iter().enumerate() {
+                    self.find(item, &schema["items"], &format!("{place}/{index}"));
+                }
+            }
+            Value::Object(fields) => self.find_in_object(fields, schema, place),
+            _ => {}
+        }
+    }
+
+    fn find_in_object(&mut self, fields: &serde_json::Map<String, Value>, schema: &Value, place: &str) {
+        let below = |name: &str| format!("{place}/{}", name.replace('~', "~0").replace('/', "~1"));
+        for name in texts(&schema["required"]).filter(|name| !fields.contains_key(*name)) {
+            self.add(&below(name), &format!("property \"{name}\" is missing"));
+        }
+        let mut unsupported = Vec::new();
+        for (name, value) in fields {
+            match schema["properties"].get(name).or_else(|| schema.get("additionalProperties")) {
+                Some(Value::Bool(false)) => unsupported.push(format!("property \"{name}\" is unsupported")),
+                Some(schema) => self.find(value, schema, &below(name)),
+                None => {}
+            }
+        }
+        if !unsupported.is_empty() {
+            self.add(place, &unsupported.join(", "));
+        }
+    }
+
+    fn add(&mut self, place: &str, reason: &str) {
+        self.0.push(format!("Error at \"{place}\": {reason}"));
+    }
 }
 
-/// One violation in the words of CTS.
-fn text(error: &ValidationError<'_>) -> String {
-    let place = error.instance_path().to_string();
-    let at = |place: &str, reason: &str| format!("Error at \"{place}\": {reason}");
-    match error.kind() {
-        ValidationErrorKind::Type { kind } => {
-            let wanted = match kind {
-                TypeKind::Single(one) => one.to_string(),
-                TypeKind::Multiple(several) => several.iter().map(|t| t.to_string()).collect::<Vec<_>>().join(" or "),
-            };
-            let article = if wanted.starts_with(['a', 'i', 'o']) { "an" } else { "a" };
-            at(&place, &format!("value must be {article} {wanted}"))
-        }
-        ValidationErrorKind::Required { property } => {
-            let name = property.as_str().unwrap_or_default();
-            at(&format!("{place}/{name}"), &format!("property \"{name}\" is missing"))
-        }
-        ValidationErrorKind::AdditionalProperties { unexpected } => {
-            let names: Vec<String> =
-                unexpected.iter().map(|name| format!("property \"{name}\" is unsupported")).collect();
-            at(&place, &names.join(", "))
-        }
-        ValidationErrorKind::MinLength { limit } => at(&place, &format!("minimum string length is {limit}")),
-        _ => at(&place, &error.to_string()),
+/// The texts of a keyword that is one text or a list of them.
+fn texts(keyword: &Value) -> impl Iterator<Item = &str> {
+    keyword.as_array().map_or(std::slice::from_ref(keyword), Vec::as_slice).iter().filter_map(Value::as_str)
+}
+
+fn has_type(value: &Value, name: &str) -> bool {
+    match value {
+        Value::Null => name == "null",
+        Value::Bool(_) => name == "boolean",
+        Value::Number(number) => name == "number" || name == "integer" && !number.is_f64(),
+        Value::String(_) => name == "string",
+        Value::Array(_) => name == "array",
+        Value::Object(_) => name == "object",
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     fn refused(body: &str) -> String {
-        check(body.as_bytes(), Body::TaskRequest).unwrap_err()
+        parse(body.as_bytes()).and_then(|body| check(&body, "TaskRequest")).unwrap_err().to_string()
+    }
+
+    fn compile(schemas: &Value, name: &str) -> jsonschema::Validator {
+        let root = json!({"$ref": format!("#/components/schemas/{name}"), "components": {"schemas": schemas}});
+        jsonschema::draft202012::new(&root).unwrap()
+    }
+
+    /// Values of each type, at each place of a schema. Fails for a keyword that is not implemented.
+    fn samples(schema: &Value) -> Vec<Value> {
+        const KEYWORDS: &str = "$ref type enum minLength minimum maximum items properties required additionalProperties description default";
+        for keyword in schema.as_object().into_iter().flat_map(|fields| fields.keys()) {
+            assert!(KEYWORDS.split(' ').any(|known| known == keyword), "{keyword} is not implemented");
+        }
+        if let Some(reference) = schema["$ref"].as_str() {
+            return samples(named(reference));
+        }
+        let mut all = json!([null, true, -1, 0, 1, 1.5, 1000, "", "x", [], {}]).as_array().unwrap().clone();
+        all.extend(schema["enum"].as_array().into_iter().flatten().cloned());
+        all.extend(schema.get("items").into_iter().flat_map(samples).map(|item| json!([item])));
+        let required =
+            texts(&schema["required"]).map(|name| (name, if name == "condition" { json!({}) } else { json!("x") }));
+        let smallest: Value = required.collect();
+        let known = schema["properties"].as_object().into_iter().flatten().map(|(name, of)| (name.as_str(), of));
+        for (name, of) in known.chain(schema.get("additionalProperties").map(|of| ("other", of))) {
+            for sample in samples(of) {
+                let mut object = smallest.clone();
+                object[name] = sample;
+                all.push(object);
+            }
+        }
+        all
+    }
+
+    #[test]
+    fn a_complete_validator_accepts_the_same_bodies() {
+        let validator = compile(&SCHEMAS, "TaskRequest");
+        let (good, bad): (Vec<_>, Vec<_>) =
+            samples(named("TaskRequest")).into_iter().partition(|it| validator.is_valid(it));
+        assert!(good.len() > 100 && bad.len() > 100, "{} and {}", good.len(), bad.len());
+        assert_eq!(good.iter().find(|body| check(body, "TaskRequest").is_err()), None);
+        assert_eq!(bad.iter().find(|body| check(body, "TaskRequest").is_ok()), None);
     }
 
     #[test]
     fn every_schema_compiles_and_every_reference_leads_somewhere() {
         let document: Value = serde_json::from_str(DOCUMENT).unwrap();
         for name in document["components"]["schemas"].as_object().unwrap().keys() {
-            compile(&document["components"]["schemas"], name).unwrap();
+            compile(&document["components"]["schemas"], name);
         }
         let mut references = Vec::new();
         let mut left = vec![&document];
@@ -107,12 +189,6 @@ mod tests {
             let place = reference.strip_prefix('#').unwrap();
             assert!(document.pointer(place).is_some(), "{reference}");
         }
-    }
-
-    #[test]
-    fn a_good_task_passes() {
-        let body = r#"{"task": {"name": "x", "module": "./m", "condition": {"services": {"names": ["web"]}}}}"#;
-        check(body.as_bytes(), Body::TaskRequest).unwrap();
     }
 
     #[test]

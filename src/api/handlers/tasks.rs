@@ -5,7 +5,7 @@ use actix_web::http::StatusCode;
 use super::call::{AtLeader, Call};
 use super::error::{ApiError, ApiResult, json};
 use super::query::values;
-use super::schema::{self, Body};
+use super::schema;
 use super::{access, cancel, patch};
 use crate::access::{Need, Role, Scope};
 use crate::agent::handle::{ApiResponse, AskError, Plan, Request};
@@ -32,7 +32,8 @@ pub(crate) async fn create(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
     // Other requests share this thread, and a large task takes its time.
     let (bytes, objects) = (call.body.to_vec(), handle.objects.clone());
     let read = tokio::task::spawn_blocking(move || {
-        let body = schema::check(&bytes, Body::TaskRequest).map_err(ApiError::invalid)?;
+        let body = schema::parse(&bytes)?;
+        schema::check(&body, "TaskRequest")?;
         let spec = objects
             .read(&body["task"])
             .map_err(|text| ApiError::invalid(format!("error with task configuration: {text}")))?;
