@@ -167,7 +167,7 @@ fn task_statuses_have_the_shape_of_cts() {
     );
     assert_eq!(
         body["new"],
-        json!({"task_name": "new", "status": "unknown", "enabled": false, "providers": [], "services": [],
+        json!({"task_name": "new", "status": "unknown", "enabled": false, "providers": ["local"], "services": [],
                "events_url": ""})
     );
     let body = agent.get("/v1/status/tasks/db?include=events").json();

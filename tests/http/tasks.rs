@@ -159,3 +159,47 @@ fn bad_patches_are_refused_in_the_shapes_of_cts() {
         "'PUT' in an unsupported method. The task API currently supports the method(s): 'PATCH'"
     );
 }
+
+/// The Go package marshals a struct without JSON tags, and sends no content type.
+#[test]
+fn the_updates_of_the_clients_of_cts_are_taken() {
+    let mut agent = ApiServer::leading();
+    for (query, body, expected) in [
+        ("", r#"{"Enabled":false}"#, (false, RunMode::Later)),
+        ("?run=inspect", r#"{"Enabled":true}"#, (true, RunMode::Inspect)),
+        ("?run=NOW", r#"{"ENABLED":"1"}"#, (true, RunMode::Now)),
+    ] {
+        let (addr, length) = (agent.addr, body.len());
+        let head = format!("PATCH /v1/tasks/new{query} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n");
+        let client = std::thread::spawn(move || {
+            exchange(addr, format!("{head}Content-Length: {length}\r\n\r\n{body}").as_bytes())
+        });
+        let Message::Request(Request::SetEnabled { enabled, run, .. }, reply) = agent.asked() else { panic!("{body}") };
+        assert_eq!((enabled, run), expected);
+        reply.send(Ok(Answer::Done)).unwrap();
+        assert_eq!(client.join().unwrap().status, 200);
+    }
+    assert_eq!(get(agent.addr, "/v1/status/").json(), agent.get("/v1/status").json());
+}
+
+#[test]
+fn what_the_clients_of_cts_send_for_unset_values_is_left_out() {
+    let mut agent = ApiServer::leading();
+    let sent = json!({"task": {
+        "name": "more", "module": "./m", "terraform_version": "", "terraform_cloud_workspace": {"execution_mode": ""},
+        "condition": {
+            "services": {"cts_user_defined_meta": {"a": null, "b": "c"}},
+            "catalog_services": {"regexp": "", "node_meta": null},
+        },
+        "module_input": {"services": {"names": ["web"], "cts_user_defined_meta": null}},
+    }});
+    let client = agent.spawn("POST", "/v1/tasks?run=inspect", sent.to_string().leak());
+    let Message::Request(Request::Create { .. }, reply) = agent.asked() else { panic!("a creation") };
+    reply.send(Ok(Answer::Plan(Plan::default()))).unwrap();
+    let expected = json!({
+        "name": "more", "module": "./m",
+        "condition": {"services": {"cts_user_defined_meta": {"b": "c"}}, "catalog_services": {"regexp": ""}},
+        "module_input": {"services": {"names": ["web"]}},
+    });
+    assert_eq!(client.join().unwrap().json()["task"], expected);
+}

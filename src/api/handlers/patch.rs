@@ -1,5 +1,7 @@
 //! `PATCH /v1/tasks/{name}`: enable and disable a task.
 
+use std::collections::BTreeMap;
+
 use actix_web::http::StatusCode;
 use serde_json::Value;
 
@@ -16,7 +18,7 @@ pub(crate) async fn patch(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
     if !at.tasks.tasks.iter().any(|task| task.name == name) {
         return Err(ApiError::unknown_task(&name));
     }
-    if serde_json::from_slice::<Value>(call.body).is_ok_and(|body| !body["enabled"].is_boolean()) {
+    if serde_json::from_slice::<BTreeMap<String, bool>>(call.body).is_err() {
         tracing::warn!(task = %name, "'enabled' of a request is not a boolean and is read as {enabled}; write true or false");
     }
     let request = call.forced(Request::SetEnabled { by: call.by(), task: name.clone(), enabled, run });
@@ -60,13 +62,13 @@ fn failure(name: &str, error: AskError) -> ApiError {
     ApiError::new(status, format!("Error updating task '{name}'. {error}"))
 }
 
-/// The parameter `run`. It may occur once and must have a known value.
+/// The parameter `run`. It may occur once and must have a known value, in any case.
 pub(crate) fn run_mode(mut runs: impl Iterator<Item = String>) -> ApiResult<RunMode> {
     let Some(run) = runs.next() else { return Ok(RunMode::Later) };
     if runs.next().is_some() {
         return Err(ApiError::invalid("cannot support more than one run query parameter"));
     }
-    match run.as_str() {
+    match run.to_ascii_lowercase().as_str() {
         "" => Ok(RunMode::Later),
         "now" => Ok(RunMode::Now),
         "inspect" => Ok(RunMode::Inspect),
@@ -76,14 +78,17 @@ pub(crate) fn run_mode(mut runs: impl Iterator<Item = String>) -> ApiResult<RunM
     }
 }
 
-/// `{"enabled": bool}`, weakly typed as in CTS, and nothing else.
+/// `{"enabled": bool}`, and nothing else. As in CTS, the value is weakly typed, and the key may have capitals.
 pub(crate) fn enabled_in(body: &[u8]) -> ApiResult<bool> {
     let body: Value = serde_json::from_slice(body)
         .map_err(|error| ApiError::invalid(format!("the request's body is not valid JSON: {error}")))?;
     let Value::Object(fields) = body else {
         return Err(ApiError::invalid("the request's body must be a JSON object such as {\"enabled\": true}"));
     };
-    let mut unknown: Vec<_> = fields.keys().filter(|key| *key != "enabled").map(String::as_str).collect();
+    let known =
+        fields.get_key_value("enabled").or_else(|| fields.iter().find(|(key, _)| key.eq_ignore_ascii_case("enabled")));
+    let (known, value) = known.unzip();
+    let mut unknown: Vec<_> = fields.keys().filter(|key| Some(*key) != known).map(String::as_str).collect();
     if !unknown.is_empty() {
         unknown.sort_unstable();
         return Err(ApiError::invalid(format!(
@@ -91,7 +96,7 @@ pub(crate) fn enabled_in(body: &[u8]) -> ApiResult<bool> {
             unknown.join(", ")
         )));
     }
-    let value = fields.get("enabled").ok_or_else(|| ApiError::invalid("the request's body lacks 'enabled'"))?;
+    let value = value.ok_or_else(|| ApiError::invalid("the request's body lacks 'enabled'"))?;
     weak_bool(value).ok_or_else(|| ApiError::invalid(format!("'enabled' must be true or false, not {value}")))
 }
 
@@ -134,6 +139,7 @@ mod tests {
         check("", "not valid JSON");
         check("{", "not valid JSON");
         check("[]", "must be a JSON object");
+        check(r#"{"Enabled":false,"enabled":true}"#, "unsupported keys: Enabled");
         check("{}", "lacks 'enabled'");
         check(r#"{"enabled":"yes"}"#, "must be true or false");
         check(r#"{"enabled":null}"#, "must be true or false");

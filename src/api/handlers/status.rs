@@ -148,7 +148,7 @@ fn status_body(task: &TaskReport, events: bool) -> TaskStatus {
         task_name: task.name.to_string(),
         status: task.status.as_str().to_owned(),
         enabled: task.enabled,
-        providers: if ran { task.providers.clone() } else { Vec::new() },
+        providers: task.providers.clone(),
         services: Vec::new(),
         events_url: if ran { format!("/v1/status/tasks/{}?include=events", task.name) } else { String::new() },
         events: (events && ran).then(|| task.events.iter().map(|event| event_body(task, event)).collect()),

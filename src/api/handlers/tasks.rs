@@ -1,6 +1,7 @@
 //! `POST /v1/tasks`, and `GET` and `DELETE` of task definitions.
 
 use actix_web::http::StatusCode;
+use serde_json::Value;
 
 use super::call::{AtLeader, Call};
 use super::error::{ApiError, ApiResult, json};
@@ -32,7 +33,8 @@ pub(crate) async fn create(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
     // Other requests share this thread, and a large task takes its time.
     let (bytes, objects) = (call.body.to_vec(), handle.objects.clone());
     let read = tokio::task::spawn_blocking(move || {
-        let body = schema::parse(&bytes)?;
+        let mut body = schema::parse(&bytes)?;
+        remove_unset(&mut body);
         schema::check(&body, "TaskRequest")?;
         let spec = objects
             .read(&body["task"])
@@ -50,6 +52,28 @@ pub(crate) async fn create(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
     let (status, task) = if plan.is_some() { (StatusCode::OK, task.clone()) } else { (StatusCode::CREATED, shown) };
     let run = plan.map(|plan| TrialPlan { plan: plan.text, changes_present: plan.changes_present });
     Ok(json(status, &TaskResponse { request_id: call.id(), task: TaskObject(task), run }))
+}
+
+/// Removes what CTS's clients send for a value that is not set: `null` for a map of metadata or one of its values, and
+/// empty settings of CTS Enterprise.
+fn remove_unset(body: &mut Value) {
+    for block in ["/task/condition/services", "/task/condition/catalog_services", "/task/module_input/services"] {
+        let Some(Value::Object(block)) = body.pointer_mut(block) else { continue };
+        for key in ["cts_user_defined_meta", "node_meta"] {
+            match block.get_mut(key) {
+                Some(Value::Null) => drop(block.shift_remove(key)),
+                Some(Value::Object(map)) if key == "cts_user_defined_meta" => map.retain(|_, value| !value.is_null()),
+                _ => {}
+            }
+        }
+    }
+    if let Some(Value::Object(task)) = body.get_mut("task") {
+        task.retain(|key, value| match (key.as_str(), &*value) {
+            ("terraform_version", version) => version != "",
+            ("terraform_cloud_workspace", Value::Object(settings)) => settings.values().any(|setting| setting != ""),
+            _ => true,
+        });
+    }
 }
 
 /// `DELETE /v1/tasks/{name}`.

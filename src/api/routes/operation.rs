@@ -109,7 +109,7 @@ impl Operation {
 fn without_allowed_slash<'a>(method: &str, path: &'a str) -> &'a str {
     let is_allowed = match path {
         "/v1/tasks/" | "/v1/status/tasks/" => method != "POST",
-        "/v1/cluster/state/" => method == "GET",
+        "/v1/status/" | "/v1/cluster/state/" => method == "GET",
         _ => false,
     };
     if is_allowed { path.trim_end_matches('/') } else { path }
