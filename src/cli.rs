@@ -22,6 +22,7 @@ mod drain;
 mod file_argument;
 mod keygen;
 mod keyring;
+mod leader_wait;
 mod leaders;
 mod leave;
 mod list_args;

@@ -2,6 +2,7 @@
 //! agent, as in CTS. Flags have priority over variables, and `QUORATE_*` over `CTS_*`.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use clap::Args;
 
@@ -10,9 +11,13 @@ use super::env;
 use super::output::print_stderr;
 use super::tls::Trust;
 use super::token_source::Token;
+use crate::task::duration;
 
 /// The default address of an agent.
 pub(super) const DEFAULT: &str = "http://localhost:8558";
+
+/// The default wait for a leader. It covers the end of a lease and an election.
+const LEADER_WAIT: Duration = Duration::from_secs(15);
 
 /// The heading of these flags in the help, where they follow the command's own.
 const HEADING: &str = "Connection options";
@@ -44,6 +49,9 @@ pub(super) struct Address {
     /// File with the token [env: QUORATE_TOKEN (the token itself), QUORATE_TOKEN_FILE]
     #[arg(long, value_name = "FILE", help_heading = HEADING)]
     token_file: Option<PathBuf>,
+    /// How long a command that needs a leader waits for one [default: 15s] [env: QUORATE_LEADER_WAIT]
+    #[arg(long, value_name = "DURATION", help_heading = HEADING)]
+    leader_wait: Option<String>,
 }
 
 impl Address {
@@ -66,6 +74,15 @@ impl Address {
     /// The same flags, but with an agent on a Unix socket.
     pub(super) fn at_socket(&self, path: &Path) -> Self {
         Self { http_addr: Some(format!("unix://{}", path.display())), port: None, ..self.clone() }
+    }
+
+    /// How long to wait for a leader.
+    pub(super) fn leader_wait(&self) -> Result<Duration, ClientError> {
+        let Some(text) = self.leader_wait.clone().or_else(|| env::read("QUORATE_LEADER_WAIT")) else {
+            return Ok(LEADER_WAIT);
+        };
+        let wrong = |why| format!("-leader-wait (QUORATE_LEADER_WAIT) {text:?} {why}: write it as 30s, or 0s");
+        duration::parse(&text).map_err(|why| ClientError::Setting(wrong(why)))
     }
 
     /// The token to send, if there is one.

@@ -13,6 +13,7 @@ use tokio::runtime::Runtime;
 use super::address::Address;
 use super::client_error::ClientError;
 use super::color::{clean, clean_lines};
+use super::leader_wait::LeaderWait;
 use super::token_source::Token;
 use crate::api::Endpoint;
 use crate::api::bodies::Failure;
@@ -37,6 +38,7 @@ pub(super) struct Client {
     has_client_certificate: bool,
     token: Option<Token>,
     request_timeout: Option<Duration>,
+    leader_wait: LeaderWait,
 }
 
 impl Client {
@@ -53,6 +55,11 @@ impl Client {
     /// A client for commands that move a state, which may be large.
     pub(super) fn for_states(address: &Address) -> Result<Self, ClientError> {
         Self::with(address, Some(Duration::from_mins(10)))
+    }
+
+    /// A client for commands that also show a cluster without a leader.
+    pub(super) fn without_leader_wait(address: &Address) -> Result<Self, ClientError> {
+        Ok(Self { leader_wait: LeaderWait::new(Duration::ZERO), ..Self::new(address)? })
     }
 
     fn with(address: &Address, request_timeout: Option<Duration>) -> Result<Self, ClientError> {
@@ -87,6 +94,7 @@ impl Client {
             has_client_certificate,
             token,
             request_timeout,
+            leader_wait: LeaderWait::new(address.leader_wait()?),
         })
     }
 
@@ -115,21 +123,13 @@ impl Client {
         mut take: impl FnMut(&[u8]) -> std::io::Result<()>,
     ) -> Result<std::io::Result<()>, ClientError> {
         // Without a timeout, because a run may print nothing for hours.
-        let request = self.plain(endpoint);
-        let outcome = self.runtime.block_on(async {
-            let mut response = request.send().await.map_err(Some)?;
-            if !response.status().is_success() {
-                return Ok(Err((response.status(), body(&mut response).await?)));
+        let mut response = self.open(self.plain(endpoint))?;
+        while let Some(chunk) = self.runtime.block_on(response.chunk()).map_err(|error| self.unreachable(&error))? {
+            if let Err(error) = take(&chunk) {
+                return Ok(Err(error));
             }
-            while let Some(chunk) = response.chunk().await.map_err(Some)? {
-                if let Err(error) = take(&chunk) {
-                    return Ok(Ok(Err(error)));
-                }
-            }
-            Ok(Ok(Ok(())))
-        });
-        let answered = outcome.map_err(|error| self.no_answer(error))?;
-        answered.map_err(|(status, body)| self.refusal(status, &body))
+        }
+        Ok(Ok(()))
     }
 
     /// Returns the answer unparsed, for Terraform states.
@@ -200,8 +200,26 @@ impl Client {
     }
 
     fn read(&self, request: RequestBuilder) -> Result<Vec<u8>, ClientError> {
-        let (status, body) = self.runtime.block_on(whole(request)).map_err(|error| self.no_answer(error))?;
-        if status.is_success() { Ok(body) } else { Err(self.refusal(status, &body)) }
+        self.runtime.block_on(body(&mut self.open(request)?)).map_err(|error| self.no_answer(error))
+    }
+
+    /// Sends a request until a leader takes it or the wait is over. Returns a successful answer, before its body.
+    fn open(&self, mut request: RequestBuilder) -> Result<reqwest::Response, ClientError> {
+        loop {
+            let copy = request.try_clone();
+            // `send` starts its timer at once, which needs the runtime.
+            let mut response =
+                self.runtime.block_on(async { request.send().await }).map_err(|error| self.unreachable(&error))?;
+            if response.status().is_success() {
+                if !response.headers().contains_key("x-quorate-stale") {
+                    self.leader_wait.end();
+                }
+                return Ok(response);
+            }
+            let body = self.runtime.block_on(body(&mut response)).map_err(|error| self.no_answer(error))?;
+            let refusal = self.refusal(response.status(), &body);
+            request = copy.filter(|_| self.leader_wait.retries(&refusal)).ok_or(refusal)?;
+        }
     }
 
     /// `None`: the answer is too large.

@@ -28,7 +28,7 @@ pub(super) struct LeadersArgs {
 }
 
 pub(super) fn run(args: &LeadersArgs) -> Result<(), Failure> {
-    let client = Client::new(&args.address)?;
+    let client = Client::without_leader_wait(&args.address)?;
     let cluster: Cluster = client.fetch(GET_CLUSTER.with("full", true))?;
     let (mut leaders, stored) =
         cluster.details.map_or_else(Default::default, |details| (details.leaderships, details.leaderships_kept));

@@ -29,7 +29,7 @@ pub(super) struct MembersArgs {
 }
 
 pub(super) fn run(args: &MembersArgs) -> Result<(), Failure> {
-    let client = Client::new(&args.address)?;
+    let client = Client::without_leader_wait(&args.address)?;
     let color = Color::detect();
     if args.watch {
         return watch(!args.json, |index| fetch(&client, args, color, index));

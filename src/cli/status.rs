@@ -57,7 +57,7 @@ pub(super) struct StatusArgs {
 }
 
 pub(super) fn run(args: &StatusArgs) -> Result<(), Failure> {
-    let client = Client::new(&args.address)?;
+    let client = Client::without_leader_wait(&args.address)?;
     let color = Color::detect();
     if args.watch {
         return watch(!args.json, |index| fetch(&client, args, color, index));

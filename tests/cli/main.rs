@@ -233,6 +233,24 @@ fn a_refusal_is_reported_in_the_words_of_cts() {
 }
 
 #[test]
+fn a_command_waits_for_a_leader_but_never_repeats_what_may_have_happened() {
+    let refusal = |message: &str| (503, json!({"error": {"message": message}}));
+    let refusals = Mutex::new(0..2);
+    let agent = FakeApi::start(move |request| match request.path.as_str() {
+        "/v1/tasks/lost" => refusal("the leader a1 was lost before it answered"),
+        "/v1/tasks/web" if refusals.lock().unwrap().next().is_none() => (200, json!({})),
+        _ => refusal("no agent leads at the moment: an election is under way"),
+    });
+    let out = agent.run(&["task", "disable", "web"]);
+    let waits = "==> Waiting up to 15s for a leader: no agent leads at the moment: an election is under way\n";
+    assert_eq!((code(&out), stderr(&out).as_str(), agent.seen().len()), (0, waits, 3));
+    assert_eq!((code(&agent.run(&["task", "disable", "lost"])), agent.seen().len()), (11, 4));
+    assert_eq!((code(&agent.run(&["resume", "-leader-wait=0s"])), agent.seen().len()), (11, 5));
+    let out = agent.run(&["resume", "-leader-wait=100ms"]);
+    assert!(code(&out) == 11 && stderr(&out).contains("up to 100ms") && stderr(&out).contains("503"), "{out:?}");
+}
+
+#[test]
 fn an_unknown_task_is_an_error() {
     let agent = FakeApi::start(answers);
     let out = agent.run(&["task", "show", "nope"]);

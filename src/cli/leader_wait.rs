@@ -1,0 +1,51 @@
+//! Decides whether a request that found no leader is sent again.
+
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use reqwest::StatusCode;
+
+use super::client_error::ClientError;
+use super::output::print_stderr;
+use crate::clock;
+use crate::task::duration;
+
+/// Agents of all releases use these words if a request has done nothing for lack of a leader. After another 503,
+/// such as that for a leader that was lost, the request may have taken effect.
+const NO_LEADER: &str = "no agent leads at the moment";
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+
+/// One wait for all requests of a command, so that a command with 200 requests does not wait 200 times.
+#[derive(Debug)]
+pub(super) struct LeaderWait {
+    limit: Duration,
+    /// When the present wait began.
+    since: Mutex<Option<Duration>>,
+}
+
+impl LeaderWait {
+    pub(super) fn new(limit: Duration) -> Self {
+        Self { limit, since: Mutex::new(None) }
+    }
+
+    /// Whether to repeat the request that got this error. If so, this returns after a pause.
+    pub(super) fn retries(&self, error: &ClientError) -> bool {
+        let ClientError::Refusal { status: StatusCode::SERVICE_UNAVAILABLE, message, .. } = error else { return false };
+        if self.limit.is_zero() || !message.contains(NO_LEADER) {
+            return false;
+        }
+        let now = clock::now().mono;
+        let since = *self.since.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert_with(|| {
+            print_stderr(&format!("==> Waiting up to {} for a leader: {message}", duration::show(self.limit)));
+            now
+        });
+        let left = self.limit.saturating_sub(now.saturating_sub(since));
+        std::thread::sleep(left.min(RETRY_PAUSE));
+        !left.is_zero()
+    }
+
+    /// A leader has answered, so the next loss of it gets the whole wait again.
+    pub(super) fn end(&self) {
+        *self.since.lock().unwrap_or_else(PoisonError::into_inner) = None;
+    }
+}
