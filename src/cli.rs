@@ -20,6 +20,7 @@ mod config_args;
 mod confirm;
 mod drain;
 mod file_argument;
+mod interrupt;
 mod keygen;
 mod keyring;
 mod leader_wait;

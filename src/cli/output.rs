@@ -8,7 +8,8 @@ use super::program::Program;
 use crate::plain_text;
 
 /// The error of a command.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{text}")]
 pub(super) struct Failure {
     pub(super) exit: Exit,
     /// The message; nothing is printed if it is empty.

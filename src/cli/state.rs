@@ -144,11 +144,14 @@ fn list(args: &ListArgs) -> Result<(), Failure> {
 fn history(args: &HistoryArgs) -> Result<(), Failure> {
     let client = Client::new(&args.address)?;
     let value = client.call(GET_STATE_HISTORY.of(&args.task))?;
+    let TaskState { state, .. } = client.typed(&value)?;
+    if state.versions.is_empty() && state.errored.is_empty() && super::task::current(&client, &args.task)?.is_none() {
+        return Err(Failure::new(format!("there is no task or state with the name '{}'", clean(&args.task))));
+    }
     if args.json {
         return print_stdout(&pretty(&value));
     }
-    let state: TaskState = client.typed(&value)?;
-    print_stdout(&render_history(&state.state, clock::wall().fixed_offset(), Color::detect()))
+    print_stdout(&render_history(&state, clock::wall().fixed_offset(), Color::detect()))
 }
 
 fn pull(args: &PullArgs) -> Result<(), Failure> {
@@ -192,10 +195,12 @@ fn read(file: &Path) -> Result<Vec<u8>, String> {
 fn restore(args: &RestoreArgs) -> Result<(), Failure> {
     let client = Client::for_states(&args.address)?;
     let (task, version) = (clean(&args.task), args.version);
-    client
-        .call(RESTORE_STATE.of(&args.task).with("version", version))
-        .map_err(|error| Failure::new(format!("unable to restore the state of '{task}'\n{error}")))?;
-    print_stdout(&format!("==> version {version} of the state of '{task}' is the current one again\n"))
+    let failed = |error| Failure::new(format!("unable to restore the state of '{task}'\n{error}"));
+    let before: TaskState = client.fetch(GET_STATE_HISTORY.of(&args.task)).map_err(failed)?;
+    client.call(RESTORE_STATE.of(&args.task).with("version", version)).map_err(failed)?;
+    print_stdout(&format!("==> version {version} of the state of '{task}' is the current one again\n"))?;
+    let Some(former) = before.state.current.filter(|former| *former != version) else { return Ok(()) };
+    print_stdout(&format!("    To undo this, run:\n    quorate state restore -version {former} {task}\n"))
 }
 
 fn dismiss(args: &DismissArgs) -> Result<(), Failure> {

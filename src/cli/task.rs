@@ -1,9 +1,11 @@
 //! `quorate task ...`: this file has `list` and `show`; the files below it have the other commands.
 
 mod approve;
+mod batch;
 mod cancel;
 mod change;
 mod create;
+mod follow;
 mod hidden;
 mod inputs;
 mod logs;
@@ -19,6 +21,7 @@ use chrono::{DateTime, FixedOffset};
 use clap::{Args, Subcommand};
 use serde_json::Value;
 
+pub(super) use self::follow::current;
 use super::address::Address;
 use super::client::Client;
 use super::color::{Color, Style, clean};
@@ -154,7 +157,7 @@ fn show(args: &ShowArgs) -> Result<(), Failure> {
     let mut value = client.call(GET_CLUSTER_TASKS.with("task", name))?;
     let tasks: ClusterTasksBody = client.typed(&value)?;
     let Some(position) = tasks.tasks.iter().position(|task| task.name == name) else {
-        return Err(Failure::new(format!("a task with name '{}' does not exist", clean(name))));
+        return Err(names::unknown(name));
     };
     let current_inputs = args.inputs.then(|| inputs::ask(&client, name)).transpose()?;
     if args.json {

@@ -10,6 +10,7 @@ mod commands_tls;
 mod files;
 mod input;
 mod large;
+mod many_tasks;
 mod process;
 mod restart;
 mod socket;

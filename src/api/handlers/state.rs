@@ -9,7 +9,9 @@ use super::refusal::at_leader;
 use crate::access::{Role, ScopedRoles};
 use crate::agent::handle::{ApiResponse, TasksSnapshot};
 use crate::api::bodies::{RequestId, StatePushed, States, TaskState};
+use crate::coordinator;
 use crate::state::{Caller, Request, StateAnswer, StateCall, StateService};
+use crate::task::TaskName;
 
 /// How many similar names a warning lists.
 const SIMILAR_MAX: usize = 5;
@@ -58,12 +60,34 @@ pub(crate) async fn as_leader(at: &AtLeader<'_>, call: &Call<'_>, read: Reader) 
         return Err(ApiError::new(StatusCode::NOT_IMPLEMENTED, "this agent stores no Terraform state"));
     };
     let asked = parse(call, read)?;
+    if matches!(asked.request, Request::Dismiss) {
+        check_known(at, &**service, &asked.task).await?;
+    }
     let warning = unknown_task(&asked, at.tasks, at.roles);
     let response = answer(&service.forwardable(), call, asked, at.roles).await?;
     if warning.is_none() {
         return Ok(response);
     }
     Ok(json(StatusCode::OK, &StatePushed { request_id: call.id(), warning }))
+}
+
+/// Refuses a name that has no task, no state and no hold. States and holds outlive their task.
+async fn check_known(at: &AtLeader<'_>, service: &dyn StateService, task: &TaskName) -> ApiResult<()> {
+    if at.tasks.specs.iter().any(|spec| spec.name == *task) {
+        return Ok(());
+    }
+    let shown =
+        service.handle(StateCall { task: task.clone(), caller: Caller::Operator, request: Request::Show }).await;
+    let is_empty = match shown {
+        StateAnswer::Shown(state) => state.versions.is_empty() && state.errored.is_empty() && state.lock.is_none(),
+        other => matches!(other, StateAnswer::Nothing | StateAnswer::Unavailable(_)),
+    };
+    let held = coordinator::Request::ChangeHolds { task: task.clone(), changes: Vec::new() };
+    if !is_empty || at.handle.ask::<Option<String>>(held).await?.is_some() {
+        return Ok(());
+    }
+    let near = suggestion(task, at.tasks, at.roles);
+    Err(ApiError::not_found(format!("there is no task, state or hold with the name '{task}'{near}")))
 }
 
 /// The request of an operator.
@@ -92,10 +116,14 @@ fn unknown_task(asked: &StateCall, tasks: &TasksSnapshot, roles: &ScopedRoles) -
     if !matches!(asked.request, Request::Push { .. }) || tasks.specs.iter().any(|spec| spec.name == *name) {
         return None;
     }
+    Some(format!("the state is stored, but there is no task '{name}'{}", suggestion(name, tasks, roles)))
+}
+
+/// The end of a message about an unknown name; empty if no task has a similar one.
+fn suggestion(name: &str, tasks: &TasksSnapshot, roles: &ScopedRoles) -> String {
     let known = tasks.specs.iter().map(|spec| spec.name.as_str()).filter(|task| roles.allow_task(Role::Read, task));
     let near = similar(name, known);
-    let near = if near.is_empty() { String::new() } else { format!("; similar names: {}", near.join(", ")) };
-    Some(format!("the state is stored, but there is no task '{name}'{near}"))
+    if near.is_empty() { String::new() } else { format!("; similar names: {}", near.join(", ")) }
 }
 
 /// The names that were probably meant, the most similar first: a third of the letters differ, or one contains the other.

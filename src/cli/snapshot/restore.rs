@@ -82,7 +82,7 @@ pub(super) fn run(args: &RestoreArgs) -> Result<(), Failure> {
     }
     print_stdout(&format!(
         "==> restored the snapshot of {time}; the cluster is paused, and its epoch is {epoch}\n    \
-         The states lack what was applied after that time: check each plan with `quorate task inspect NAME`.\n    \
+         The states lack what was applied after that time: check all plans with `quorate task inspect '*'`.\n    \
          Tokens that were revoked after it may be valid again: check `quorate token list`.\n    \
          Then run `quorate resume`.\n"
     ))

@@ -74,7 +74,7 @@ fn decide(args: &DecideArgs, endpoint: Endpoint, what: &str, doing: &str) -> Res
     if let Some(wanted) = args.plan.as_ref().filter(|wanted| *wanted != id) {
         return Err(failed(format!("the waiting plan is {}, not {}", clean(id), clean(wanted))));
     }
-    if what == "approve" && super::run::current(&client, name)?.is_some_and(|task| !task.enabled) {
+    if what == "approve" && super::current(&client, name)?.is_some_and(|task| !task.enabled) {
         return Err(failed(format!("task '{shown}' is disabled, enable it to run it: quorate task enable {shown}")));
     }
     print_stdout(&text(&plan, Color::detect()))?;

@@ -9,9 +9,11 @@ use super::super::client::Client;
 use super::super::client_error::ClientError;
 use super::super::color::clean;
 use super::super::confirm::{Approval, indented};
+use super::super::interrupt::during_run;
 use super::super::output::{Failure, print_stdout};
 use super::super::pause::Force;
-use super::names::one_name;
+use super::batch::{Batch, Done, has_changes};
+use super::names::{has_pattern, one_name};
 use crate::api::endpoints::{DELETE_TASK, UPDATE_TASK};
 
 /// Flags of `task disable`.
@@ -22,7 +24,9 @@ pub(in super::super) struct DisableArgs {
     /// Also end the current run
     #[arg(long)]
     cancel: bool,
-    /// Name of the task
+    #[command(flatten)]
+    approval: Approval,
+    /// Name of the task, or patterns such as 'web-*'
     #[arg(value_name = "TASK NAME")]
     names: Vec<String>,
 }
@@ -51,7 +55,7 @@ pub(in super::super) struct ApproveArgs {
     address: Address,
     #[command(flatten)]
     approval: Approval,
-    /// Name of the task
+    /// Name of the task, or patterns such as 'web-*'
     #[arg(value_name = "TASK NAME")]
     names: Vec<String>,
 }
@@ -70,13 +74,14 @@ struct Inspection {
 
 /// Shows the plan, asks, and runs it; without changes, neither asks nor runs.
 pub(super) fn enable(args: &ApproveArgs) -> Result<(), Failure> {
+    if has_pattern(&args.names) {
+        return enable_all(args);
+    }
     let name = one_name(&args.names, "enable")?;
     let client = Client::without_timeout(&args.address)?;
     let shown = clean(name);
     let failed = |what: &str, error: &ClientError| Failure::new(format!("unable to {what} '{shown}'\n{error}"));
-    let patch = |run: Option<&str>| {
-        client.send(args.force.on(UPDATE_TASK.of(name).with_some("run", run)), &json!({"enabled": true}))
-    };
+    let patch = |run| send_enable(&client, args, name, run);
     print_stdout(&format!("==> Inspecting what enabling '{shown}' would change...\n\n"))?;
     let inspected = patch(Some("inspect")).and_then(|value| client.typed::<Inspected>(&value));
     let Inspection { changes_present, plan } = inspected.map_err(|error| failed("generate plan for", &error))?.inspect;
@@ -100,14 +105,60 @@ pub(super) fn enable(args: &ApproveArgs) -> Result<(), Failure> {
     print_stdout(&format!("==> '{shown}' enable complete!\n"))
 }
 
+/// Shows all plans, asks once, and runs the tasks whose plans have changes.
+fn enable_all(args: &ApproveArgs) -> Result<(), Failure> {
+    let client = Client::without_timeout(&args.address)?;
+    let mut batch =
+        Batch::select(&client, &args.names, "enable", false, |task| task.enabled.then_some("enabled already"))?;
+    batch.each(|name, _| Ok(Done::inspected(send_enable(&client, args, name, Some("inspect"))?["inspect"].clone())))?;
+    let changes = batch.summarize_plans()?;
+    if !batch.is_approved(&args.approval, if changes { " and perform the actions described above" } else { "" })? {
+        return Ok(());
+    }
+    let may_run = changes && !args.force.run_must_wait(&client)?;
+    batch.each(|name, plan| {
+        let (run, summary) =
+            if may_run && has_changes(plan) { (Some("now"), "enabled and run") } else { (None, "enabled") };
+        Ok(Done::new(summary, send_enable(&client, args, name, run)?))
+    })?;
+    batch.finish("enabled")
+}
+
+fn send_enable(client: &Client, args: &ApproveArgs, name: &str, run: Option<&str>) -> Result<Value, ClientError> {
+    let endpoint = args.force.on(UPDATE_TASK.of(name).with_some("run", run));
+    during_run(name, || client.send(endpoint, &json!({"enabled": true})))
+}
+
 pub(super) fn disable(args: &DisableArgs) -> Result<(), Failure> {
+    if has_pattern(&args.names) {
+        return disable_all(args);
+    }
     let name = one_name(&args.names, "disable")?;
     let client = Client::new(&args.address)?;
     let shown = clean(name);
-    let answer = client
-        .send(UPDATE_TASK.of(name).flag("cancel", args.cancel), &json!({"enabled": false}))
+    let answer = send_disable(&client, args, name)
         .map_err(|error| Failure::new(format!("unable to disable '{shown}'\n{error}")))?;
     print_stdout(&format!("==> '{shown}' disable complete!\n{}", runs(&answer, name)))
+}
+
+fn disable_all(args: &DisableArgs) -> Result<(), Failure> {
+    let client = Client::new(&args.address)?;
+    // A disabled task may still have a run to cancel.
+    let mut batch = Batch::select(&client, &args.names, "disable", false, |task| {
+        (!task.enabled && !args.cancel).then_some("disabled already")
+    })?;
+    if !batch.is_approved(&args.approval, if args.cancel { " and cancel their runs" } else { "" })? {
+        return Ok(());
+    }
+    batch.each(|name, _| {
+        let answer = send_disable(&client, args, name)?;
+        Ok(Done { summary: "disabled", details: runs(&answer, name), answer })
+    })?;
+    batch.finish("disabled")
+}
+
+fn send_disable(client: &Client, args: &DisableArgs, name: &str) -> Result<Value, ClientError> {
+    client.send(UPDATE_TASK.of(name).flag("cancel", args.cancel), &json!({"enabled": false}))
 }
 
 /// The text about the current or cancelled run in an answer.

@@ -13,6 +13,7 @@ use super::super::color::clean;
 use super::super::confirm::{Approval, indented};
 use super::super::env::Environment;
 use super::super::exit::Exit;
+use super::super::interrupt::during_run;
 use super::super::output::{Failure, pretty, print_stderr, print_stdout};
 use super::super::pause::Force;
 use crate::api::endpoints::CREATE_TASK;
@@ -78,7 +79,7 @@ pub(super) fn create(args: &CreateArgs) -> Result<(), Failure> {
     let failed =
         |what: &str, error: &ClientError| Failure::new(format!("unable to {what} '{shown}'\n{}", error.with_reason()));
     print_stdout(&format!("==> Inspecting what creating task '{shown}' would change...\n\n"))?;
-    let answer = client.send(CREATE_TASK.with("run", "inspect"), &request);
+    let answer = during_run(&name, || client.send(CREATE_TASK.with("run", "inspect"), &request));
     let inspected: Inspected =
         answer.and_then(|value| client.typed(&value)).map_err(|error| failed("generate plan for", &error))?;
     print_stdout(&format!(
@@ -105,7 +106,9 @@ pub(super) fn create(args: &CreateArgs) -> Result<(), Failure> {
     } else {
         format!("==> Creating task '{shown}'...\n\n")
     })?;
-    let answer = client.send(args.force.on(if waits { CREATE_TASK } else { CREATE_TASK.with("run", "now") }), &request);
+    let answer = during_run(&name, || {
+        client.send(args.force.on(if waits { CREATE_TASK } else { CREATE_TASK.with("run", "now") }), &request)
+    });
     let created: Created = answer.and_then(|value| client.typed(&value)).map_err(|error| failed("create", &error))?;
     print_stdout(&format!("==> Task '{shown}' created\n    Request ID: '{}'\n", clean(&created.request_id)))
 }

@@ -1,5 +1,6 @@
 //! `quorate task terraform`, `inspect` and `destroy`: Terraform on a task, at a person's command.
 
+use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use clap::Args;
@@ -11,10 +12,12 @@ use super::super::client_error::ClientError;
 use super::super::color::clean;
 use super::super::confirm::{Approval, indented};
 use super::super::exit::Exit;
+use super::super::interrupt::during_run;
 use super::super::output::{Failure, pretty, print_stderr, print_stdout};
 use super::super::pause::Force;
-use super::names::one_name;
-use super::run::current;
+use super::batch::{Batch, Done};
+use super::current;
+use super::names::{has_pattern, one_name};
 use crate::api::bodies::{DestroyResult, InspectResult, TerraformResult};
 use crate::api::endpoints::{DESTROY_TASK, INSPECT_TASK, RUN_TERRAFORM};
 
@@ -45,7 +48,9 @@ pub(in super::super) struct InspectArgs {
     /// Print JSON
     #[arg(long)]
     json: bool,
-    /// Name of the task
+    #[command(flatten)]
+    approval: Approval,
+    /// Name of the task, or patterns such as 'web-*'
     #[arg(value_name = "TASK NAME")]
     names: Vec<String>,
 }
@@ -79,8 +84,7 @@ pub(super) fn terraform(args: &TerraformArgs) -> Result<(), Failure> {
     let name = one_name(&args.names, "terraform")?;
     let client = Client::without_timeout(&args.address)?;
     wait_briefly(&client, name);
-    let value = client
-        .send(RUN_TERRAFORM.of(name), &json!({"args": args.words}))
+    let value = during_run(name, || client.send(RUN_TERRAFORM.of(name), &json!({"args": args.words})))
         .map_err(|error| failed("run Terraform on", name, &error))?;
     let result: TerraformResult = client.typed(&value)?;
     print_stdout(&if args.json { pretty(&value) } else { result.stdout })?;
@@ -94,10 +98,13 @@ pub(super) fn terraform(args: &TerraformArgs) -> Result<(), Failure> {
 }
 
 pub(super) fn inspect(args: &InspectArgs) -> Result<(), Failure> {
+    if has_pattern(&args.names) {
+        return inspect_all(args);
+    }
     let name = one_name(&args.names, "inspect")?;
     let client = Client::without_timeout(&args.address)?;
     wait_briefly(&client, name);
-    let value = client.call(INSPECT_TASK.of(name)).map_err(|it| failed("inspect", name, &it))?;
+    let value = during_run(name, || client.call(INSPECT_TASK.of(name))).map_err(|it| failed("inspect", name, &it))?;
     if args.json {
         return print_stdout(&pretty(&value));
     }
@@ -106,13 +113,28 @@ pub(super) fn inspect(args: &InspectArgs) -> Result<(), Failure> {
     print_stdout(&format!("{}\n==> A run of '{}' {would}.\n", indented(&plan), clean(name)))
 }
 
+/// Many plans put load on the devices, so a person is asked first. They change nothing, so a script is not.
+fn inspect_all(args: &InspectArgs) -> Result<(), Failure> {
+    let client = Client::without_timeout(&args.address)?;
+    let mut batch = Batch::select(&client, &args.names, "inspect", args.json, |_| None)?;
+    if std::io::stdin().is_terminal() && !batch.is_approved(&args.approval, "")? {
+        return Ok(());
+    }
+    batch.each(|name, _| {
+        wait_briefly(&client, name);
+        Ok(Done::inspected(during_run(name, || client.call(INSPECT_TASK.of(name)))?))
+    })?;
+    batch.summarize_plans()?;
+    batch.finish("inspected")
+}
+
 /// Shows the plan, asks, and destroys exactly the resources of that plan.
 pub(super) fn destroy(args: &DestroyArgs) -> Result<(), Failure> {
     let name = one_name(&args.names, "destroy")?;
     let client = Client::without_timeout(&args.address)?;
     let shown = clean(name);
     wait_briefly(&client, name);
-    let planned = client.fetch::<DestroyResult>(DESTROY_TASK.of(name).with("run", "inspect"));
+    let planned = during_run(name, || client.fetch::<DestroyResult>(DESTROY_TASK.of(name).with("run", "inspect")));
     let planned = planned.map_err(|error| failed("plan the destruction of", name, &error))?;
     let afterwards = if args.delete { "deleted" } else { "disabled" };
     let count = planned.resources.len();
@@ -126,8 +148,9 @@ pub(super) fn destroy(args: &DestroyArgs) -> Result<(), Failure> {
         return Ok(());
     }
     wait_briefly(&client, name);
-    let value =
-        client.call(args.force.on(DESTROY_TASK.of(name).with("plan", &planned.plan).flag("delete", args.delete)));
+    let value = during_run(name, || {
+        client.call(args.force.on(DESTROY_TASK.of(name).with("plan", &planned.plan).flag("delete", args.delete)))
+    });
     let value = value.map_err(|error| failed("destroy", name, &error))?;
     if args.json {
         return print_stdout(&pretty(&value));

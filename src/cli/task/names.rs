@@ -1,7 +1,10 @@
-//! Names of tasks on the command line.
+//! Names and patterns of tasks on the command line.
 
+use super::super::color::clean;
 use super::super::exit::Exit;
 use super::super::output::Failure;
+use crate::access::matches;
+use crate::api::bodies::ClusterTaskBody;
 
 /// Exactly one name. Otherwise the error is in CTS's words.
 pub(super) fn one_name<'a>(names: &'a [String], command: &str) -> Result<&'a str, Failure> {
@@ -23,4 +26,33 @@ pub(super) fn one_name<'a>(names: &'a [String], command: &str) -> Result<&'a str
         return Err(Failure::with(Exit::Missing, text));
     };
     Ok(name)
+}
+
+/// Whether an argument has `*` or `?`, which no name has.
+fn is_pattern(argument: &str) -> bool {
+    argument.contains(['*', '?'])
+}
+
+/// Whether the arguments select tasks by a pattern.
+pub(super) fn has_pattern(arguments: &[String]) -> bool {
+    arguments.iter().any(|argument| is_pattern(argument))
+}
+
+/// Keeps the tasks that one of these names and patterns selects; without any, all. Each must select a task.
+pub(super) fn select(tasks: &mut Vec<ClusterTaskBody>, arguments: &[String]) -> Result<(), Failure> {
+    if let Some(unused) = arguments.iter().find(|it| !tasks.iter().any(|task| matches(it, &task.name))) {
+        return Err(unknown(unused));
+    }
+    tasks.retain(|task| arguments.is_empty() || arguments.iter().any(|it| matches(it, &task.name)));
+    Ok(())
+}
+
+/// The error for a name or pattern that selects no task.
+pub(super) fn unknown(argument: &str) -> Failure {
+    let shown = clean(argument);
+    Failure::new(if is_pattern(argument) {
+        format!("no task matches '{shown}'")
+    } else {
+        format!("a task with name '{shown}' does not exist")
+    })
 }

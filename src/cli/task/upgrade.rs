@@ -12,6 +12,7 @@ use super::super::client::Client;
 use super::super::client_error::ClientError;
 use super::super::color::{clean, clean_lines};
 use super::super::confirm::{Approval, indented};
+use super::super::interrupt::during_run;
 use super::super::output::{Failure, pretty, print_stdout};
 use super::super::pause::Force;
 use super::names::one_name;
@@ -90,7 +91,7 @@ fn post_when_free(client: &Client, name: &str, endpoint: &Endpoint) -> Result<Va
         while is_busy() {
             std::thread::sleep(POLL_INTERVAL);
         }
-        let answer = client.call(endpoint.clone());
+        let answer = during_run(name, || client.call(endpoint.clone()));
         if !matches!(&answer, Err(ClientError::Refusal { status: StatusCode::CONFLICT, .. })) || !is_busy() {
             return answer;
         }

@@ -1,0 +1,83 @@
+//! Ctrl-C ends a command, but not the run that it has started on an agent. This says so before the command ends.
+
+use std::collections::BTreeSet;
+use std::io::{self, Read as _};
+use std::os::unix::net::UnixStream;
+use std::sync::{Mutex, MutexGuard, Once, PoisonError};
+
+use signal_hook::consts::SIGINT;
+use signal_hook::low_level::{emulate_default_handler, pipe};
+
+use super::color::clean;
+use super::output::print_stderr;
+
+/// The most tasks that the message names.
+const NAMED_MAX: usize = 10;
+
+/// While this exists, Ctrl-C says that the run of its task goes on, and how to cancel it.
+#[must_use]
+#[derive(Debug)]
+pub(super) struct StartedRun(String);
+
+impl StartedRun {
+    pub(super) fn of(task: &str) -> Self {
+        static WATCH: Once = Once::new();
+        // If this fails, Ctrl-C ends the command without the message.
+        WATCH.call_once(|| drop(watch()));
+        tasks().insert(task.to_owned());
+        Self(task.to_owned())
+    }
+}
+
+impl Drop for StartedRun {
+    fn drop(&mut self) {
+        tasks().remove(&self.0);
+    }
+}
+
+/// Sends a request whose answer comes at the end of a run of this task.
+pub(super) fn during_run<T>(task: &str, request: impl FnOnce() -> T) -> T {
+    let _started = StartedRun::of(task);
+    request()
+}
+
+fn tasks() -> MutexGuard<'static, BTreeSet<String>> {
+    static TASKS: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+    TASKS.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn watch() -> io::Result<()> {
+    if is_ignored() {
+        return Ok(());
+    }
+    let (mut reader, writer) = UnixStream::pair()?;
+    std::thread::Builder::new().name("interrupt".to_owned()).spawn(move || {
+        if reader.read_exact(&mut [0]).is_ok() {
+            // The lock keeps other threads from starting a run that the message lacks.
+            let tasks = tasks();
+            if !tasks.is_empty() {
+                print_stderr(&message(&tasks));
+            }
+            // A shell stops its script only if the command dies of the signal.
+            drop(emulate_default_handler(SIGINT));
+        }
+    })?;
+    pipe::register(SIGINT, writer).map(drop)
+}
+
+/// A script starts its background commands with SIGINT ignored, so that Ctrl-C does not end them.
+fn is_ignored() -> bool {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mask = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
+    mask.is_some_and(|mask| mask & (1 << (SIGINT - 1)) != 0)
+}
+
+fn message(tasks: &BTreeSet<String>) -> String {
+    let mut lines = vec![match tasks.len() {
+        1 => "\n==> Interrupted. The run goes on without this command. To stop it, run:".to_owned(),
+        count => format!("\n==> Interrupted. {count} runs go on without this command. To stop one, run:"),
+    }];
+    lines.extend(tasks.iter().take(NAMED_MAX).map(|task| format!("quorate task cancel {}", clean(task))));
+    lines.extend((tasks.len() > NAMED_MAX).then(|| "`quorate task list` shows the others.".to_owned()));
+    lines.join("\n    ")
+}

@@ -1,0 +1,177 @@
+//! One command for all tasks that a pattern selects: it lists them, asks once, and shows its progress.
+//!
+//! The failure of one task does not stop the others. The command names all failures at its end.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::mpsc;
+
+use serde_json::{Value, json};
+
+use super::names::select;
+use crate::api::bodies::{ClusterTaskBody, ClusterTasksBody};
+use crate::api::endpoints::GET_CLUSTER_TASKS;
+use crate::cli::client::Client;
+use crate::cli::color::clean;
+use crate::cli::confirm::{Approval, indented};
+use crate::cli::output::{Failure, pretty, print_stderr_unended, print_stdout};
+use crate::cli::table::{WIDTH, wrap};
+
+/// The number of requests at the same time. The agent has its own limit for runs.
+const PARALLEL: usize = 4;
+
+/// What a step has done with one task.
+pub(super) struct Done {
+    /// A few words for the line of progress.
+    pub(super) summary: &'static str,
+    /// Printed below that line, such as a plan.
+    pub(super) details: String,
+    /// The agent's answer, for `-json` and for later steps.
+    pub(super) answer: Value,
+}
+
+impl Done {
+    pub(super) fn new(summary: &'static str, answer: Value) -> Self {
+        Self { summary, details: String::new(), answer }
+    }
+
+    /// An inspection. Only a plan with changes is printed.
+    pub(super) fn inspected(answer: Value) -> Self {
+        if !has_changes(&answer) {
+            return Self::new("no changes", answer);
+        }
+        let details = indented(answer["plan"].as_str().unwrap_or_default()) + "\n";
+        Self { summary: "has changes", details, answer }
+    }
+}
+
+/// Whether the plan of an inspection has changes.
+pub(super) fn has_changes(inspection: &Value) -> bool {
+    inspection["changes_present"] == true
+}
+
+/// See the module.
+pub(super) struct Batch {
+    verb: &'static str,
+    /// Standard output is for a program, so all text goes to standard error.
+    json: bool,
+    /// The tasks that have not failed, each with the answer of its last step.
+    tasks: BTreeMap<String, Value>,
+    failed: BTreeMap<String, Failure>,
+}
+
+impl Batch {
+    /// Selects and lists the tasks. `left_out` says why the command does not apply to a task, such as "disabled".
+    pub(super) fn select(
+        client: &Client,
+        patterns: &[String],
+        verb: &'static str,
+        json: bool,
+        left_out: impl Fn(&ClusterTaskBody) -> Option<&'static str>,
+    ) -> Result<Self, Failure> {
+        let ClusterTasksBody { mut tasks, .. } = client.fetch(GET_CLUSTER_TASKS)?;
+        select(&mut tasks, patterns)?;
+        let mut groups: BTreeMap<Option<&str>, Vec<&String>> = BTreeMap::new();
+        for task in &tasks {
+            groups.entry(left_out(task)).or_default().push(&task.name);
+        }
+        let chosen = groups.remove(&None).unwrap_or_default();
+        let batch = Self {
+            verb,
+            json,
+            tasks: chosen.iter().map(|name| ((*name).clone(), Value::Null)).collect(),
+            failed: BTreeMap::new(),
+        };
+        for (why, names) in groups {
+            batch.say(&format!("==> Left out, because {}:\n{}", why.unwrap_or_default(), listed(names)))?;
+        }
+        if !chosen.is_empty() {
+            batch.say(&format!("==> {} to {verb}:\n{}", count(chosen.len()), listed(chosen)))?;
+        }
+        Ok(batch)
+    }
+
+    /// Asks once for all tasks. `more` ends the question.
+    pub(super) fn is_approved(&self, approval: &Approval, more: &str) -> Result<bool, Failure> {
+        let what = format!("{} {}", self.verb, count(self.tasks.len()));
+        let question = format!("\n==> Do you want to {what}{more}?");
+        Ok(self.tasks.is_empty()
+            || approval.given_after("", &question, &format!("the request to {what}"), self.json)?)
+    }
+
+    /// Takes one step with each task that has not failed. The step gets the answer of the one before.
+    pub(super) fn each(&mut self, step: impl Fn(&str, &Value) -> Result<Done, Failure> + Sync) -> Result<(), Failure> {
+        let tasks: Vec<(String, Value)> = std::mem::take(&mut self.tasks).into_iter().collect();
+        let (next, total) = (AtomicUsize::new(0), tasks.len());
+        std::thread::scope(|scope| {
+            let (sender, results) = mpsc::channel();
+            for sender in std::iter::repeat_n(sender, PARALLEL) {
+                let (tasks, next, step) = (&tasks, &next, &step);
+                scope.spawn(move || {
+                    while let Some((name, before)) = tasks.get(next.fetch_add(1, Ordering::Relaxed)) {
+                        if sender.send((name, step(name, before))).is_err() {
+                            return;
+                        }
+                    }
+                });
+            }
+            for (index, (name, result)) in results.into_iter().enumerate() {
+                let head = format!("[{}/{total}] {}", index + 1, clean(name));
+                match result {
+                    Ok(Done { summary, details, answer }) => {
+                        self.say(&format!("{head}: {summary}\n{details}"))?;
+                        self.tasks.insert(name.clone(), answer);
+                    }
+                    Err(failure) => {
+                        self.say(&format!("{head}: failed\n{}", indented(&failure.to_string())))?;
+                        self.failed.insert(name.clone(), failure);
+                    }
+                }
+            }
+            Ok(())
+        })
+    }
+
+    /// After an inspection: names the tasks whose plans have changes, and returns whether there are any.
+    pub(super) fn summarize_plans(&self) -> Result<bool, Failure> {
+        let names: Vec<&String> =
+            self.tasks.iter().filter(|(_, plan)| has_changes(plan)).map(|(name, _)| name).collect();
+        let (changing, all) = (names.len(), count(self.tasks.len()));
+        self.say(&format!("==> {changing} of {all} would make changes. Nothing was applied.\n{}", listed(names)))?;
+        Ok(changing > 0)
+    }
+
+    /// Prints the result. `done`: what has happened to the tasks, such as "disabled".
+    pub(super) fn finish(self, done: &str) -> Result<(), Failure> {
+        self.say(&format!("==> {} {done}\n", count(self.tasks.len())))?;
+        if self.json {
+            let errors: BTreeMap<_, _> = self.failed.iter().map(|(name, why)| (name, why.to_string())).collect();
+            print_stdout(&pretty(&json!({"tasks": self.tasks, "errors": errors})))?;
+        }
+        if self.failed.is_empty() {
+            return Ok(());
+        }
+        Err(Failure::new(format!("{} failed:\n{}", count(self.failed.len()), lines(self.failed.keys()))))
+    }
+
+    fn say(&self, text: &str) -> Result<(), Failure> {
+        if !self.json {
+            return print_stdout(text);
+        }
+        print_stderr_unended(text);
+        Ok(())
+    }
+}
+
+fn count(tasks: usize) -> String {
+    format!("{tasks} task{}", if tasks == 1 { "" } else { "s" })
+}
+
+fn lines<'a>(names: impl IntoIterator<Item = &'a String>) -> String {
+    let names: Vec<String> = names.into_iter().map(|name| clean(name)).collect();
+    wrap(&names.join(", "), WIDTH - 4, usize::MAX).join("\n")
+}
+
+fn listed(names: Vec<&String>) -> String {
+    indented(&lines(names))
+}

@@ -1,0 +1,172 @@
+//! Follows a requested run to its end, also through a change of the leader.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use serde_json::Value;
+
+use super::logs;
+use crate::api::Endpoint;
+use crate::api::bodies::{ClusterTaskBody, ClusterTasksBody, RunBody, Runs};
+use crate::api::endpoints::{GET_CLUSTER_TASKS, GET_RUNS};
+use crate::cli::client::Client;
+use crate::cli::client_error::ClientError;
+use crate::cli::color::clean;
+use crate::cli::interrupt::StartedRun;
+use crate::cli::output::{Failure, print_stderr};
+use crate::task::Trigger;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The number of looks in a row that may find no leader: a minute.
+const FAULTS_MAX: u32 = 300;
+
+/// A run that the leader has accepted.
+pub(super) struct Requested {
+    pub(super) answer: Value,
+    /// Only for an answer without a handle.
+    search: Option<Search>,
+    _started: StartedRun,
+}
+
+impl Requested {
+    /// Sends the request for a run of this task.
+    pub(super) fn send(client: &Client, name: &str, endpoint: Endpoint) -> Result<Self, ClientError> {
+        let before = runs(client, name, None)?.runs;
+        let answer = client.call(endpoint)?;
+        let search = answer["request"].is_null().then(|| Search::after(&before));
+        Ok(Self { answer, search, _started: StartedRun::of(name) })
+    }
+
+    /// The run that has served the request, or else the one that is serving it.
+    fn run<'a>(&self, runs: &'a [RunBody], is_idle: bool) -> Option<&'a RunBody> {
+        let is_active = |run: &&RunBody| run.outcome.is_none();
+        match &self.search {
+            None => runs.iter().rfind(|run| is_over(run)).or_else(|| runs.iter().find(is_active)),
+            Some(search) => search.result(runs, is_idle).or_else(|| search.new_runs(runs).find(is_active)),
+        }
+    }
+}
+
+/// An interrupted run is repeated, so it is not the result.
+fn is_over(run: &RunBody) -> bool {
+    run.outcome.as_deref().is_some_and(|outcome| outcome != "interrupted")
+}
+
+/// Waits for the run that serves the request.
+pub(super) fn follow(
+    client: &Client,
+    name: &str,
+    requested: &Requested,
+    prints_logs: bool,
+) -> Result<RunBody, Failure> {
+    let (mut printed, mut told, mut faults) = (BTreeSet::new(), None, 0);
+    let lost = |why: String| Failure::new(format!("the run of '{}' was requested, but {why}", clean(name)));
+    loop {
+        // The task is read first: if it was idle, the list has every run up to then.
+        let look = current(client, name)
+            .and_then(|task| Ok((task, runs(client, name, requested.answer["request"].as_str())?)));
+        let (task, runs) = match look {
+            Ok((task, Runs { stale_since: None, runs, .. })) => (task, runs),
+            _ if faults < FAULTS_MAX && !matches!(look, Err(ClientError::Refused(_))) => {
+                faults += 1;
+                std::thread::sleep(POLL_INTERVAL);
+                continue;
+            }
+            Ok(_) => return Err(lost("its result is unknown\nno agent leads".to_owned())),
+            Err(error) => return Err(lost(format!("its result is unknown\n{error}"))),
+        };
+        faults = 0;
+        let Some(task) = task else { return Err(lost("the task is gone".to_owned())) };
+        let shown = requested.run(&runs, task.activity.state == "idle");
+        let found = shown.filter(|run| is_over(run));
+        if let Some(run) = shown.filter(|run| prints_logs && run.log.is_some() && printed.insert(run.id.clone())) {
+            // The result counts, also if the log cannot be read.
+            if let Err(failure) = logs::print(client, &run.id, name, true) {
+                failure.print_stderr();
+            }
+        }
+        match (found, task.activity.state.as_str()) {
+            (Some(run), _) => return Ok(run.clone()),
+            (None, "idle") if !task.enabled => return Err(lost("the task was disabled".to_owned())),
+            (None, "waiting") if told != task.activity.why => {
+                told = task.activity.why;
+                print_stderr(&format!(
+                    "==> Task '{}' waits: {}",
+                    clean(name),
+                    clean(told.as_deref().unwrap_or_default())
+                ));
+            }
+            _ => {}
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+}
+
+/// Guesses the run that serves a request. A cluster with an agent of 0.2 or earlier gives no handle.
+struct Search {
+    /// The runs from before the request.
+    known: BTreeSet<String>,
+    /// The one of them that was not over.
+    current: Option<String>,
+}
+
+impl Search {
+    fn after(before: &[RunBody]) -> Self {
+        let current = before.iter().find(|run| run.outcome.is_none()).map(|run| run.id.clone());
+        Self { known: before.iter().map(|run| run.id.clone()).collect(), current }
+    }
+
+    /// The task's own runs since the request, oldest first.
+    fn new_runs<'a>(&self, runs: &'a [RunBody]) -> impl Iterator<Item = &'a RunBody> {
+        let is_own = |run: &&RunBody| {
+            !matches!(
+                run.trigger.as_deref().and_then(Trigger::parse),
+                Some(Trigger::DriftCheck | Trigger::Terraform | Trigger::Destroy)
+            )
+        };
+        runs.iter().rev().filter(is_own).filter(|run| !self.known.contains(&run.id))
+    }
+
+    /// The first requested run that came to an end. An interrupted one is repeated. If there is none and the task is
+    /// idle, a retry of the former run has served the request.
+    fn result<'a>(&self, runs: &'a [RunBody], is_idle: bool) -> Option<&'a RunBody> {
+        let ended = || self.new_runs(runs).filter(|run| is_over(run));
+        let retried = || runs.iter().filter(|run| is_over(run)).find(|run| Some(&run.id) == self.current.as_ref());
+        let otherwise = || ended().next().or_else(|| retried().filter(|run| run.asked_by.is_some()));
+        ended().find(|run| run.asked_by.is_some()).or_else(|| otherwise().filter(|_| is_idle))
+    }
+}
+
+fn runs(client: &Client, name: &str, handle: Option<&str>) -> Result<Runs, ClientError> {
+    client.fetch(GET_RUNS.with("limit", 1000).with("task", name).with_some("request", handle))
+}
+
+/// A task with its current activity; `None`: it does not exist.
+pub(in crate::cli) fn current(client: &Client, name: &str) -> Result<Option<ClusterTaskBody>, ClientError> {
+    let tasks: ClusterTasksBody = client.fetch(GET_CLUSTER_TASKS.with("task", name))?;
+    Ok(tasks.tasks.into_iter().find(|task| task.name == name))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn run(id: &str, outcome: Option<&str>, is_requested: bool) -> RunBody {
+        let asked_by = is_requested.then(|| "a token".to_owned());
+        RunBody { outcome: outcome.map(str::to_owned), asked_by, ..RunBody::of(id, "web") }
+    }
+
+    #[test]
+    fn the_result_is_that_of_the_run_that_serves_the_request() {
+        let search = Search::after(&[run("current", None, false), run("old", Some("success"), true)]);
+        let found = |runs: &[RunBody], is_idle| search.result(runs, is_idle).map(|run| run.id.clone());
+        let mut runs = vec![run("current", Some("success"), true), run("old", Some("success"), true)];
+        assert_eq!(found(&runs, false), None, "it began before the request");
+        assert_eq!(found(&runs, true).as_deref(), Some("current"), "nothing follows, so it was its retry");
+        runs.insert(0, run("cut", Some("interrupted"), true));
+        assert_eq!(found(&runs, false), None);
+        runs.insert(0, run("again", Some("failure"), true));
+        runs.insert(0, run("later", Some("success"), false));
+        assert_eq!(found(&runs, true).as_deref(), Some("again"));
+    }
+}
