@@ -13,7 +13,11 @@ fn document() -> &'static Value {
 /// Panics when the document does not allow this answer.
 #[track_caller]
 pub(crate) fn check(method: &str, target: &str, status: u16, content_type: Option<&str>, body: &[u8]) {
-    let path = target.split('?').next().unwrap();
+    let path = match target.split('?').next().unwrap() {
+        // CTS takes this spelling too.
+        "/v1/status/" => "/v1/status",
+        path => path,
+    };
     let what = format!("{method} {target}: {status} {:?}", String::from_utf8_lossy(body));
     let Some(operations) = operations(path) else {
         // The task name contains a slash.
