@@ -53,7 +53,7 @@ use crate::report::logging::{LogFormat, LogLevel, LogSettings};
 
 pub(super) use buffer::api as api_buffer;
 pub(super) use paths::own_overlaps;
-pub(super) use task::one as one_task;
+pub(super) use task::{default_times, one as one_task};
 
 /// Default of `max_parallel`, the same as in the module `task`.
 const MAX_PARALLEL: u16 = 8;

@@ -120,22 +120,20 @@ fn deprecated(task: &RawTask) -> Result<(), String> {
     }
     let files_only = [
         ("working_dir", task.working_dir.is_some()),
-        ("grace", task.grace.is_some()),
-        ("timeout", task.timeout.is_some()),
-        ("policy", task.policy.is_some()),
-        ("drift", task.drift.is_some()),
+        ("policy.command", task.policy.as_ref().is_some_and(|policy| policy.value.command.is_some())),
         ("run_env", task.run_env.is_some()),
         ("run_as", task.run_as.is_some()),
         ("no_new_privs", task.no_new_privs.is_some()),
         ("limits", task.limits.is_some()),
-        ("min_instances", task.min_instances.is_some()),
-        ("max_change_percent", task.max_change_percent.is_some()),
     ];
     let named: Vec<&str> = files_only.iter().filter(|(_, is_set)| *is_set).map(|(name, _)| *name).collect();
     if named.is_empty() {
         return Ok(());
     }
-    Err(format!("the API cannot set {}: remove this, or put the task in the agents' configuration", named.join(", ")))
+    Err(format!(
+        "the API cannot set {}: only the agents' files can confine a run. Remove this; a deployment keeps what the task has",
+        named.join(", ")
+    ))
 }
 
 #[cfg(test)]

@@ -24,8 +24,8 @@ use crate::task::spec::{Buffer, Condition, TaskSpec};
 pub use show::to_object;
 pub(super) use show::whole;
 
-/// The fields of a task object.
-const FIELDS: [&str; 16] = [
+/// The fields of a task object: every key of a task, except those that confine its runs or name paths of an agent.
+const FIELDS: [&str; 22] = [
     "name",
     "description",
     "enabled",
@@ -40,6 +40,12 @@ const FIELDS: [&str; 16] = [
     "buffer_period",
     "approval",
     "run_on",
+    "grace",
+    "timeout",
+    "policy",
+    "drift",
+    "min_instances",
+    "max_change_percent",
     "terraform_version",
     "terraform_cloud_workspace",
 ];
@@ -65,6 +71,11 @@ pub fn from_object(object: &Value, context: &ObjectContext) -> Result<TaskSpec, 
         fields.extend(input_blocks(&input)?.map(|blocks| ("module_input".to_owned(), blocks)));
     }
     let mut spec = as_configured(&Value::Object(fields), context)?;
+    if !spec.run.review.policy.is_empty() {
+        return Err(
+            "`command` of `policy` confines the runs of a task, so only the agents' files can set it".to_owned()
+        );
+    }
     if let (Some(own), false) = (buffer, matches!(spec.condition, Condition::Schedule { .. })) {
         spec.buffer = own;
     }

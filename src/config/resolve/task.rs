@@ -76,10 +76,7 @@ pub(in crate::config) fn one(
     let mut inputs = condition::inputs(task, &condition, problems);
     service::list(task, raw, &mut condition, &mut inputs, problems);
     let work = work::work(block, &context.terraform, world, problems);
-    let (grace, timeout) = match work {
-        Work::Command { .. } => (COMMAND_GRACE, COMMAND_TIMEOUT),
-        Work::Terraform(_) => (TERRAFORM_GRACE, TERRAFORM_TIMEOUT),
-    };
+    let (grace, timeout) = default_times(&work);
     let (retry, park) = policy::policy(task.policy.as_ref(), problems);
     let retry_later = policy::retry_later(task.policy.as_ref(), &condition, &work, problems);
     let mut queries = condition.queries();
@@ -103,6 +100,14 @@ pub(in crate::config) fn one(
         inputs,
         run: RunOptions { retry_later, ..run_options::task(task, &work, problems) },
         work,
+    }
+}
+
+/// The grace and the timeout of a task that sets none.
+pub(in crate::config) fn default_times(work: &Work) -> (Duration, Duration) {
+    match work {
+        Work::Command { .. } => (COMMAND_GRACE, COMMAND_TIMEOUT),
+        Work::Terraform(_) => (TERRAFORM_GRACE, TERRAFORM_TIMEOUT),
     }
 }
 

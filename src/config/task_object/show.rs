@@ -3,13 +3,14 @@
 use serde_json::{Map, Value, json};
 
 use crate::config::object_context::ObjectContext;
+use crate::config::resolve::default_times;
 use crate::task::address::hide_credentials;
 use crate::task::consul_query::KvQuery;
 use crate::task::duration;
-use crate::task::spec::{Approval, Condition, HIDDEN, ModuleInput, Services, TaskSpec, Work};
+use crate::task::spec::{Approval, Condition, HIDDEN, ModuleInput, Retry, RetryLater, Services, TaskSpec, Work};
 use crate::terraform::template::is_template_variable;
 
-/// The object of a task, without the settings that the API does not have (directories, times, retries).
+/// The object of a task, without the keys that confine its runs. Additions to CTS appear only if they are set.
 ///
 /// It has `buffer_period` if that differs from the global one, and a disabled one for a schedule, as in CTS.
 ///
@@ -54,6 +55,9 @@ pub(in crate::config) fn whole(spec: &TaskSpec, context: &ObjectContext) -> Valu
     if !spec.run.run_on.is_default() {
         put("run_on", json!(spec.run.run_on));
     }
+    for (key, value) in run_keys(spec) {
+        put(&key, value);
+    }
     put("condition", condition(&spec.condition));
     put("module_input", spec.inputs.iter().map(input).collect::<Map<_, _>>().into());
     let scheduled = matches!(spec.condition, Condition::Schedule { .. });
@@ -63,6 +67,45 @@ pub(in crate::config) fn whole(spec: &TaskSpec, context: &ObjectContext) -> Valu
         put("buffer_period", json!({"enabled": enabled, "min": duration::show(min), "max": duration::show(max)}));
     }
     Value::Object(task)
+}
+
+/// The times, the guards, `drift` and `policy`, where they differ from the defaults.
+fn run_keys(spec: &TaskSpec) -> Map<String, Value> {
+    let (grace, timeout) = default_times(&spec.work);
+    let drift = spec.run.drift.map(|drift| {
+        json!({"every": duration::show(drift.every), "action": if drift.corrects { "correct" } else { "report" }})
+    });
+    without_nulls(json!({
+        "grace": (spec.grace != grace).then(|| duration::show(spec.grace)),
+        "timeout": (spec.timeout != Some(timeout)).then(|| duration::show(spec.timeout.unwrap_or_default())),
+        "min_instances": spec.guards.min_instances,
+        "max_change_percent": spec.guards.max_change_percent,
+        "drift": drift,
+        "policy": Some(policy(spec)).filter(|policy| !policy.is_empty()),
+    }))
+}
+
+fn policy(spec: &TaskSpec) -> Map<String, Value> {
+    let retry = Some(spec.retry).filter(|retry| *retry != Retry::default());
+    let later = Some(spec.run.retry_later).filter(|later| !RetryLater { enabled: None, ..*later }.is_default());
+    without_nulls(json!({
+        "retries": retry.map(|it| it.retries),
+        "base": retry.map(|it| duration::show(it.base)),
+        "cap": retry.map(|it| duration::show(it.cap)),
+        "park_after": spec.park.map(|it| it.after),
+        "park_base": spec.park.map(|it| duration::show(it.base)),
+        "park_cap": spec.park.map(|it| duration::show(it.cap)),
+        "retry_later": spec.run.retry_later.enabled,
+        "retry_later_base": later.map(|it| duration::show(it.base)),
+        "retry_later_cap": later.map(|it| duration::show(it.cap)),
+        "lost_apply": spec.run.holds_lost_apply.then_some("hold"),
+    }))
+}
+
+fn without_nulls(object: Value) -> Map<String, Value> {
+    let Value::Object(mut fields) = object else { return Map::new() };
+    fields.retain(|_, value| !value.is_null());
+    fields
 }
 
 fn condition(condition: &Condition) -> Value {

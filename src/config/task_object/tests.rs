@@ -62,6 +62,10 @@ fn every_kind_of_task_survives_a_round_trip() {
         json!({"condition": {"schedule": {"cron": "*/5 * * * *"}}, "version": "1.2.3", "providers": ["aws.east"]}),
         json!({"condition": {"members": {"use_as_module_input": false}}, "description": "d"}),
         json!({"condition": {}, "variables": {"n": "8080", "s": "\"a\\\"b\"", "l": "[1, 2]"}}),
+        json!({"condition": {"services": {"regexp": ""}}, "min_instances": 2, "max_change_percent": 30, "grace": "1.5s",
+               "timeout": "0s", "drift": {"every": "1h", "action": "correct"}}),
+        json!({"condition": {}, "timeout": "2m", "policy": {"retries": 0, "cap": "500ms", "park_after": 3,
+               "retry_later": true, "retry_later_base": "2h", "lost_apply": "hold"}}),
     ];
     for more in all {
         let spec = read(&task(&more)).unwrap_or_else(|why| panic!("{more}: {why}"));
@@ -118,6 +122,9 @@ fn an_invalid_object_is_reported_and_creates_no_task() {
         (json!({"command": ["x"]}), "not both"),
         (json!({"module": null}), "module for the task is required"),
         (json!({"working_dir": "/etc"}), "invalid keys: working_dir"),
+        (json!({"run_as": "root", "limits": {}}), "invalid keys: run_as, limits"),
+        (json!({"policy": {"Command": ["true"]}}), "only the agents' files"),
+        (json!({"max_change_percent": 0}), "from 1 to 100"),
         (json!({"services": ["web"]}), "invalid keys: services"),
         (json!({"condition": {"consul-kv": {"path": "a"}}}), "invalid keys: consul-kv"),
         (json!({"condition": {"consul_kv": {}}}), "path is required for consul-kv condition"),
