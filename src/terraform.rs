@@ -36,6 +36,7 @@ pub mod inputs;
 pub mod install;
 pub mod last_backend;
 pub mod literal;
+pub mod location;
 pub mod module_variables;
 pub mod plan_json;
 pub mod resource_changes;

@@ -12,17 +12,21 @@ const CORE: &[(&str, &[&str])] = &[
     ("ids", &[]),
     ("hold", &["ids"]),
     ("revision", &["ids"]),
-    ("task", &["cluster", "hold", "ids", "revision", "rules"]), // Only `cluster::Now`, see below.
-    ("delegation", &["cluster", "revision", "task"]),           // Its clock, its lease and its timing.
-    ("journal", &["cluster", "records", "task"]),               // One layer with `records`, which names its types.
+    ("task", &["cluster", "hold", "ids", "revision", "rules", "workspace"]), // Only `cluster::Now`, see below.
+    ("delegation", &["cluster", "revision", "task"]),                        // Its clock, its lease and its timing.
+    ("journal", &["cluster", "records", "task"]), // One layer with `records`, which names its types.
     ("roster", &["task"]),
     ("parts", &[]),
+    ("workspace", &[]),
     ("extensible", &[]), // Every module may use it.
     ("state", &["hold", "ids", "parts"]),
     ("keyring", &[]),
     ("access", &[]),
-    ("records", &["access", "cluster", "hold", "journal", "keyring", "parts", "revision", "roster", "task"]),
-    ("restore", &["cluster", "journal", "records"]),
+    (
+        "records",
+        &["access", "cluster", "hold", "journal", "keyring", "parts", "revision", "roster", "task", "workspace"],
+    ),
+    ("restore", &["cluster", "hold", "ids", "journal", "records", "state"]),
     ("commit", &["cluster", "records", "rules"]),
     (
         "coordinator",
@@ -39,6 +43,7 @@ const CORE: &[(&str, &[&str])] = &[
             "roster",
             "rules",
             "task",
+            "workspace",
         ],
     ),
 ];

@@ -7,6 +7,8 @@
 //! | [`recovery`] | what a new leader takes over, and how long it waits for runs of former leaders |
 //! | [`changes`] | requests of operators that wait for a run; [`context`] has those that are decided at once |
 //! | [`manual`] | the callers that wait for a command of Terraform, or for the destruction of resources |
+//! | [`after_restore`] | what the data of a snapshot does not prove |
+//! | [`workspaces`] | where the state of each task lives |
 //! | [`renames`] | whether a new task of the files must wait for the state of a removed one |
 //! | [`baselines`] | with which instances the guards compare after a task is removed or renamed |
 //! | [`plans`] | which plans wait for a person, and when one is out of date |
@@ -29,6 +31,7 @@
 //! The driver passes an input, then calls [`Coordinator::poll_output`] until it returns nothing.
 
 mod ability;
+mod after_restore;
 mod baselines;
 mod changes;
 mod context;
@@ -51,6 +54,7 @@ mod state;
 mod successes;
 mod tenure;
 mod watched;
+mod workspaces;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -449,6 +453,7 @@ impl Coordinator {
                 task::Output::Start(mut start) => {
                     self.recovery.settle(&start.task, state);
                     start.tick = state.tasks.tick_of(start.run);
+                    start.workspace = workspaces::for_run(&start.spec, state);
                     state.recorder.write(state.last_seen.note(&start));
                     self.delegator.start(start, &mut self.runs, state);
                 }

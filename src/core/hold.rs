@@ -34,6 +34,8 @@ pub enum Reason {
     Renamed,
     /// The files of the leader have an earlier condition or module input.
     OutdatedFiles,
+    /// The backend of an agent lacks the state of the task, and the agent cannot move it there.
+    StateNotFound,
 }
 
 impl Reason {
@@ -47,12 +49,13 @@ impl Reason {
             Self::StateNearLimit => "state-near-limit",
             Self::Renamed => "renamed",
             Self::OutdatedFiles => "outdated-files",
+            Self::StateNotFound => "state-not-found",
         }
     }
 
     /// Whether the stored state is behind, or may be. That stays true when the task is deleted, as the state stays.
     pub fn is_behind(self) -> bool {
-        matches!(self, Self::UnsavedState | Self::StateTooLarge | Self::LostApply)
+        matches!(self, Self::UnsavedState | Self::StateTooLarge | Self::LostApply | Self::StateNotFound)
     }
 }
 

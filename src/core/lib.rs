@@ -23,3 +23,4 @@ pub mod roster;
 pub mod rules;
 pub mod state;
 pub mod task;
+pub mod workspace;

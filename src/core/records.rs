@@ -13,6 +13,7 @@ mod pause;
 pub mod plans;
 mod rename;
 mod requests;
+mod restore_point;
 mod staged;
 mod terraform_runs;
 mod watched;
@@ -29,6 +30,7 @@ pub use self::input_hashes::StoredInputHashes;
 pub use self::pause::Pause;
 pub use self::rename::{FormerTask, Rename};
 pub use self::requests::{Cancellation, RunRequest, SteppedDown};
+pub use self::restore_point::RestorePoint;
 pub use self::terraform_runs::TerraformRuns;
 pub use self::watched::Watched;
 use crate::cluster::leadership::registers::{TIEBREAKER_KEY, UNABLE_PREFIX};
@@ -41,6 +43,7 @@ use crate::revision::{Content, Revision};
 use crate::roster;
 use crate::task::report::RunEvent;
 use crate::task::{Accepted, Query, Seen, TaskName};
+use crate::workspace::Workspace;
 
 /// The definition of a task of the API, and the changes of any task at run time.
 pub const TASK: Record<roster::Record> = Record::json("task/", 1);
@@ -93,6 +96,10 @@ pub const REVISION_CONTENT: Record<Content> = Record::binary("revision-content/"
 pub const HOLDS: Record<Vec<Hold>> = Record::json("hold/", 6);
 /// Hashed names of the instances that a removed module has applied last. Older agents ignore it.
 pub const BASELINE: Record<BTreeSet<u64>> = Record::binary("baseline/", 6);
+/// Where the state under a task's name lives. It outlives the task.
+pub const WORKSPACE: Record<Workspace> = Record::json("workspace/", 7);
+/// What the leaders after a restore must know about it. Older agents ignore it, so it is written for them too.
+pub const RESTORE_POINT: Record<RestorePoint> = Record::json("restore-point", 7);
 /// A drained member, and who drained it.
 pub const DRAINED: Record<String> = Record::new(
     "drained/",
@@ -173,6 +180,8 @@ const CURRENT: &[Register] = &[
     REVISION.register,
     HOLDS.register,
     BASELINE.register,
+    WORKSPACE.register,
+    RESTORE_POINT.register,
     DRAINED.register,
     STEPPED_DOWN.register,
     PAUSE.register,

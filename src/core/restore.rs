@@ -5,11 +5,17 @@
 //!
 //! How a restore takes effect as a whole (`cluster::leadership::restore`), and the file (`store::snapshot`).
 
-use quorate_proto::message::decode_voters;
+use std::collections::BTreeMap;
+
+use quorate_proto::message::{Entry, decode_voters};
 use quorate_proto::{ClusterId, Epoch, codec};
 
 use crate::cluster::leadership::restore::{LostCluster, RESTORED_EPOCHS, Restore};
-use crate::records::{self, Owner, Register};
+use crate::extensible::UnknownFields;
+use crate::hold::Hold;
+use crate::ids::TaskName;
+use crate::records::{self, Owner, Pause, Register, RestorePoint};
+use crate::state::{Document, SetAside};
 
 /// The lost clusters that a cluster remembers, and the voters of each. All of them fit into a small value.
 const LOST_MAX: usize = 8;
@@ -29,9 +35,10 @@ const OF_MEMBERS: &[Register] = &[
     records::UNABLE.register,
 ];
 /// The cluster keeps its own, and gets those that it lacks. Its runs may still be alive, and its tokens are in use.
+/// The next leader merges the holds.
 fn merged() -> impl Iterator<Item = &'static Register> {
     let journal = records::OF_COORDINATOR.iter().filter(|register| register.owner == Owner::Run);
-    journal.chain(&[records::TOKEN, records::ACCESS])
+    journal.chain(&[records::TOKEN, records::ACCESS, records::HOLDS.register])
 }
 
 fn is_among(kinds: &[Register], key: &str) -> bool {
@@ -68,12 +75,27 @@ pub struct Selection {
     source: LostCluster,
     /// The clusters that the source had replaced.
     earlier: Vec<LostCluster>,
+    /// The holds of the snapshot.
+    holds: BTreeMap<TaskName, Vec<Hold>>,
+    /// The unsaved states that this cluster knows, and that no restored index has yet.
+    unsaved: BTreeMap<String, Vec<SetAside>>,
 }
 
 impl Selection {
     /// For a snapshot of the cluster `source` at this epoch, which the cluster `own` restores.
     pub fn new(own: ClusterId, source: ClusterId, epoch: Epoch) -> Self {
-        Self { own, source: LostCluster { id: source, epoch, voters: Vec::new() }, earlier: Vec::new() }
+        Self {
+            own,
+            source: LostCluster { id: source, epoch, voters: Vec::new() },
+            earlier: Vec::new(),
+            holds: BTreeMap::new(),
+            unsaved: BTreeMap::new(),
+        }
+    }
+
+    /// Keeps the unsaved states of one of the cluster's own indexes: their files are newer than any snapshot.
+    pub fn keep_unsaved(&mut self, task: &str, index: Document) {
+        self.unsaved.extend((!index.set_aside.is_empty()).then(|| (task.to_owned(), index.set_aside)));
     }
 
     /// The decrypted value to restore. `None`: the register is left out.
@@ -91,11 +113,29 @@ impl Selection {
         // The lost cluster may have carried out a request or an approval after the snapshot.
         let is_order = records::RUN_REQUEST.register.has(key)
             || records::APPROVAL.register.has(key) && records::APPROVAL.decode(&value).is_some_and(|it| it.approved);
-        let is_new = records::PAUSE.register.has(key) || key == crate::cluster::leadership::registers::VERSION_KEY;
+        let is_new = is_among(&[records::PAUSE.register, records::RESTORE_POINT.register], key)
+            || key == crate::cluster::leadership::registers::VERSION_KEY;
         if !is_saved(key) || is_among(OF_MEMBERS, key) || is_own_token || is_order || is_new {
             return None;
         }
+        if let Some(task) = key.strip_prefix(records::HOLDS.register.name) {
+            self.holds.extend(records::HOLDS.decode(&value).map(|holds| (task.into(), holds)));
+        }
+        if let Some((task, unsaved)) =
+            key.strip_prefix(records::STATE.name).and_then(|it| self.unsaved.remove_entry(it))
+        {
+            return Some(with_unsaved(&task, Some(&value), unsaved).and_then(|entry| entry.value).unwrap_or(value));
+        }
         Some(interrupted(key, &value).unwrap_or(value))
+    }
+
+    /// The registers to stage after those of the snapshot. The restore begins this pause, and this epoch.
+    pub fn additions(&mut self, pause: &Pause, epoch: Epoch) -> Vec<Entry> {
+        let (at, holds) = (pause.since().timestamp(), Some(std::mem::take(&mut self.holds)));
+        let point = RestorePoint { at, epoch, holds, unknown: UnknownFields::default() };
+        let unsaved = std::mem::take(&mut self.unsaved).into_iter();
+        let indexes = unsaved.filter_map(|(task, unsaved)| with_unsaved(&task, None, unsaved));
+        indexes.chain([records::PAUSE.put("", pause), records::RESTORE_POINT.put("", &point)]).collect()
     }
 
     /// The decision. `last`: the last restore of this cluster.
@@ -109,6 +149,15 @@ impl Selection {
         let kept = OF_MEMBERS.iter().chain(merged()).map(|kind| kind.name.to_owned()).collect();
         Restore { id, staged, epoch, kept, lost }
     }
+}
+
+/// The index of a state, with more unsaved states. `None`: it cannot be decoded.
+fn with_unsaved(task: &str, index: Option<&[u8]>, unsaved: Vec<SetAside>) -> Option<Entry> {
+    let mut index = Document::decode(index).ok()?;
+    for aside in unsaved {
+        index.set_aside(aside);
+    }
+    index.entry(task).ok()
 }
 
 /// A run that was under way at the time of the snapshot counts as interrupted. Its lock stays, so that the next run finds a
@@ -169,6 +218,22 @@ mod tests {
         let run = JournalEntry::new(Epoch(7), RunId::from_bytes([1; 16]), agent, 1);
         let restored = selection(2).select("run/a", records::RUN.put("a", &run).value.unwrap()).unwrap();
         assert_eq!(records::RUN.decode(&restored), Some(run.ended(true)));
+    }
+
+    #[test]
+    fn unsaved_states_stay_listed_whether_or_not_the_snapshot_has_their_task() {
+        let content = crate::state::Content::of(br#"{"lineage": "l", "serial": 3}"#).unwrap();
+        let token = crate::state::Token { epoch: Epoch(7), run: RunId::from_u128(1) };
+        let aside = SetAside::of(&content, token, MemberId::new("a1").unwrap(), "errored.tfstate".to_owned(), 0);
+        let (own, mut selection) = (Document { set_aside: vec![aside], ..Document::default() }, selection(2));
+        selection.keep_unsaved("a", own.clone());
+        selection.keep_unsaved("b", own.clone());
+        let saved = Document { newest: 4, ..Document::default() }.entry("a").unwrap();
+        let restored = selection.select(&saved.key, saved.value.unwrap());
+        assert_eq!(Document::decode(restored.as_deref()).unwrap(), Document { newest: 4, ..own.clone() });
+        let added = selection
+            .additions(&Pause::new(String::new(), String::new(), chrono::DateTime::UNIX_EPOCH, None), Epoch(NOW));
+        assert_eq!((&added[0], added.len()), (&own.entry("b").unwrap(), 3));
     }
 
     #[test]

@@ -37,6 +37,14 @@ pub enum Rule {
     LateSuccess,
     /// O17: no plan is applied under another review, or to a state that a person has replaced since.
     PlanKeepsBasis,
+    /// W1: a run knows where the last run has kept the state.
+    StateLocation,
+    /// W2: after a restore, the holds about unsaved states and lost applies stay.
+    RestoreKeepsHolds,
+    /// W3: ticks before a restore count as served.
+    RestoreServesTicks,
+    /// W4: no run is skipped because of a success before a restore.
+    RestoreEndsSkips,
 }
 
 /// The rules in force.

@@ -31,6 +31,7 @@ mod run_context;
 pub(crate) mod run_user;
 mod secrets;
 mod state_access;
+mod state_location;
 mod state_migration;
 mod state_move;
 mod steps;

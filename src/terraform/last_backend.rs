@@ -94,7 +94,7 @@ pub fn differs_in_access(one: &Backend, other: &Backend) -> bool {
     one.kind == "consul" && other.kind == "consul" && place(one) == place(other)
 }
 
-fn arguments(backend: &Backend) -> BTreeMap<String, String> {
+pub(super) fn arguments(backend: &Backend) -> BTreeMap<String, String> {
     let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), ToOwned::to_owned);
     backend.body.iter().filter_map(|(name, value)| Some((name.clone(), text(&set(value)?)))).collect()
 }

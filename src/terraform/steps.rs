@@ -40,6 +40,19 @@ pub enum StepKind {
 }
 
 impl StepKind {
+    /// Whether it sets up the directory or the state, before anything is planned.
+    pub fn is_setup(self) -> bool {
+        matches!(
+            self,
+            Self::Init
+                | Self::WorkspaceNew
+                | Self::WorkspaceSelect
+                | Self::StatePull
+                | Self::StatePush
+                | Self::Validate
+        )
+    }
+
     /// All steps.
     pub const ALL: [Self; 11] = [
         Self::Init,

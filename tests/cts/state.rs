@@ -139,13 +139,50 @@ fn the_state_follows_the_configuration_from_every_directory() {
     runs(&sandbox, &cluster, "a configuration returns");
     assert_eq!(consul.keys("third"), ["third-env:edge"]);
 
-    // The state is at a path that a new directory does not know. It is not created again.
+    // Only the cluster knows the path of the state.
     fs::remove_dir_all(&dir).unwrap();
     consul.delete_key(KEY);
     sandbox.driver.clear();
-    let error = fails(&sandbox, &cluster);
-    assert!(error.contains("quorate state restore edge -version"), "{error}");
-    assert_eq!(made(&sandbox), 1);
+    assert_eq!(runs(&sandbox, &cluster, "a new directory finds the state at the path of the last run"), Some(3));
+}
+
+/// Each run has a new directory, as on another agent.
+#[test]
+fn another_path_moves_the_state_and_another_server_without_it_holds_the_task() {
+    let (consul, empty) = (Consul::start(), Consul::start());
+    consul.register("api", "api-1", "10.0.0.1");
+    let mut sandbox = CtsSandbox::new(&consul);
+    let tasks = cluster(&task("edge", "counted", SERVICES));
+    let alias = format!("address = {:?}", consul.address().replace("127.0.0.1", "localhost"));
+    for (path, address) in [("old", ""), ("new", ""), ("old", ""), ("old", &alias)] {
+        sandbox.driver = in_consul(path, address);
+        runs(&sandbox, &tasks, &sandbox.driver);
+        fs::remove_dir_all(directory(&sandbox)).unwrap();
+    }
+
+    sandbox.driver = in_consul("old", &format!("address = {:?}", empty.address()));
+    let agent = sandbox.serve(&tasks);
+    until("the task is held", || agent.get("cluster/tasks")["tasks"][0]["holds"][0]["reason"] == "state-not-found");
+    until("its run has failed", || agent.events("edge")[0]["success"] == false);
+    assert_eq!((agent.call("POST", "tasks/edge/run", None).0, made(&sandbox)), (409, 1));
+    let address = format!("-http-addr=http://127.0.0.1:{}", sandbox.port);
+    assert!(sandbox.command(&["state", "dismiss", &address, "edge"]).status().unwrap().success());
+    until("the task begins again without a state", || made(&sandbox) == 2);
+}
+
+#[test]
+fn the_state_that_cts_has_left_is_imported_once() {
+    let consul = Consul::start();
+    consul.register("api", "api-1", "10.0.0.1");
+    let sandbox = CtsSandbox::new(&consul);
+    let single = task("edge", "counted", SERVICES);
+    assert_eq!(sandbox.start(&single, &["-once"]).0, 0);
+    let agent = sandbox.ready(&cluster(&single));
+    assert_eq!((agent.enable("edge", false, "").0, made(&sandbox)), (200, 1));
+    let address = format!("-http-addr=http://127.0.0.1:{}", sandbox.port);
+    assert!(sandbox.command(&["state", "delete", "-auto-approve", &address, "edge"]).status().unwrap().success());
+    fs::remove_dir_all(directory(&sandbox)).unwrap();
+    assert_eq!((agent.enable("edge", true, "?run=now").0, made(&sandbox)), (200, 2));
 }
 
 /// The first release joined `kv_path` and `terraform` without a slash. Each run has a new directory, as on another agent.

@@ -13,6 +13,7 @@
 //!
 //! Encryption, logs of runs, files of modules, tokens, and machines that freeze.
 
+mod backends;
 mod checks;
 mod clients;
 mod editions;
@@ -124,7 +125,7 @@ fn a_run_of_the_agent_is_a_function_of_its_seed() {
 
 #[test]
 fn removing_any_rule_of_the_agent_breaks_a_promise() {
-    let mutations: [(Rule, &Scenario, &[&str]); 19] = [
+    let mutations: [(Rule, &Scenario, &[&str]); _] = [
         (Rule::OneOrder, &Scenario::STALLS, &["linearizable", "overlap", "one event"]),
         (Rule::ShowCommitted, &Scenario::STALLS, &["linearizable"]),
         (Rule::WaitForEarlierWrites, &Scenario::STALLS, &["state"]),
@@ -143,6 +144,10 @@ fn removing_any_rule_of_the_agent_breaks_a_promise() {
         (Rule::DecideOnce, &Scenario::OPERATED, &["approval"]),
         (Rule::PlanKeepsBasis, &Scenario::EDITS, &["outdated plan"]),
         (Rule::DisableBeforeDestroy, &Scenario::OPERATED, &["destroy"]),
+        (Rule::StateLocation, &Scenario::BACKENDS, &["state location"]),
+        (Rule::RestoreKeepsHolds, &Scenario::RESTORES_SINGLE, &["restored holds"]),
+        (Rule::RestoreServesTicks, &Scenario::RESTORES_SINGLE, &["tick"]),
+        (Rule::RestoreEndsSkips, &Scenario::RESTORES_SINGLE, &["restored skip"]),
         (Rule::DrainOutlivesLeader, &Scenario::DELEGATED, &["drain"]),
     ];
     let mut unnoticed = Vec::new();

@@ -16,7 +16,7 @@ use crate::cluster::leadership::restore::{DONE_KEY, PENDING_KEY, RESTORED_EPOCHS
 use crate::cluster::settings::LeadershipMode;
 use crate::peer::at_rest::AtRest;
 use crate::peer::gossip::command::ProposeError;
-use crate::records::{self, Pause};
+use crate::records::Pause;
 use crate::restore::{self, Selection};
 use crate::state::{Document, INDEX_PREFIX};
 use crate::store::snapshot::{Header, Item, Reader};
@@ -118,10 +118,20 @@ impl Restores {
 
     /// The tasks that have a Terraform state here.
     async fn own_states(&self) -> Result<Vec<String>, BackupError> {
+        let indexes = self.own_indexes().await?.into_iter();
+        Ok(indexes
+            .filter(|(_, index)| index.as_ref().is_none_or(|it| !it.versions.is_empty()))
+            .map(|(task, _)| task)
+            .collect())
+    }
+
+    /// The indexes of the states here, by task. `None`: it cannot be decoded.
+    async fn own_indexes(&self) -> Result<Vec<(String, Option<Document>)>, BackupError> {
         let indexes = self.cluster.replica.list(INDEX_PREFIX).await;
         let indexes = indexes.map_err(|why| BackupError::Unreadable(why.to_string()))?.into_iter();
-        let used = indexes.filter(|(_, index)| !Document::decode(Some(index)).is_ok_and(|it| it.versions.is_empty()));
-        Ok(used.map(|(key, _)| key[INDEX_PREFIX.len()..].to_owned()).collect())
+        Ok(indexes
+            .map(|(key, index)| (key[INDEX_PREFIX.len()..].to_owned(), Document::decode(Some(&index)).ok()))
+            .collect())
     }
 
     fn first_epoch(&self, header: &Header, options: RestoreOptions) -> Result<Epoch, BackupError> {
@@ -159,7 +169,10 @@ impl Restores {
                     self.check(&header, staging.options).await?;
                     let (own, source) =
                         self.cluster.view().cluster.zip(header.cluster()).ok_or(BackupError::Interrupted)?;
-                    let selection = Selection::new(own, source, Epoch(header.epoch));
+                    let mut selection = Selection::new(own, source, Epoch(header.epoch));
+                    for (task, index) in self.own_indexes().await? {
+                        selection.keep_unsaved(&task, index.unwrap_or_default());
+                    }
                     staging.source = Some((*header, selection));
                 }
                 Item::Register(key, value) => registers.push((key, value)),
@@ -193,13 +206,13 @@ impl Restores {
         let mut slot = self.staging.lock().await;
         let staging = slot.as_mut().filter(|it| it.id == id).ok_or(BackupError::Interrupted)?;
         staging.reader.finish().map_err(|why| BackupError::Invalid(why.to_string()))?;
-        let (header, selection) = staging.source.take().ok_or(BackupError::Interrupted)?;
+        let (header, mut selection) = staging.source.take().ok_or(BackupError::Interrupted)?;
         let reason = format!("restored the snapshot of {}; check the plans, then resume", header.time);
-        let pause = records::PAUSE.put("", &Pause::new(by.to_string(), reason, clock::utc(), None));
-        self.stage(staging, self.cluster.replica.at_rest().seal(vec![pause]).entries).await?;
+        let first = self.first_epoch(&header, staging.options)?;
+        let additions = selection.additions(&Pause::new(by.to_string(), reason, clock::utc(), None), first);
+        self.stage(staging, self.cluster.replica.at_rest().seal(additions).entries).await?;
         // A run may have stored a state meanwhile.
         self.check(&header, staging.options).await?;
-        let first = self.first_epoch(&header, staging.options)?;
         let decision = codec::encode(&selection.decide(id, staging.staged, first, self.last().await)).ok();
         let decision = decision.filter(|it| it.len() <= INLINE_MAX).ok_or(BackupError::Interrupted)?;
         let outcome = self.cluster.replica.propose(staging.epoch, vec![Entry::new(PENDING_KEY, Some(decision))]).await;

@@ -67,6 +67,8 @@ pub enum Feature {
     LateSuccess,
     /// An event and a journal entry are one record each, which can gain fields.
     ExtensibleRecords,
+    /// The cluster stores where the state of each task lives.
+    StateLocations,
 }
 
 impl Feature {
@@ -86,7 +88,7 @@ impl Feature {
             | Self::RetryLater
             | Self::Relays
             | Self::LateSuccess => 6,
-            Self::ExtensibleRecords => 7,
+            Self::StateLocations | Self::ExtensibleRecords => 7,
         }
     }
 
@@ -109,6 +111,7 @@ impl Feature {
             Self::Ability => "the hand-over to an agent that is able to work",
             Self::LateSuccess => "counting the success of a run whose agent is lost",
             Self::ExtensibleRecords => "storing events and runs as extensible records",
+            Self::StateLocations => "storing where states are",
             Self::Relays => "relays between learners",
             Self::RetryLater => "`retry_later` with `executors = \"members\"`",
         }

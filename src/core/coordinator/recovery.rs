@@ -14,6 +14,7 @@ use quorate_proto::identity::AgentRole;
 use quorate_proto::{Epoch, MemberId};
 use tracing::{debug, error, info, warn};
 
+use super::after_restore::AfterRestore;
 use super::pausing::{Pausing, StoredPause};
 use super::recorder::Held;
 use super::revisions::Revisions;
@@ -37,6 +38,7 @@ use crate::rules::Rule;
 use crate::task::report::{CutShort, RunEvent};
 use crate::task::spec::Executor;
 use crate::task::{self, Accepted, RunId, SavedHistory, TaskName, Trigger};
+use crate::workspace::Workspace;
 
 /// Limit of remembered processes that have ended.
 const ENDED_MAX: usize = 64;
@@ -66,6 +68,8 @@ pub struct Stored {
     plan_bases: BTreeMap<TaskName, plans::Basis>,
     renames: BTreeMap<TaskName, records::Rename>,
     watched: BTreeMap<TaskName, records::Watched>,
+    workspaces: BTreeMap<TaskName, Workspace>,
+    after_restore: AfterRestore,
     drained: BTreeSet<MemberId>,
     pause: StoredPause,
     last_seen: LastSeen,
@@ -112,6 +116,8 @@ impl Stored {
             plan_bases,
             renames,
             watched,
+            workspaces: records::WORKSPACE.decode_all(values, &mut undecodable),
+            after_restore: AfterRestore(records::RESTORE_POINT.get(values, "")),
             drained: DRAINED.each(values).filter_map(|(member, _)| MemberId::new(member).ok()).collect(),
             last_seen,
             unable: records::UNABLE.each(values).filter_map(|(member, _)| MemberId::new(member).ok()).collect(),
@@ -169,15 +175,22 @@ impl Recovery {
         (state.plan_parts, state.plan_bases) = (stored.plan_parts, stored.plan_bases);
         state.stored_events = stored.stored_events;
         let reads_holds = state.settings.rules.keep(Rule::HoldOutlivesLeader);
-        state.tasks.restore_holds(if reads_holds { stored.holds } else { BTreeMap::new() });
+        let mut after_restore = stored.after_restore;
+        let mut holds = after_restore.merge_holds(stored.holds, state);
+        super::workspaces::take_over(stored.workspaces, &mut holds, state);
+        state.tasks.restore_holds(if reads_holds { holds } else { BTreeMap::new() });
         state.renames = stored.renames;
         renames::note(renames::suspects(&records, &state.roster, true, |task| histories.get(task)), state);
         // Before the first task is written, because a cluster with one is not new.
         Pausing::take_over(stored.pause, state);
         let is_void =
             |task: &TaskName, run| records.get(task).is_some_and(|it| serves_former_schedule(run, it.due_since()));
-        let void: BTreeSet<&TaskName> =
-            journal.0.iter().filter(|(task, run)| is_void(task, run)).map(|(task, _)| task).collect();
+        let void: BTreeSet<&TaskName> = journal
+            .0
+            .iter()
+            .filter(|(task, run)| is_void(task, run) || after_restore.has_served(run, state))
+            .map(|(task, _)| task)
+            .collect();
         adopt_files(records, state);
         super::baselines::take_over(stored.baselines, &histories, state);
         state.watched = stored.watched;
@@ -190,6 +203,7 @@ impl Recovery {
         for (task, record) in state.roster.records() {
             histories.entry(task.clone()).or_default().due_since = record.due_since();
         }
+        after_restore.correct(&mut histories, &journal, state);
         let homes = journal.0.iter().map(|(task, run)| (task.clone(), run.agent.clone())).collect();
         let members = state.view.members.iter();
         let alive = members.filter(|it| it.state == MemberState::Alive && it.role == AgentRole::Agent);

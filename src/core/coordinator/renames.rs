@@ -118,6 +118,7 @@ pub(super) fn decide(read: &StatesRead, may_run: impl Fn(&TaskName) -> bool, sta
 /// The state of a task is deleted, or moved to the task `to`.
 pub(super) fn note_state_gone(former: &TaskName, to: Option<&TaskName>, cx: &mut Context<'_>) {
     super::baselines::pass_on(former, to, cx.state);
+    super::workspaces::note_state_gone(former, to, cx.state);
     let roster = &cx.state.roster;
     if to.is_some() && !roster.has(former) && roster.is_known(former) {
         // Another agent may still have the old name in its files. Without the record, that task is a suspect there.

@@ -16,6 +16,7 @@ use super::{CallId, LogEnd, Output, RunReport, plans, revisions};
 use crate::cluster::Success;
 use crate::commit::ProposeError;
 use crate::delegation::calls::{Call, ExecutorProcess, Reply, RunEnd, WireOutcome};
+use crate::hold::{Change, Reason};
 use crate::journal::{self, Begun, JournalEntry, Placed, RunInputs};
 use crate::records::{self, Owner, PLAN};
 use crate::task::review::Review;
@@ -153,6 +154,7 @@ impl Runs {
         let (Call::Begin { run, .. }
         | Call::KeepPlan { run, .. }
         | Call::ForgetPlan { run, .. }
+        | Call::KeepWorkspace { run, .. }
         | Call::KeepRevision { run, .. }
         | Call::Changes { run, .. }) = call
         else {
@@ -166,6 +168,7 @@ impl Runs {
         let (Call::Begin { from, run, .. }
         | Call::KeepPlan { from, run, .. }
         | Call::ForgetPlan { from, run }
+        | Call::KeepWorkspace { from, run, .. }
         | Call::KeepRevision { from, run, .. }
         | Call::Changes { from, run, .. }) = &call
         else {
@@ -196,6 +199,13 @@ impl Runs {
                     Ok(revision) => state.tasks.note_revision(run, Some(revision)),
                     Err(why) => return state.emit(Output::Reply(id, Reply::Refused(why))),
                 }
+            }
+            Call::KeepWorkspace { workspace, .. } => {
+                let Some(workspace) = records::WORKSPACE.decode(&workspace) else {
+                    return state.emit(Output::Reply(id, Reply::Refused("the workspace cannot be read".to_owned())));
+                };
+                super::workspaces::keep(&task, workspace, state);
+                state.change_holds(&task, &Change::Release(Reason::StateNotFound));
             }
             Call::Changes { changes, .. } => {
                 // They are written with the end of the run.

@@ -26,6 +26,7 @@ use crate::rules::Rule;
 use crate::task::report::RunEvent;
 use crate::task::spec::Work;
 use crate::task::{Assigner, ObstacleKind, Query, RunId, RunKind, TaskName, TaskSpec, Tasks};
+use crate::workspace::Workspace;
 
 /// See the module.
 #[derive(Debug)]
@@ -55,6 +56,8 @@ pub(super) struct State {
     /// New tasks that may be renamed ones.
     pub(super) renames: BTreeMap<TaskName, records::Rename>,
     pub(super) watched: BTreeMap<TaskName, records::Watched>,
+    /// Where the states live, also those of removed tasks.
+    pub(super) workspaces: BTreeMap<TaskName, Arc<Workspace>>,
     pub(super) pause: Pausing,
     pub(super) last_seen: LastSeen,
     pub(super) abilities: Abilities,
@@ -105,6 +108,7 @@ impl State {
             renames: BTreeMap::new(),
             watched: BTreeMap::new(),
             terraform_runs: BTreeMap::new(),
+            workspaces: BTreeMap::new(),
             pause: Pausing::default(),
             last_seen: LastSeen::default(),
             abilities: Abilities::default(),
@@ -309,6 +313,8 @@ impl State {
             let kept = self.tasks.holds(task).iter().filter(|hold| hold.reason.is_behind()).cloned().collect();
             self.record_holds(task, kept);
         }
+        self.recorder
+            .write((is_undecodable && !self.workspaces.contains_key(task)).then(|| records::WORKSPACE.delete(task)));
         self.recorder.write(records::forget(Owner::Task, task));
         if let Some(epoch) = self.recorder.epoch() {
             self.recorder.hold(Held::Output(Output::ForgetLogs(epoch, task.clone())));
@@ -348,6 +354,9 @@ impl State {
             hold.blocks |= self.roster.task(task).is_some_and(|spec| spec.run.holds_lost_apply);
         }
         let mut holds = self.tasks.holds(task).to_vec();
+        if change == Change::Dismiss && holds.iter().any(|hold| hold.reason == Reason::StateNotFound) {
+            super::workspaces::forget_location(task, self);
+        }
         if change == Change::Dismiss && holds.iter().any(|hold| hold.reason == Reason::OutdatedFiles) {
             super::watched::accept(task, self);
         }

@@ -158,6 +158,8 @@ pub enum Call {
     LastUsed { task: TaskName },
     /// Executor: the attempt that is ending has changed these resources. It is sent once, and may be lost.
     Changes { from: ExecutorProcess, run: RunId, changes: ResourceChanges },
+    /// Executor: store where the state of this run lives. The record is a `workspace::Workspace`, encoded.
+    KeepWorkspace { from: ExecutorProcess, run: RunId, workspace: Vec<u8> },
 }
 
 /// An answer.

@@ -320,8 +320,6 @@ impl RequestContext<'_> {
         if self.document.set_aside.iter().any(|known| known.hash == aside.hash && known.path == aside.path) {
             return Ok(StateAnswer::Done.into());
         }
-        // The file says what that apply has made.
-        self.document.lock.take_if(|lock| aside.is_of(lock.token, &lock.agent));
         self.document.set_aside(aside);
         self.keep()
     }

@@ -183,7 +183,9 @@ impl Document {
         newest
     }
 
-    pub(super) fn set_aside(&mut self, aside: SetAside) {
+    pub(crate) fn set_aside(&mut self, aside: SetAside) {
+        // The file says what that apply has made.
+        self.lock.take_if(|lock| aside.is_of(lock.token, &lock.agent));
         self.set_aside.retain(|known| known.hash != aside.hash);
         self.set_aside.push(aside);
         let over = self.set_aside.len().saturating_sub(SET_ASIDE_MAX);

@@ -74,6 +74,7 @@ impl Cause {
             Self::Rescue(aside) => released.extend((after.newest > before.newest).then(|| saved(aside))),
             Self::Push => {
                 released.extend(before.set_aside.iter().filter(|it| !after.set_aside.contains(it)).map(saved));
+                released.push(Change::Release(Reason::StateNotFound));
                 if after.set_aside.is_empty() {
                     released.push(Change::Release(Reason::UnsavedState));
                 }

@@ -17,6 +17,7 @@ use super::spec::TaskSpec;
 use super::{Data, Query};
 use crate::rules::{Rule, Rules};
 use crate::task::{RunId, RunKind, TaskName};
+use crate::workspace::Workspace;
 
 /// An action for the coordinator, in order.
 #[derive(Debug, Clone, PartialEq)]
@@ -76,6 +77,8 @@ pub struct Start {
     /// The run is not needed if it has exactly this fingerprint: then answer [`Outcome::Unchanged`]. For a drift check,
     /// this is the fingerprint of the newest run, so that the effect of other inputs does not count as drift.
     pub unless: Option<Fingerprint>,
+    /// Where its state lives; `None`: the cluster does not store that.
+    pub workspace: Option<Arc<Workspace>>,
     /// The executor; `None`: this agent.
     pub executor: Option<MemberId>,
     /// When it was triggered; `None`: it is a retry or a trial run.
@@ -316,6 +319,7 @@ mod tests {
             kind: RunKind::Apply,
             manual: None,
             tick: None,
+            workspace: None,
             attempt: 0,
             spec: Arc::new(TaskSpec { inputs: vec![ModuleInput::Members], ..command("render") }),
             inputs: Inputs::default(),

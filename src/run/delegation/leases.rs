@@ -17,6 +17,7 @@ use crate::guardian::RunKey;
 use crate::run::plans::Record;
 use crate::task::resource_changes::ResourceChanges;
 use crate::task::{RunId, TaskName};
+use crate::workspace::Workspace;
 
 /// Timeout for the leader to write the journal or to store a plan.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -165,6 +166,12 @@ impl DelegatedLeases {
         let plan = codec::encode(record).map_err(|error| error.to_string())?;
         let call = Call::KeepPlan { from: self.from(), run, plan };
         done(self.call_with_retries(run, &call).await)
+    }
+
+    /// Stores where the state of a run lives. `Err`: it is not stored, or that is unknown; the reason is for people.
+    pub(crate) async fn keep_workspace(&self, run: RunId, record: &Workspace) -> Result<(), String> {
+        let workspace = serde_json::to_vec(record).map_err(|error| error.to_string())?;
+        done(self.call_with_retries(run, &Call::KeepWorkspace { from: self.from(), run, workspace }).await)
     }
 
     /// Tells the leader what an attempt has changed. A repetition could count twice, so a loss is accepted.

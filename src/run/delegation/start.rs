@@ -11,6 +11,7 @@ use serde_json::Value;
 use crate::task::spec::{TaskSpec, Work};
 use crate::task::{Data, Fingerprint, Inputs, Query, RunId, RunKind, Start, Trigger};
 use crate::terraform;
+use crate::workspace::Workspace;
 
 /// A run as the leader sends it to an executor. It is JSON, so that an executor understands a leader whose version
 /// knows more properties of a task.
@@ -27,6 +28,8 @@ pub(super) struct StartRecord {
     members: Option<Value>,
     data: Vec<(Query, Data)>,
     unless: Option<Fingerprint>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    workspace: Option<Arc<Workspace>>,
     /// The tickets of the requests that this run fulfils.
     pub(super) tickets: Vec<u64>,
     /// The task's directory has the task's name, so the executor uses its own place for such directories.
@@ -51,6 +54,7 @@ impl StartRecord {
             members: start.inputs.members.clone(),
             data,
             unless: start.unless,
+            workspace: start.workspace.clone(),
             tickets: start.tickets.clone(),
             began,
         }
@@ -85,6 +89,7 @@ impl StartRecord {
             spec: Arc::new(spec),
             inputs: Inputs { members: self.members, data },
             unless: self.unless,
+            workspace: self.workspace,
             executor: None,
             asked: None,
             tickets: self.tickets,

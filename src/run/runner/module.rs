@@ -7,6 +7,7 @@ use super::review::PlanReview;
 use super::run_context::RunContext;
 use super::secrets::Environment;
 use super::state_access::StateAccess;
+use super::state_location::RunRecord;
 use super::state_migration::StateMigration;
 use super::steps::Steps;
 use super::stopped::{Stopped, blocking};
@@ -93,7 +94,8 @@ impl<'a> ModuleRun<'a> {
         let Self { run, environment, terraform, state, .. } = *self;
         let (service, hasher) = (&state.service, InputHasher { run, environment, terraform, state });
         let guard = StateGuard { run, workspace, service };
-        let states = StateMigration { run, workspace, access: state };
+        let record = &RunRecord::new(run.start);
+        let states = StateMigration { run, workspace, access: state, record };
         let review = PlanReview { run, env: &workspace.env, service, hasher, guard };
         let errored_at = Box::pin(guard.check_state_is_current()).await?;
         let outcome = Box::pin(self.with_state(Steps { workspace, states, review, hasher })).await;

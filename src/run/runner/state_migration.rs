@@ -1,5 +1,7 @@
 //! Before a run: finds the state of the task if it is not in the task's backend, so that nothing is created twice.
 //!
+//! The cluster's record of the location comes first (`state_location`). Where it knows no more, this table decides:
+//!
 //! | backend of the task | state in the cluster | where the state is |
 //! |---|---|---|
 //! | the cluster | yes | there; the directory's record of earlier backends is ignored |
@@ -18,16 +20,13 @@
 //! state before it moves in, and decrypts it before it moves out, each time by way of a file.
 //!
 //! If a state was in a cluster and is not found again, the run fails. Creating everything a second time is worse.
-//!
-//! # Not here
-//!
-//! States in files or backends that only another agent has known: see `docs/terraform-state.md`.
 
 use quorate_proto::hex;
 use tracing::{info, warn};
 
 use super::run_context::RunContext;
 use super::state_access::StateAccess;
+use super::state_location::{Located, RunRecord, StateLocation};
 use super::stopped::{Stopped, blocking};
 use super::workspace::Workspace;
 use crate::guardian::Exit;
@@ -35,6 +34,7 @@ use crate::state::{Caller, Content, ContentKind, Request, StateAnswer, StateCall
 use crate::task::Start;
 use crate::terraform::binary::Kind;
 use crate::terraform::{Backend, Chosen, DefaultBackend, StepKind, backend, backend_http, last_backend, steps};
+use crate::workspace::StateVersion;
 
 /// Where a state was found.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,11 +43,16 @@ pub(super) enum Origin {
     Cluster,
     /// In the backend of the last `init` in the task's directory.
     Directory,
+    /// Where the cluster says that the last run has kept it.
+    Recorded,
     /// In Consul, at the path of CTS.
     Consul,
     /// In Consul, at the path of the first release ([`backend::at_former_path`]).
     FormerPath,
 }
+
+/// A state, and where it was found.
+pub(super) type Found = (Vec<u8>, Origin);
 
 /// The steps that a run must take before it uses the state.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -67,6 +72,7 @@ pub(super) struct StateMigration<'a> {
     pub(super) run: &'a RunContext<'a>,
     pub(super) workspace: &'a Workspace<'a>,
     pub(super) access: &'a StateAccess,
+    pub(super) record: &'a RunRecord,
 }
 
 impl StateMigration<'_> {
@@ -81,6 +87,14 @@ impl StateMigration<'_> {
         let other = last.as_ref().filter(|last| !last_backend::is_same(last, own));
         // CTS may have used the directory since.
         let is_initialised = self.workspace.is_initialised && other.is_none_or(|other| other.kind == own.kind);
+        if stored.current.is_none() {
+            match Box::pin(StateLocation(*self).locate(last.as_ref())).await? {
+                Located::Unknown => {}
+                Located::Own if other.is_none() => return Ok(Migration::default()),
+                Located::Own => return self.bring(None).await,
+                Located::Searched(found) => return self.bring(found).await,
+            }
+        }
         let former = self.former_path().filter(|_| stored.versions.is_empty());
         let mut found = match (self.workspace.is_kept(), stored.current.is_some()) {
             (true, true) if other.is_none() => return Ok(Migration::default()),
@@ -96,12 +110,29 @@ impl StateMigration<'_> {
         if let (None, Some(former)) = (&found, &former) {
             found = self.find_at_former_path(former).await?;
         }
+        self.bring(found).await
+    }
+
+    /// The state that CTS or an earlier release has left in Consul, for a run in a new directory.
+    pub(super) async fn find_left_over(&self) -> Result<Option<Found>, Stopped> {
+        if self.workspace.is_kept()
+            && let Some(found) = self.find_for_cluster(&self.stored_state().await?, None).await?
+        {
+            return Ok(Some(found));
+        }
+        let Some(former) = self.former_path() else { return Ok(None) };
+        self.find_at_former_path(&former).await
+    }
+
+    /// Lets the directory forget its earlier backend, and prepares the copy of a state that was found.
+    async fn bring(&self, found: Option<Found>) -> Result<Migration, Stopped> {
+        let own = &self.workspace.state.backend;
         let origin = found.as_ref().map(|(_, origin)| *origin);
         let is_copy = found.is_some() && !self.run.start.writes_state();
         if let Some(origin) = origin {
             let state = match origin {
                 Origin::Cluster => "the state in the cluster",
-                Origin::Directory => "the state in the backend of the last run",
+                Origin::Directory | Origin::Recorded => "the state in the backend of the last run",
                 Origin::Consul => "the state that CTS or a single agent has left in Consul",
                 Origin::FormerPath => "the state that an earlier release has left at another path in Consul",
             };
@@ -193,11 +224,7 @@ impl StateMigration<'_> {
     }
 
     /// The state for a cluster that has none. `other`: the backend of the last `init`, if it was not the cluster.
-    async fn find_for_cluster(
-        &self,
-        stored: &Summary,
-        other: Option<&Backend>,
-    ) -> Result<Option<(Vec<u8>, Origin)>, Stopped> {
+    async fn find_for_cluster(&self, stored: &Summary, other: Option<&Backend>) -> Result<Option<Found>, Stopped> {
         let mut places = Vec::new();
         if let Some(other) = other {
             places.push((self.earlier(other), Origin::Directory));
@@ -209,7 +236,11 @@ impl StateMigration<'_> {
         }
         for (old, origin) in places {
             let Some(content) = self.pull(&old, origin).await? else { continue };
-            let is_it = if moved_out(stored) { is_current(&content, stored) } else { has_resources(&content) };
+            let is_it = if moved_out(stored) {
+                is_current(&content, stored)
+            } else {
+                has_resources(&content) && self.record.import(&content)
+            };
             if is_it {
                 Content::of(&content).map_err(|error| Stopped::Failed(error.to_string()))?;
                 return Ok(Some((content, origin)));
@@ -220,11 +251,7 @@ impl StateMigration<'_> {
 
     /// The state for a configured backend, if the cluster has none. `None`: that backend has it, or there is none.
     /// `last`: the backend of the last `init`.
-    async fn find_for_backend(
-        &self,
-        stored: &Summary,
-        last: Option<&Backend>,
-    ) -> Result<Option<(Vec<u8>, Origin)>, Stopped> {
+    async fn find_for_backend(&self, stored: &Summary, last: Option<&Backend>) -> Result<Option<Found>, Stopped> {
         let of_cluster = backend_http::backend();
         let is_noted = last.is_some_and(|last| last_backend::is_same(last, &self.workspace.state.backend));
         let other = last.filter(|_| !is_noted);
@@ -269,7 +296,7 @@ impl StateMigration<'_> {
     }
 
     /// The state at that place, unless the backend of the task has one that was ever used.
-    async fn find_at_former_path(&self, former: &Chosen) -> Result<Option<(Vec<u8>, Origin)>, Stopped> {
+    async fn find_at_former_path(&self, former: &Chosen) -> Result<Option<Found>, Stopped> {
         let found = self.pull(former, Origin::FormerPath).await?;
         let Some(content) = found.filter(|content| is_of_task(content, &self.run.start.task)) else { return Ok(None) };
         if self.workspace.is_kept() {
@@ -279,11 +306,11 @@ impl StateMigration<'_> {
         {
             return Ok(None);
         }
-        Ok(Some((content, Origin::FormerPath)))
+        Ok(self.record.import(&content).then_some((content, Origin::FormerPath)))
     }
 
     /// A backend of the last `init`, with what this agent knows about the access to it.
-    fn earlier(&self, last: &Backend) -> Chosen {
+    pub(super) fn earlier(&self, last: &Backend) -> Chosen {
         let known = backend::choose(Some(last), self.access.consul_now().as_ref(), &DefaultBackend::Local);
         Chosen { backend: last.clone(), env: known.env }
     }
@@ -381,7 +408,7 @@ impl StateMigration<'_> {
     }
 
     /// Reads the task's state from a backend. `None`: there is none.
-    async fn pull(&self, old: &Chosen, origin: Origin) -> Result<Option<Vec<u8>>, Stopped> {
+    pub(super) async fn pull(&self, old: &Chosen, origin: Origin) -> Result<Option<Vec<u8>>, Stopped> {
         let (dir, backend, run) = (self.run.dir().to_owned(), old.backend.clone(), run_name(self.run.start));
         blocking(move || last_backend::point_to(&dir, &backend, &run)).await?;
         self.run.chown_directory().await?;
@@ -424,7 +451,11 @@ impl StateMigration<'_> {
     }
 
     /// Runs a step with an earlier backend. The inner error is what it printed.
-    async fn old_step(&self, kind: StepKind, env: &[(String, String)]) -> Result<Result<Vec<u8>, String>, Stopped> {
+    pub(super) async fn old_step(
+        &self,
+        kind: StepKind,
+        env: &[(String, String)],
+    ) -> Result<Result<Vec<u8>, String>, Stopped> {
         let (step, mut data) = (steps::step(&self.workspace.binary, &self.run.start.task, kind), Vec::new());
         let ended = self.workspace.step(step, env, &mut data).await?;
         let said = if ended.stderr.trim_ascii().is_empty() { &ended.stdout } else { &ended.stderr };
@@ -445,18 +476,22 @@ fn is_current(found: &[u8], stored: &Summary) -> bool {
         return has_resources(found);
     }
     let newest = stored.versions.first();
-    newest.is_none_or(|newest| head(found).is_some_and(|(id, serial)| newest.lineage == id && newest.serial <= serial))
+    newest.is_none_or(|newest| {
+        StateVersion::of(found).is_some_and(|it| newest.lineage == it.lineage && newest.serial <= it.serial)
+    })
 }
 
 /// Whether the cluster had a newer version of this state.
 fn is_older(found: &[u8], stored: &Summary) -> bool {
     let newest = stored.versions.first();
-    newest.is_some_and(|newest| head(found).is_some_and(|(id, serial)| newest.lineage == id && newest.serial > serial))
+    newest.is_some_and(|newest| {
+        StateVersion::of(found).is_some_and(|it| newest.lineage == it.lineage && newest.serial > it.serial)
+    })
 }
 
 /// Whether a state is the other one, or a later version of it.
-fn continues(state: &[u8], other: &[u8]) -> bool {
-    head(state).zip(head(other)).is_some_and(|(state, other)| state.0 == other.0 && state.1 >= other.1)
+pub(super) fn continues(state: &[u8], other: &[u8]) -> bool {
+    StateVersion::of(state).zip(StateVersion::of(other)).is_some_and(|(state, other)| state.continues(&other))
 }
 
 /// Whether a state has resources, and all of them are in the module of the task. A run would destroy any others.
@@ -468,12 +503,6 @@ fn is_of_task(content: &[u8], task: &str) -> bool {
     state["resources"].as_array().is_some_and(|resources| !resources.is_empty() && resources.iter().all(is_inside))
 }
 
-/// Lineage and serial of a state of any size.
-fn head(content: &[u8]) -> Option<(String, u64)> {
-    let state = serde_json::from_slice::<serde_json::Value>(content).ok()?;
-    Some((state.get("lineage")?.as_str()?.to_owned(), state.get("serial")?.as_u64()?))
-}
-
 fn is_encrypted(content: &[u8]) -> bool {
     Content::of_file(content).is_ok_and(|content| content.kind == ContentKind::Encrypted)
 }
@@ -483,7 +512,7 @@ fn run_name(start: &Start) -> String {
 }
 
 /// Whether a state has resources that could be created twice. True for an unreadable state.
-fn has_resources(content: &[u8]) -> bool {
+pub(super) fn has_resources(content: &[u8]) -> bool {
     let state = serde_json::from_slice::<serde_json::Value>(content).ok();
     let resources = state.as_ref().and_then(|state| state.get("resources")?.as_array());
     resources.is_none_or(|resources| !resources.is_empty())
@@ -492,6 +521,8 @@ fn has_resources(content: &[u8]) -> bool {
 fn unreadable(start: &Start, old: &Chosen, origin: Origin, step: StepKind, said: &str) -> Stopped {
     let way = if origin == Origin::Consul {
         "CTS may have left one there, and without it everything would be created again".to_owned()
+    } else if origin == Origin::Recorded {
+        "without that state everything may be created again".to_owned()
     } else if origin == Origin::FormerPath {
         "an earlier release may have left one there, and without it everything would be created again".to_owned()
     } else {

@@ -4,6 +4,7 @@ use tracing::{debug, warn};
 
 use super::fingerprint::InputHasher;
 use super::review::{PlanReview, Review, ReviewDecision};
+use super::state_location::StateLocation;
 use super::state_migration::{Migration, StateMigration};
 use super::stopped::Stopped;
 use super::workspace::{Workspace, exit_of};
@@ -53,6 +54,7 @@ impl Steps<'_> {
         let (workspace, run, task) = (self.workspace, self.workspace.run, &self.workspace.run.start.task);
         let mut steps = self.begin(migration, kind, reviewed).await?;
         let (mut json, mut waits) = (Vec::new(), None);
+        let location = StateLocation(self.states);
         loop {
             match steps.next() {
                 Action::Done(Ok(())) => break,
@@ -74,15 +76,22 @@ impl Steps<'_> {
                         steps.leave_plan();
                     }
                 },
-                Action::Exec(step) => self.exec(&mut steps, step, &mut json).await?,
+                Action::Exec(step) => {
+                    if !step.kind.is_setup() {
+                        Box::pin(location.keep(migration)).await?;
+                    }
+                    self.exec(&mut steps, step, &mut json).await?;
+                }
             }
         }
         workspace.settle_revision().await?;
+        Box::pin(location.keep(migration)).await?;
         if steps.plan().is_some_and(|plan| !plan.changes) {
             run.resources.with(|it| it.handle_plan(Vec::new()));
         }
         if kind.applies() && waits.is_none() {
             workspace.call_handlers().await?;
+            Box::pin(location.keep_version()).await;
         }
         for warning in steps.take_warnings() {
             warn!(task = task.as_str(), warning, "terraform warns");

@@ -62,8 +62,8 @@ impl Workspace<'_> {
         env: &[(String, String)],
         printed: &mut Vec<u8>,
     ) -> Result<ProcessResult, Stopped> {
-        use StepKind::{Init, StatePull, StatePush, Validate, WorkspaceNew, WorkspaceSelect};
-        if !matches!(step.kind, Init | WorkspaceNew | WorkspaceSelect | StatePull | StatePush | Validate) {
+        use StepKind::Init;
+        if !step.kind.is_setup() {
             self.settle_revision().await?;
         }
         let revision = self.run.revision.as_ref().filter(|_| step.kind == Init);

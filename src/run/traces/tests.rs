@@ -21,6 +21,7 @@ fn start(trigger: Trigger, attempt: u32, asked: Option<TriggerTimes>) -> Start {
         kind: crate::task::RunKind::of(trigger),
         manual: None,
         tick: None,
+        workspace: None,
         attempt,
         spec: Arc::new(TaskSpec::new("edge", Work::Command { argv: vec!["true".to_owned()] })),
         inputs: Inputs::default(),

@@ -84,8 +84,8 @@ impl Checks {
     /// A restore has taken the data back, so the cluster owes nothing for what came before. A former leader may still
     /// answer a request from that time.
     pub(super) fn forget_past(&mut self, now: Real) {
-        let Self { created, following, applied, .. } = std::mem::take(self);
-        *self = Self { created, following, applied, restored_at: Some(now), ..Self::default() };
+        let Self { created, following, applied, ticks, served, .. } = std::mem::take(self);
+        *self = Self { created, following, applied, ticks, served, restored_at: Some(now), ..Self::default() };
     }
 
     pub(super) fn note_report(&mut self, report: &RunReport) {

@@ -1,18 +1,22 @@
 //! An operator who saves a snapshot, and later restores it into the same cluster while runs are active.
 //!
 //! The promises: a restore takes effect as a whole or not at all, an acknowledged one does, and nothing starts until the
-//! operator resumes. Runs from before it do not go on, and overlap with none after it.
+//! operator resumes. Runs from before it do not go on, and overlap with none after it. No tick comes again
+//! (`checks`), no run is skipped because of the snapshot, and the marks of lost applies stay.
+
+use std::collections::BTreeSet;
 
 use quorate_core::cluster::leadership::restore::{DONE_KEY, PENDING_KEY, Restore, STAGED_PREFIX, staged_key};
 use quorate_core::commit::ProposeError;
 use quorate_core::coordinator::Request;
-use quorate_core::records::{PAUSE, Pause, Values};
+use quorate_core::hold::{Change, Hold};
+use quorate_core::records::{Pause, Values};
 use quorate_core::restore::{self, Selection};
-use quorate_core::task::{RunId, Start};
+use quorate_core::task::{RunId, Start, TaskName};
 use quorate_proto::message::Entry;
 use quorate_proto::{Epoch, codec};
 
-use super::scenario::{MS, OF_API, SECOND};
+use super::scenario::{MODULE, MS, OF_API, SECOND};
 use super::world::{Life, World};
 
 /// Registers in one write. With few, faults come between the writes.
@@ -28,6 +32,10 @@ pub(super) struct Restores {
     acknowledged: Option<Restore>,
     completed: Option<u64>,
     is_paused: bool,
+    /// The newest lost apply whose mark a leader has acknowledged.
+    marked: Option<RunId>,
+    /// The tasks that have started a run since the last restore.
+    started: BTreeSet<TaskName>,
 }
 
 impl World {
@@ -36,6 +44,10 @@ impl World {
         let Some(life) = self.leader() else { return };
         let process = self.process(life).unwrap();
         let (epoch, Some(shown)) = (process.lease.unwrap().epoch(), process.shown.clone()) else { return };
+        let mut holds = shown.tasks.iter().flat_map(|task| &task.holds);
+        if let Some(run) = self.restores.marked.filter(|run| holds.all(|hold| hold.run != Some(*run))) {
+            return self.fail("restored holds", format!("the mark of {run} is gone"));
+        }
         if shown.pause.is_some() {
             self.restores.is_paused = false;
             self.send_request(life, Request::Resume { by: self.caller(life) });
@@ -49,8 +61,18 @@ impl World {
             };
             self.read(life, String::new(), Box::new(save));
         } else {
+            self.later(life, 0, move |world| world.mark_lost_apply(life));
             self.begin_restore(life, epoch);
         }
+    }
+
+    fn mark_lost_apply(&mut self, life: Life) {
+        let run = RunId::from_u128(self.number().into());
+        let changes = vec![Change::Place(Hold::lost_apply(MODULE, run, &"n1"))];
+        let then = move |world: &mut Self, result: Result<_, _>| {
+            world.restores.marked = result.ok().map(|_| run).or(world.restores.marked);
+        };
+        self.request(life, Request::ChangeHolds { task: MODULE.into(), changes }, Box::new(then));
     }
 
     /// As `agent::backup::restores`.
@@ -61,9 +83,10 @@ impl World {
         let selected =
             values.into_iter().filter_map(|(key, value)| Some((key.clone(), selection.select(&key, value)?)));
         let mut values: Values = selected.collect();
-        let pause = PAUSE.put("", &Pause::new("operator".to_owned(), "restored".to_owned(), now, None));
-        values.insert(pause.key, pause.value.unwrap());
         let first = restore::first_epoch(saved, epoch.next(), now.timestamp_millis().try_into().unwrap()).unwrap();
+        let additions =
+            selection.additions(&Pause::new("operator".to_owned(), "restored".to_owned(), now, None), first);
+        values.extend(additions.into_iter().map(|entry| (entry.key, entry.value.unwrap())));
         let decision = selection.decide(id, values.len() as u64, first, None);
         let staged = values.iter().map(|(key, value)| Entry::new(staged_key(id, key), Some(value.clone()))).collect();
         self.stage(life, epoch, staged, (decision, values));
@@ -119,6 +142,7 @@ impl World {
             return self.fail("restore", format!("after the restore {}, {key} is not as in the snapshot", restore.id));
         }
         (self.restores.completed, self.restores.is_paused) = (done, true);
+        self.restores.started.clear();
         self.stats.count("restores");
         self.checks.forget_past(self.now);
         self.soon(SECOND, move |world| world.cancel_leftovers(life));
@@ -142,6 +166,12 @@ impl World {
 
     /// The current leader starts an attempt.
     pub(super) fn check_restore_pause(&mut self, start: &Start) {
+        if self.restores.completed.is_some()
+            && self.restores.started.insert(start.task.clone())
+            && start.unless.is_some()
+        {
+            self.fail("restored skip", format!("the first run of {} after a restore may be skipped", start.task));
+        }
         if self.restores.is_paused && start.kind.applies() {
             self.fail("restore", format!("{} of {} starts before the operator resumes", start.run, start.task));
         }

@@ -10,6 +10,7 @@ use quorate_core::delegation::calls::{Call, ExecutorProcess, Reply, RunEnd};
 use quorate_core::task::{Fingerprint, Outcome, RunId, Start};
 use quorate_proto::Epoch;
 
+use super::backends::EXTERNAL;
 use super::scenario::{GUARDED, LAB, MODULE, MS, RENAMED, REVIEWED, SECOND};
 use super::terraform::Apply;
 use super::world::{Life, World};
@@ -98,6 +99,8 @@ impl World {
         let start = self.process(life).unwrap().attempts[&run].start.clone();
         if self.guards_state(&start) {
             self.spawn_over_current_state(life, &start);
+        } else if start.task == EXTERNAL {
+            self.spawn_with_moved_state(life, &start);
         } else {
             self.spawn_process(life, run);
         }
@@ -129,6 +132,9 @@ impl World {
         }
         if start.task == LAB {
             self.check_lab(&start);
+        }
+        if start.task == EXTERNAL {
+            self.apply_external(life);
         }
         self.check_spawn(life, &start);
         self.prepare_success(life, &start);

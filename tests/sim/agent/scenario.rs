@@ -9,6 +9,7 @@ use quorate_core::task::spec::{
 };
 use quorate_core::task::{Query, TaskSpec};
 
+use super::backends::EXTERNAL;
 use super::editions;
 use super::faults::Fault;
 use super::host::Host;
@@ -132,7 +133,7 @@ impl Scenario {
         ..Self::MIXED
     };
     /// After each restore the same process leads, while its runs from before may still end.
-    const RESTORES_SINGLE: Self = Self { name: "agent-restores-single", ..Self::SINGLE };
+    pub(super) const RESTORES_SINGLE: Self = Self { name: "agent-restores-single", ..Self::SINGLE };
     pub(super) const CALM: Self = Self { name: "agent-calm", faults: &[], ..Self::SINGLE };
     /// Agents check Consul, and lose it when these faults are over. A step-down would keep the lowest id from leading.
     const OUTAGES: Self = Self {
@@ -161,10 +162,12 @@ impl Scenario {
         faults: &[Fault::LoseMachine, Fault::LoseKey, Fault::KillLeader, Fault::Partition, Fault::Terminate],
         ..Self::DELEGATED
     };
+    pub(super) const BACKENDS: Self = Self { name: "agent-backends", ..Self::MIXED };
     const RENAMES: Self = Self { name: "agent-renames", ..Self::MIXED };
     const UNSAVED: Self = Self { name: "agent-unsaved", ..Self::MIXED };
     const UNSAVED_DELEGATED: Self = Self { name: "agent-unsaved-delegated", ..Self::DELEGATED };
-    pub(super) const ALL: [Self; 29] = [
+    pub(super) const ALL: [Self; 30] = [
+        Self::BACKENDS,
         Self::ONE_FAULT_SINGLE,
         Self::EDITIONS,
         Self::EDITIONS_DELEGATED,
@@ -242,6 +245,8 @@ impl Scenario {
             &["timeouts", "outdated files"]
         } else if self.faults.contains(&Fault::LoseMachine) {
             &["machines lost", "leaders without the key"]
+        } else if self.name == Self::BACKENDS.name {
+            &["states copied"]
         } else if self.renames() {
             &["states moved"]
         } else if self.loses_states() {
@@ -335,6 +340,7 @@ pub(super) fn files(scenario: &Scenario, module_name: &str, host: &Host) -> Vec<
         files.extend(operated(scenario.has_edits() && has_extra));
     }
     files.extend(scenario.has_editions().then(|| editions::task(host.edition)));
+    files.extend((scenario.name == Scenario::BACKENDS.name).then(|| module(EXTERNAL, on_consul())));
     files.extend(has_extra.then(|| command("extra", on_consul())));
     files.iter_mut().for_each(scenario.weaken);
     files

@@ -8,6 +8,7 @@ use quorate_core::rules::Rules;
 use quorate_core::task::RunId;
 use quorate_proto::BlobHash;
 
+use super::backends::Backends;
 use super::checks::Checks;
 use super::clients::Clients;
 use super::guards::Guarded;
@@ -67,6 +68,7 @@ pub(super) struct World {
     pub(super) successes: BTreeMap<RunId, Success>,
     pub(super) witness: Witness,
     pub(super) restores: Restores,
+    pub(super) backends: Backends,
     pub(super) outages: Outages,
     pub(super) clients: Clients,
     pub(super) operator: Operator,
@@ -116,6 +118,7 @@ impl World {
             successes: BTreeMap::new(),
             witness: Witness::default(),
             restores: Restores::default(),
+            backends: Backends::default(),
             outages: Outages::default(),
             clients: Clients::default(),
             operator: Operator::default(),

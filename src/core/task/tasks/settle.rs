@@ -268,6 +268,7 @@ impl Tasks {
             kind,
             manual,
             tick: None,
+            workspace: None,
             attempt,
             spec,
             inputs,

@@ -1,0 +1,65 @@
+//! What a leader must not conclude from the data of a snapshot (docs/protocol.md, W2 to W4).
+//!
+//! The lost cluster went on after its snapshot. It may have served any tick until the restore, and applied anything.
+
+use std::collections::BTreeMap;
+
+use super::state::State;
+use crate::hold::{Change, Hold};
+use crate::journal::{Journal, JournalEntry};
+use crate::records::{HOLDS, RESTORE_POINT, RestorePoint};
+use crate::rules::Rule;
+use crate::task::{SavedHistory, TaskName};
+
+/// The last restore, as a new leader finds it.
+#[derive(Debug)]
+pub(super) struct AfterRestore(pub(super) Option<RestorePoint>);
+
+impl AfterRestore {
+    /// The holds of the snapshot, and those of the cluster that say that a state is behind. A restore keeps the cluster's
+    /// registers, so `stored` has each hold that was committed before it.
+    pub(super) fn merge_holds(
+        &mut self,
+        stored: BTreeMap<TaskName, Vec<Hold>>,
+        state: &mut State,
+    ) -> BTreeMap<TaskName, Vec<Hold>> {
+        let Some(point) = &mut self.0 else { return stored };
+        let Some(mut merged) = point.holds.take() else { return stored };
+        for (task, own) in stored {
+            let holds = merged.entry(task.clone()).or_default();
+            for hold in own.into_iter().filter(|hold| hold.reason.is_behind()) {
+                if state.settings.rules.keep(Rule::RestoreKeepsHolds) {
+                    let since = hold.since_ms;
+                    Change::Place(hold).apply(holds, since);
+                }
+            }
+            state.recorder.write([if holds.is_empty() { HOLDS.delete(&task) } else { HOLDS.put(&task, holds) }]);
+        }
+        state.recorder.write([RESTORE_POINT.put("", point)]);
+        merged.retain(|_, holds| !holds.is_empty());
+        merged
+    }
+
+    /// Whether a run began before the restore. Its tick is not repeated.
+    pub(super) fn has_served(&self, run: &JournalEntry, state: &State) -> bool {
+        self.0.as_ref().is_some_and(|point| run.epoch < point.epoch)
+            && state.settings.rules.keep(Rule::RestoreServesTicks)
+    }
+
+    /// Counts the ticks before the restore as served, and forgets what the runs before it have applied.
+    pub(super) fn correct(&self, histories: &mut BTreeMap<TaskName, SavedHistory>, journal: &Journal, state: &State) {
+        let (Some(point), rules) = (&self.0, state.settings.rules) else { return };
+        for (task, history) in histories {
+            if rules.keep(Rule::RestoreServesTicks) {
+                // A run of this cluster may have begun while the restore was being written.
+                let run = journal.0.get(task).filter(|run| run.epoch < point.epoch);
+                let begun = run.and_then(|run| run.begun.as_ref()).map(|begun| begun.at.div_euclid(1_000_000));
+                history.due_since = history.due_since.max(Some(point.at)).max(begun);
+            }
+            let has_run_since = history.events.front().is_some_and(|event| event.epoch >= point.epoch.0);
+            if !has_run_since && rules.keep(Rule::RestoreEndsSkips) {
+                history.last_success = None;
+            }
+        }
+    }
+}
