@@ -63,7 +63,7 @@ impl Http {
     /// The TLS problem behind an error. If the error does not show it and `may_ask` is set, the server is probed.
     pub(super) async fn reason(&self, error: &reqwest::Error, may_ask: bool) -> Option<TlsProblem> {
         let known = tls::tls_problem(error, self.has_client_certificate);
-        let hung_up = !error.is_connect() && !error.is_timeout();
+        let hung_up = !error.is_connect() && !error.is_timeout() && !error.is_redirect();
         let is_unclear = known.map_or(hung_up, |known| known == TlsProblem::HandshakeFailure);
         let Some(probe) = self.probe.clone().filter(|_| is_unclear && may_ask && self.via().is_empty()) else {
             return known;

@@ -227,7 +227,10 @@ fn secrets_that_others_may_need_outlive_their_run() {
     vault.put("pki/root/generate/internal", &json!({"common_name": "authority", "key_type": "ec"}));
     // The check goes through the paths by name. The first one needs no policy.
     let paths = "{{ with secret \"pki/cert/ca\" }}{{ end }}{{ with secret \"pki/roles/web\" }}{{ end }}";
-    let _agent = sandbox.serve(&command(json!(paths), ""));
+    // Only an agent of a cluster checks its rights.
+    let cluster = format!("high_availability {{ cluster {{ gossip {{ bind = \"127.0.0.1:{}\" }} }} }}\n", free_port());
+    sandbox.configure(&(cluster + &command(json!(paths), "")));
+    let _agent = sandbox.spawn();
     until("the end of the token is announced", || sandbox.log().contains("because it cannot be renewed"));
     let lacks = wait_for("a right is missed", || {
         sandbox.log().lines().find(|it| it.contains("lacks `read`")).map(str::to_owned)
