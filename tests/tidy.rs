@@ -15,7 +15,7 @@ const CORE: &[(&str, &[&str])] = &[
     ("task", &["cluster", "hold", "ids", "revision", "rules", "workspace"]), // Only `cluster::Now`, see below.
     ("delegation", &["cluster", "revision", "task"]),                        // Its clock, its lease and its timing.
     ("journal", &["cluster", "records", "task"]), // One layer with `records`, which names its types.
-    ("roster", &["task"]),
+    ("roster", &["revision", "rules", "task"]),
     ("parts", &[]),
     ("workspace", &[]),
     ("extensible", &[]), // Every module may use it.

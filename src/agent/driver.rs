@@ -141,6 +141,10 @@ fn coordinator_settings(settings: &Settings, is_shared: bool) -> coordinator::Se
         },
         executor: is_shared.then(|| settings.runs.executor.clone()),
         delegation: DelegationTiming::of(&settings.cluster.timing.lease),
+        machine: crate::roster::Machine {
+            working_dir: settings.runs.working_dir.clone(),
+            providers: crate::run::revisions::providers(&settings.runs.terraform),
+        },
         committing_providers: committing.map(crate::terraform::Provider::id).collect(),
         rules: Rules::default(),
     }

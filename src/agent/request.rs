@@ -9,7 +9,7 @@ use chrono::{DateTime, Utc};
 use quorate_proto::MemberId;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::coordinator::UpgradeReport;
+use crate::coordinator::Deployment;
 pub use crate::coordinator::{Answer, CancelledReport, ChangeError, InputsView, Plan, Request, RunMode};
 use crate::records::Pause;
 use crate::report::tasks_snapshot::TasksSnapshot;
@@ -100,7 +100,7 @@ answers! {
     (RunId, ManualResult): Answer::Manual(run, result) => (run, result);
     CancelledReport: Answer::Cancelled(report) => report;
     PlanView: Answer::Decided(plan) => plan;
-    UpgradeReport: Answer::Upgrade(report) => report;
+    Deployment: Answer::Deployment(report) => report;
     Option<String>: Answer::Held(why) => why;
     Option<Arc<Pause>>: Answer::Pause(pause) => pause;
     InputsView: Answer::Inputs(inputs) => inputs;

@@ -549,7 +549,7 @@ pub struct SteppedDown {
 pub struct Reloaded {
     /// The agent that reloaded its files.
     pub agent: String,
-    /// Whether it leads: only then tasks changed.
+    /// Whether it leads.
     pub leading: bool,
     /// Tasks that are new.
     pub added: Vec<String>,
@@ -559,6 +559,12 @@ pub struct Reloaded {
     pub removed: Vec<String>,
     /// In the files, but deleted at run time.
     pub still_deleted: Vec<String>,
+    /// The number of the revision that each added or changed task has now.
+    #[serde(default)]
+    pub revisions: BTreeMap<String, u64>,
+    /// The tasks whose files on this agent do not count, each with the agents that lack these files.
+    #[serde(default)]
+    pub waiting: BTreeMap<String, Vec<String>>,
     /// Follower: how its files differ from the leader's.
     #[cfg_attr(test, schemars(with = "BTreeMap<String, String>"))]
     pub differs: BTreeMap<String, Differs>,

@@ -38,12 +38,21 @@ fn text(body: &Body) -> String {
     list("added", &body.added);
     list("changed", &body.changed);
     list("removed", &body.removed);
+    let revisions: Vec<String> =
+        body.revisions.iter().map(|(task, number)| format!("{task} has revision {number}")).collect();
+    list("now", &revisions);
     list("in the files, but deleted at run time (they stay deleted)", &body.still_deleted);
     list("changed, but needs a restart", &body.needs_restart);
     let differs: Vec<String> = body.differs.iter().map(|(task, how)| format!("{task} ({})", how.as_str())).collect();
     list("different from the leader's files", &differs);
+    for (task, agents) in &body.waiting {
+        let lacking =
+            if agents.is_empty() { String::new() } else { format!(" and are missing on {}", agents.join(", ")) };
+        let way = format!("`quorate task deploy {task}` takes those of the leader");
+        lines.push(format!("    waits: {}", clean(&format!("the files of {task} do not count{lacking}; {way}"))));
+    }
     if !body.leading {
-        lines.push(format!("    {agent} does not lead: the leader's files define the tasks, so reload the leader too"));
+        lines.push(format!("    {agent} does not lead: its changes count when the leader has them too"));
     } else if body.added.is_empty() && body.changed.is_empty() && body.removed.is_empty() {
         lines.push("    no task changed".to_owned());
     }

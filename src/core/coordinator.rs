@@ -16,7 +16,8 @@
 //! | [`removals`] | requests to remove a member that is down |
 //! | [`runs`] | the journal entries and the event of each run |
 //! | [`successes`] | which scheduled commands have succeeded although their agent could not store that |
-//! | [`revisions`] | the stored revision of each task, and its upgrades |
+//! | [`revisions`] | the revision of each run, and those that wait for a confirmation |
+//! | [`definitions`] | what follows when files count, or a task gets another revision |
 //! | [`delegator`] | the answers to members that execute runs |
 //! | [`sequence`] | the modes that run or inspect each task once |
 //! | [`events`] | what the leader tells about its tasks and the members |
@@ -35,6 +36,7 @@ mod after_restore;
 mod baselines;
 mod changes;
 mod context;
+mod definitions;
 mod delegator;
 mod events;
 mod last_seen;
@@ -53,7 +55,6 @@ mod snapshot;
 mod state;
 mod successes;
 mod tenure;
-mod watched;
 mod workspaces;
 
 use std::collections::BTreeMap;
@@ -66,6 +67,7 @@ use tracing::{debug, error, info, warn};
 pub use self::ability::Ability;
 use self::changes::Changes;
 use self::context::Context;
+pub use self::definitions::own_process;
 use self::delegator::Delegator;
 pub use self::events::{Happened, Recap, TaskEvent};
 pub use self::last_seen::LastSeen;
@@ -80,7 +82,7 @@ use self::recovery::Recovery;
 pub use self::recovery::Stored;
 use self::removals::Removals;
 pub use self::renames::StatesRead;
-pub use self::revisions::{AllRevisions, RevisionFacts, RevisionsByTask, UpgradeReport, own_instance};
+pub use self::revisions::{Deployment, RunReads};
 use self::runs::Runs;
 use self::sequence::Sequence;
 pub use self::snapshot::{ExecutorView, Snapshot};
@@ -88,13 +90,13 @@ use self::state::State;
 pub use self::successes::success_of;
 pub use self::tenure::{SUCCESSOR_WAIT, Tenure};
 use crate::cluster::leadership::{PastLeaders, Released};
-use crate::cluster::{Event, Feature, Lease, View};
+use crate::cluster::{Event, Lease, View};
 use crate::commit::ProposeError;
 use crate::delegation::calls::{Call, ExecutorProcess, Reply, RunEnd};
-use crate::revision::Finding;
-use crate::roster::Roster;
+use crate::revision::{Content, Order, Revision};
+use crate::roster::{ModuleCopy, Roster, TaskRevision};
 use crate::rules::Rule;
-use crate::task::{self, Data, MemberInput, Query, RunId, RunKind, TaskSpec};
+use crate::task::{self, Data, MemberInput, Query, RunId, TaskName, TaskSpec};
 
 /// See the module.
 #[derive(Debug)]
@@ -134,6 +136,7 @@ impl Coordinator {
     /// This agent leads. `released` and `leaderships` are those of the cluster at that moment.
     pub fn handle_lease(&mut self, lease: Lease, released: Released, leaderships: PastLeaders, time: Time) {
         self.state.time = time;
+        self.state.is_reloaded = false;
         self.tenure.begin(lease, &mut self.state);
         self.recovery.begin(lease.epoch(), released, leaderships, &mut self.state);
     }
@@ -147,10 +150,12 @@ impl Coordinator {
         match stored {
             Err(why) => self.tenure.give_up(&why, &mut self.state),
             Ok(_) if self.tenure.is_handing_over() => {}
+            // The modules were read for the configuration before a reload.
+            Ok(_) if std::mem::take(&mut self.state.is_reloaded) => self.state.emit(Output::Recover(epoch)),
             Ok(mut stored) => {
                 self.tenure.note_stepped_down(stored.stepped_down.take(), &mut self.state);
                 self.changes.begin(&stored.requests);
-                self.recovery.take_over(epoch, stored, self.delegator.members(), &mut self.state);
+                self.recovery.take_over(epoch, stored, self.delegator.members(), &mut self.runs, &mut self.state);
                 self.state.begin_events(epoch);
                 self.sequence.begin(&mut self.state);
             }
@@ -212,6 +217,9 @@ impl Coordinator {
     pub fn handle_view(&mut self, view: Arc<View>, members: Option<&[MemberInput]>, time: Time) {
         self.state.time = time;
         self.state.set_view(view);
+        if self.state.is_recovered {
+            definitions::handle_view(&mut self.state);
+        }
         if let Some(members) = members {
             self.state.tasks.handle_members(members, time.now, time.wall);
         }
@@ -253,20 +261,15 @@ impl Coordinator {
         match request {
             Request::StepDown => self.tenure.step_down(id, state),
             Request::Leave => self.tenure.leave(id, state),
-            Request::Reload(files) if !self.tenure.takes_changes(state) => {
+            Request::Reload(files, _) if !self.tenure.takes_changes(state) => {
                 state.roster.set_files(files);
+                state.is_reloaded = true;
                 state.emit(Output::Answer(id, Ok(Answer::Done)));
             }
-            Request::Reload(files) => {
-                let context = Context {
-                    tenure: &self.tenure,
-                    recovery: &self.recovery,
-                    runs: &mut self.runs,
-                    state,
-                    force: false,
-                };
-                for task in context.reload(id, files) {
-                    self.changes.outdate(&task);
+            Request::Reload(files, copies) => {
+                match definitions::reload(files, copies, &mut self.runs, &self.recovery, state) {
+                    Ok(difference) => state.answer(id, Ok(Answer::Reloaded(difference))),
+                    Err(error) => state.answer_unchanged(id, Err(error)),
                 }
             }
             Request::ForceLeave { ref by, ref member } if self.tenure.may_answer(&request, state) => {
@@ -299,6 +302,17 @@ impl Coordinator {
         let state = &mut self.state;
         state.time = time;
         match self.tenure.live_lease(time.now) {
+            _ if let Call::Files { report } = &call => {
+                if !self.tenure.takes_changes(state) {
+                    return state.emit(Output::Reply(id, Reply::NotLeading));
+                }
+                let report = serde_json::from_slice(report).ok();
+                let counted =
+                    report.and_then(|it| definitions::handle_report(it, &mut self.runs, &self.recovery, state));
+                state
+                    .recorder
+                    .hold(Held::Reply(id, Reply::Revision(counted.and_then(|it| serde_json::to_vec(&it).ok()), None)));
+            }
             // The lease of a local run is checked before each process starts. Its plan must not be lost to a suspension.
             _ if self.runs.is_local(&call) => self.runs.handle_call(id, call, state),
             Some(lease) => {
@@ -335,51 +349,70 @@ impl Coordinator {
 
     // Revisions.
 
-    /// The driver has read files for the leader of this epoch.
-    pub fn handle_findings(&mut self, epoch: Epoch, findings: Vec<Finding>, time: Time) {
-        let state = &mut self.state;
-        state.time = time;
-        if state.recorder.epoch() != Some(epoch) || !state.is_recovered {
-            return;
-        }
-        for finding in findings {
-            match finding {
-                Finding::Uses(run, revision) => state.tasks.note_revision(run, revision),
-                Finding::Definition(task, definition) => revisions::note_definition(&task, &definition, state),
-                // The run has a draft of its own.
-                Finding::LastUsed(task, ..) if self.runs.has_task(&task) => {}
-                Finding::LastUsed(task, revision, content) => revisions::adopt(&task, *revision, &content, state),
-            }
-        }
+    /// The task of a run that this leader has given to that process.
+    fn task_of(&self, from: &ExecutorProcess, run: RunId) -> Option<&TaskName> {
+        self.runs.get(run).filter(|attempt| self.state.recorder.epoch() == Some(attempt.epoch))?;
+        self.runs.task_at(from, run)
     }
 
-    /// What the driver needs to find the revision of a current run, with its epoch and kind. `None`: the cluster version
-    /// has no revisions. `Err`: this leader does not know the run at that process.
-    pub fn revision_facts(
-        &self,
+    /// What the driver must read before [`Self::order`]. `None`: this leader does not know the run at that process.
+    pub fn reads_for(&self, from: &ExecutorProcess, run: RunId, takes_edits: bool) -> Option<RunReads> {
+        Some(revisions::reads(self.task_of(from, run)?, run, takes_edits, &self.state))
+    }
+
+    /// Tells a run its revision. `copy`: the leader's module. `Err`: the reply to a run that gets none.
+    pub fn order(
+        &mut self,
         from: &ExecutorProcess,
         run: RunId,
-    ) -> Result<Option<(Epoch, RunKind, RevisionFacts)>, Reply> {
-        let state = &self.state;
-        let attempt = self.runs.get(run).filter(|attempt| state.recorder.epoch() == Some(attempt.epoch));
-        let (attempt, task) = attempt.zip(self.runs.task_at(from, run)).ok_or(Reply::NotLeading)?;
-        let spec = state.tasks.spec(task).ok_or(Reply::NotLeading)?;
-        let has_revisions = state.view.version.allows(Feature::Revisions) || state.revisions.stored.contains_key(task);
-        Ok(has_revisions.then(|| (attempt.epoch, attempt.kind, state.revisions.facts(spec.clone()))))
+        copy: Option<ModuleCopy>,
+        time: Time,
+    ) -> Result<(Order, Arc<TaskRevision>), Reply> {
+        let kind = self.runs.get(run).map(|attempt| attempt.kind);
+        let (task, kind) = self.task_of(from, run).cloned().zip(kind).ok_or(Reply::NotLeading)?;
+        let state = &mut self.state;
+        state.time = time;
+        // After an import the person decides when the task runs.
+        let is_served = revisions::take_copy(&task, run, kind, copy, state);
+        definitions::follow(is_served.then_some(&task), &mut self.runs, &self.recovery, state);
+        if state.revisions.of_run(run).is_none() && !definitions::runs_own_files(state) {
+            return Err(Reply::Refused("the task was changed or deleted before its run began".to_owned()));
+        }
+        revisions::order(&task, run, state).ok_or(Reply::Done)
     }
 
-    /// The tasks and their revisions, while this agent leads.
-    pub fn revisions(&self) -> Option<AllRevisions> {
-        let state = &self.state;
-        let epoch = state.recorder.epoch().filter(|_| state.is_recovered)?;
-        let may_store = state.view.version.allows(Feature::Revisions) && state.settings.mode == Mode::Daemon;
-        let missing = if may_store { state.revisions.missing().clone() } else { BTreeMap::new() };
-        Some(AllRevisions {
-            epoch,
-            tasks: state.tasks.specs().collect(),
-            stored: state.revisions.stored.clone(),
-            missing,
-        })
+    /// The revision of a current attempt.
+    pub fn revision_of(&self, run: RunId) -> Option<&Arc<TaskRevision>> {
+        self.state.revisions.of_run(run)
+    }
+
+    /// The tasks that have run before the cluster stored modules, each with the agent that ran it last.
+    pub fn missing_modules(&self) -> Vec<(TaskSpec, MemberId)> {
+        let idle = self.state.roster.stored().keys().filter_map(|task| revisions::last_used(task, &self.state));
+        idle.filter(|(spec, _)| !self.runs.has_task(&spec.name)).collect()
+    }
+
+    /// Such a task last ran with this module.
+    pub fn handle_last_used(&mut self, task: &TaskName, module: Revision, content: Content, time: Time) {
+        let state = &mut self.state;
+        state.time = time;
+        if content.fits() && revisions::last_used(task, state).is_some() {
+            state.roster.adopt(task, module, content, &definitions::leader(state));
+            definitions::follow(Some(task), &mut self.runs, &self.recovery, state);
+        }
+    }
+
+    /// Tries the rejected candidates whose time has come. A leader needs this every few seconds.
+    pub fn retry_candidates(&mut self, time: Time) {
+        self.state.time = time;
+        if self.tenure.takes_changes(&self.state) {
+            self.state.roster.retry_due(&definitions::leader(&self.state));
+        }
+    }
+
+    /// Whether this agent uses no stored revisions.
+    pub fn runs_own_files(&self) -> bool {
+        definitions::runs_own_files(&self.state) || self.state.settings.is_witness
     }
 
     // Time and outputs.
@@ -447,6 +480,12 @@ impl Coordinator {
     fn drain_tasks(&mut self) {
         let state = &mut self.state;
         loop {
+            if state.is_recovered && state.roster.has_changes() {
+                definitions::follow(None, &mut self.runs, &self.recovery, state);
+            }
+            for task in std::mem::take(&mut state.definitions.switched) {
+                self.changes.outdate(&task);
+            }
             state.tasks.settle_changes(state.time.now, state.time.wall);
             let Some(output) = state.tasks.poll_output() else { break };
             match output {
@@ -455,6 +494,7 @@ impl Coordinator {
                     start.tick = state.tasks.tick_of(start.run);
                     start.workspace = workspaces::for_run(&start.spec, state);
                     state.recorder.write(state.last_seen.note(&start));
+                    revisions::begin(&start, state);
                     self.delegator.start(start, &mut self.runs, state);
                 }
                 task::Output::Changed => state.is_outdated = true,

@@ -32,7 +32,7 @@ pub enum Reason {
     StateNearLimit,
     /// The task seems to be another one under a new name, and would create its resources again.
     Renamed,
-    /// The files of the leader have an earlier condition or module input.
+    /// Nobody knows whether the files of the leader or the revision are newer, as after a restore.
     OutdatedFiles,
     /// The backend of an agent lacks the state of the task, and the agent cannot move it there.
     StateNotFound,

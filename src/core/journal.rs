@@ -45,6 +45,9 @@ pub struct JournalEntry {
     /// Its start, if its leader stored that.
     #[serde(default, skip_serializing_if = "is_default")]
     pub begun: Option<Begun>,
+    /// The number of its revision, if it was delegated.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub revision: Option<u64>,
     /// Its inputs, if it was delegated. They are in a register of their own, because the entry is not encrypted.
     #[serde(skip)]
     pub inputs: Option<RunInputs>,
@@ -65,6 +68,7 @@ impl JournalEntry {
             interrupted: false,
             placed: None,
             begun: None,
+            revision: None,
             inputs: None,
             unknown: UnknownFields::default(),
         }

@@ -15,8 +15,8 @@ mod rename;
 mod requests;
 mod restore_point;
 mod staged;
+pub mod tasks;
 mod terraform_runs;
-mod watched;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -32,20 +32,19 @@ pub use self::rename::{FormerTask, Rename};
 pub use self::requests::{Cancellation, RunRequest, SteppedDown};
 pub use self::restore_point::RestorePoint;
 pub use self::terraform_runs::TerraformRuns;
-pub use self::watched::Watched;
 use crate::cluster::leadership::registers::{TIEBREAKER_KEY, UNABLE_PREFIX};
 use crate::cluster::leadership::restore;
 pub use crate::extensible::{self, UnknownFields};
 use crate::hold::Hold;
 use crate::journal::{JournalEntry, RunInputs};
 use crate::parts::{PART_PREFIX, PartSet};
-use crate::revision::{Content, Revision};
+use crate::revision::Content;
 use crate::roster;
 use crate::task::report::RunEvent;
 use crate::task::{Accepted, Query, Seen, TaskName};
 use crate::workspace::Workspace;
 
-/// The definition of a task of the API, and the changes of any task at run time.
+/// The identity of a task, its current revision, its changes at run time, and the files that agents have for it.
 pub const TASK: Record<roster::Record> = Record::json("task/", 1);
 /// The newest run of a task, which is its fence. It is unencrypted, so it has no data of users. `journal` writes it.
 pub const RUN: Record<JournalEntry> =
@@ -71,8 +70,6 @@ pub const TERRAFORM_RUNS: Record<TerraformRuns> = Record::upgraded("terraform-ru
 .owned_by(Owner::Task);
 /// The tasks that a new one may continue. Older agents ignore it.
 pub const RENAME: Record<Rename> = Record::json("renamed/", 6).owned_by(Owner::Task);
-/// The present and the earlier conditions and module inputs of a task of the files.
-pub const WATCHED: Record<Watched> = Record::json("watched/", 6).owned_by(Owner::Task);
 /// A requested run that is not over.
 pub const RUN_REQUEST: Record<RunRequest> =
     Record::new("asked/", 1, Encoding::Own, |it| Some(RunRequest::encode(it)), |it| Some(RunRequest::decode(it)))
@@ -88,9 +85,11 @@ pub const PLAN: Record<plans::Record> = Record::binary("plan/", 5).owned_by(Owne
 pub const APPROVAL: Record<plans::Decision> = Record::json("approval/", 5).owned_by(Owner::Task);
 /// What the leader knows about the making of that plan. Older agents ignore it, so it is written for them too.
 pub const PLAN_BASIS: Record<plans::Basis> = Record::json("plan-basis/", 6).owned_by(Owner::Task);
-/// The module, providers and variables that the runs of a task use.
-pub const REVISION: Record<Revision> = Record::json("revision/", 6).owned_by(Owner::Task);
-/// Their files. A new leader does not read them.
+/// One revision of a task, by the name and the identity of the task and its number.
+pub const TASK_REVISION: Record<roster::TaskRevision> = Record::json("task-revision/", 7);
+/// The agents that have reported their files.
+pub const REPORTERS: Record<roster::Reporters> = Record::json("file-reports", 7);
+/// One layer of the files of a module. A new leader does not read it.
 pub const REVISION_CONTENT: Record<Content> = Record::binary("revision-content/", 6).owned_by(Owner::Task);
 /// The holds and marks of a task. Older agents ignore them. Those about its state outlive the task, as the state does.
 pub const HOLDS: Record<Vec<Hold>> = Record::json("hold/", 6);
@@ -169,7 +168,6 @@ const CURRENT: &[Register] = &[
     APPLIED.register,
     INPUT_HASHES.register,
     RENAME.register,
-    WATCHED.register,
     TERRAFORM_RUNS.register,
     RUN_REQUEST.register,
     ACCEPTED.register,
@@ -177,7 +175,8 @@ const CURRENT: &[Register] = &[
     PLAN.register,
     APPROVAL.register,
     PLAN_BASIS.register,
-    REVISION.register,
+    TASK_REVISION.register,
+    REPORTERS.register,
     HOLDS.register,
     BASELINE.register,
     WORKSPACE.register,

@@ -1,24 +1,21 @@
-//! The revision of a task: the code that its runs apply, the same on every agent.
+//! The module in a revision of a task: the code that its runs apply, the same on every agent.
 //!
-//! A revision has the *packages* of the module (the directories that `terraform init` installs: the module itself, and
-//! each nested module with a source of its own), the version of each provider, the variables, and the part of the task's
-//! definition that says where these come from. [`Revision`] describes them and is small. [`Content`] has the bytes, and
-//! is read only by an agent that lacks them.
+//! It has the *packages* (the directories that `terraform init` installs: the module itself, and each nested module with a
+//! source of its own) and the version of each provider. [`Revision`] describes them and is small. [`Content`] has the
+//! bytes, and is read only by an agent that lacks them.
 //!
-//! An agent's own files are its *copy*. [`Baseline`] decides which parts of the leader's copy replace those of the
-//! revision. The result is a *draft*: the run initialises and validates it, and only then the cluster stores it.
+//! A new one is a *draft*. Its first run initialises and validates it, and sends back what `init` has fetched.
 //!
 //! # Invariants
 //!
-//! - No plan or apply of a run starts before a majority has the revision that it uses.
-//! - A revision replaces only the one from which it was drafted.
+//! - Nothing writes a state before a majority has the revision that it uses.
 //!
 //! # Not here
 //!
-//! Reading and writing files (`terraform::revision`), and the writes of the leader (`coordinator::revisions`).
+//! The rest of a revision and what makes a new one (`roster`), reading and writing files (`terraform::revision`).
 
-mod baseline;
 mod digest;
+mod layer;
 
 use std::collections::BTreeMap;
 
@@ -26,17 +23,16 @@ use quorate_proto::bincode_derive::{Decode, Encode};
 use quorate_proto::message::VALUE_MAX;
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{RunId, TaskName};
-
-pub use self::baseline::{Baseline, Choice, Leader, Listing, OwnCopy, Part};
 pub use self::digest::{Digest, RevisionId};
+pub use self::layer::Layer;
 
 /// The most bytes of compressed files that a revision stores.
 pub const FILES_SIZE_MAX: usize = 8 << 20;
 /// The number of replaced parts that are recognised as old.
 const REPLACED_MAX: usize = 32;
-/// The number of data directories whose definition is remembered.
-const LEADERS_MAX: usize = 8;
+
+/// The hash of each file of a package, by name.
+pub type Listing = BTreeMap<String, Digest>;
 
 /// Where the module and the providers of a task come from.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -111,6 +107,10 @@ pub enum Cause {
     Edit,
     /// An operator has asked for the newest versions.
     Upgrade,
+    /// An operator has sent a definition.
+    Deploy,
+    /// An operator has gone back to an earlier revision.
+    Rollback,
 }
 
 impl Cause {
@@ -121,6 +121,8 @@ impl Cause {
             Self::Definition => "definition",
             Self::Edit => "edit",
             Self::Upgrade => "upgrade",
+            Self::Deploy => "deploy",
+            Self::Rollback => "rollback",
         }
     }
 }
@@ -140,7 +142,7 @@ pub struct Origin {
     pub cause: Cause,
 }
 
-/// See the module. JSON in the register `revision/<task>`.
+/// See the module.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Revision {
     /// 1 for the first revision of its task.
@@ -155,16 +157,13 @@ pub struct Revision {
     pub providers: BTreeMap<String, String>,
     /// Stands for the module in the fingerprint of a run. `None`: the module may read files outside of its package.
     pub module_hash: Option<(Digest, Digest)>,
-    /// A run has initialised and validated it. A revision that was taken from a directory is a draft until then.
+    /// A run has initialised and validated it. Until then it is a draft.
     pub is_validated: bool,
     /// Where and why it was made.
     pub origin: Origin,
-    /// The parts of earlier revisions, oldest first. A copy with one of them is old.
+    /// The parts of earlier revisions, oldest first. Cluster version 6 recognises outdated files by them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub replaced: Vec<RevisionId>,
-    /// The data directories of the last leaders, each with the definition that it had.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub leaders: Vec<(String, RevisionId)>,
 }
 
 impl Revision {
@@ -184,21 +183,26 @@ impl Revision {
         self.packages.values().all(|package| package.is_stored)
     }
 
-    /// The parts that agents have copies of.
-    pub fn parts(&self) -> BTreeMap<Part, Digest> {
-        let local = self.packages.iter().filter(|(_, package)| package.path.is_some());
-        let files = local.map(|(key, package)| (Part::Files(key.clone()), package.digest));
-        [(Part::Definition, self.definition.digest()), (Part::Variables, self.variables)]
-            .into_iter()
-            .chain(files)
-            .collect()
+    /// The packages that are directories of an agent.
+    pub fn local_packages(&self) -> impl Iterator<Item = (&String, &Package)> {
+        self.packages.iter().filter(|(_, package)| package.path.is_some())
+    }
+
+    /// Whether `init` has downloaded the package with this key, which is then a pin of this task.
+    pub fn is_fetched(&self, key: &str, task: &str) -> bool {
+        self.packages.get(key).is_some_and(|it| it.path.is_none()) && !(key == task && self.definition.is_local())
+    }
+
+    /// The hashes of the parts that agents have copies of.
+    fn parts(&self) -> impl Iterator<Item = RevisionId> {
+        let files = self.local_packages().map(|(_, package)| package.digest);
+        [self.definition.digest(), self.variables].into_iter().chain(files).map(Digest::short)
     }
 
     /// This draft as the successor of the stored revision.
     #[must_use]
     pub fn after(mut self, before: Option<&Self>) -> Self {
         let Some(before) = before else { return Self { number: 1, ..self } };
-        self.leaders.clone_from(&before.leaders);
         self.replaced.clone_from(&before.replaced);
         // The first revision has the hash that earlier releases gave the module, so an upgrade of the agent runs nothing.
         self.module_hash = if self.code() == before.code() {
@@ -209,28 +213,15 @@ impl Revision {
         if self.id() == before.id() {
             return Self { number: before.number, origin: before.origin.clone(), ..self };
         }
-        let present: Vec<RevisionId> = self.parts().into_values().map(Digest::short).collect();
-        self.replaced.extend(before.parts().into_values().map(Digest::short));
+        let present: Vec<RevisionId> = self.parts().collect();
+        self.replaced.extend(before.parts());
         self.replaced.retain(|part| !present.contains(part));
         self.replaced.drain(..self.replaced.len().saturating_sub(REPLACED_MAX));
         Self { number: before.number + 1, ..self }
     }
-
-    /// Notes the definition that the leader with this data directory has.
-    pub fn note_leader(&mut self, instance: &str, definition: &Definition) {
-        self.leaders.retain(|(known, _)| known != instance);
-        self.leaders.push((instance.to_owned(), Digest::of(definition).short()));
-        self.leaders.drain(..self.leaders.len().saturating_sub(LEADERS_MAX));
-    }
-
-    /// Whether the leader with this data directory had another definition when it last led. `None`: that is unknown.
-    pub fn is_redefined(&self, instance: &str, definition: &Definition) -> Option<bool> {
-        let known = self.leaders.iter().find(|(known, _)| known == instance);
-        known.map(|(_, then)| *then != Digest::of(definition).short())
-    }
 }
 
-/// The bytes of a revision, in the register `revision-content/<task>`.
+/// The bytes of a revision, or of one [`Layer`] of it.
 #[derive(Clone, Default, PartialEq, Eq, Encode, Decode)]
 #[bincode(crate = "quorate_proto::bincode_derive")]
 pub struct Content {
@@ -274,17 +265,19 @@ pub struct Order {
     pub stored: Option<Revision>,
     /// The draft that the run uses in its place.
     pub draft: Option<Revision>,
-    /// The run sends the draft back when it is valid. An inspection does not, unless it plans an upgrade.
+    /// The run sends the draft back when it is valid. An inspection of edited files does not.
     pub is_kept: bool,
 }
 
-/// What the leader has found out about a task by reading files.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Finding {
-    /// This run uses the stored revision of this name. `None`: it has a draft, which gets its name when it is kept.
-    Uses(RunId, Option<RevisionId>),
-    /// The definition that this leader has for a task.
-    Definition(TaskName, Definition),
-    /// What a task without a revision last ran with.
-    LastUsed(TaskName, Box<Revision>, Box<Content>),
+/// Local packages with their files, as an agent or a client has read them.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Packed {
+    /// By key, as in a revision.
+    pub packages: BTreeMap<String, Package>,
+    /// Their files.
+    pub content: Content,
+    /// The files of the task's own package.
+    pub listing: Listing,
+    /// See [`Revision::module_hash`].
+    pub module_hash: Option<(Digest, Digest)>,
 }

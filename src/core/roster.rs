@@ -1,54 +1,64 @@
-//! The list of tasks: those of the configuration files, and changes made at run time. Pure.
+//! Which tasks exist, and with which revision. Pure.
 //!
-//! The files of the leader define their tasks, and a reload changes them. Changes through the API are stored in one
-//! replicated record per task: created tasks, deleted tasks, enabled flags. [`Roster`] combines both and returns the
-//! records to write.
+//! A [`TaskRevision`] is the whole definition of a task, and is never merged with another. A person submits one
+//! ([`submissions`]), or the files of the agents change ([`counting`], by the rules of [`offers`]). Each agent completes a
+//! revision with its own paths and secrets ([`supplied`]).
 //!
-//! # Rules
-//!
-//! - A task that was created through the API exists until it is deleted.
-//! - An enabled flag that was set at run time applies until the file has another value than at that time.
-//! - A task of the files that was deleted at run time stays deleted on every agent, until a reloaded file defines it
-//!   differently than that agent's file did before.
-//! - If the files define a task with the name of one that was created through the API, the files have priority. The
-//!   exception is a task that was created in place of a deleted task of the files; it stays.
-//! - The files of agents can differ. Those of the leader apply; [`Roster::differences`] names the differences, and
-//!   nothing is merged.
+//! Only the leader changes the roster. It takes each [`Change`], writes it, and tells the scheduler.
 //!
 //! # Not here
 //!
-//! Replication of records (`coordinator`), running tasks (`task`).
+//! The registers (`records::tasks`), their replication (`coordinator`), running tasks (`task`).
 
+mod counting;
+mod offers;
+mod own_files;
 mod record;
+mod submissions;
+mod supplied;
+mod task;
+mod task_revision;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::counting::{Report, Reporters};
+pub use self::offers::{Agents, Files, Offers, Standing};
+pub use self::own_files::{ModuleCopies, ModuleCopy, OwnFiles, ToRead};
+pub use self::record::{Changed, Hash, Origin, Record, Schedule, TaskId, hash, is_hash_of};
+pub use self::submissions::{Source, Submission};
+pub use self::supplied::{Machine, Providers, Secrets, pin, plain_variables};
+pub use self::task::{REVISIONS_MAX, Task};
+pub use self::task_revision::{Rejection, TaskRevision};
+use crate::revision;
+use crate::rules::{Rule, Rules};
 use crate::task::{TaskName, TaskSpec};
-pub use record::{Changed, Hash, Origin, Record, Schedule, hash, is_hash_of};
 
-/// One record to write; `None` deletes it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Write {
-    /// Name of the task.
-    pub task: TaskName,
-    /// The record to write.
-    pub record: Option<Record>,
+/// The tasks by name. Copies share them.
+pub type TasksByName = BTreeMap<TaskName, Arc<Task>>;
+
+/// A task whose record or revisions have changed.
+#[derive(Debug, Clone)]
+pub struct Change {
+    /// Its name.
+    pub name: TaskName,
+    /// The task as it is stored.
+    pub before: Arc<Task>,
 }
 
-impl Write {
-    /// The same write with the name of its author.
-    #[must_use]
-    pub fn noting(mut self, what: &str, by: &str, at: i64) -> Self {
-        if let Some(record) = &mut self.record {
-            record.changed = Some(Changed { what: what.to_owned(), by: by.to_owned(), at });
-        }
-        self
-    }
+/// The leader that changes the roster, at the moment of the change.
+#[derive(Debug, Clone, Default)]
+pub struct Leader {
+    /// The agents that can lead.
+    pub agents: Agents,
+    /// Its name, data directory and epoch, and the time.
+    pub origin: revision::Origin,
+    /// The cluster stores modules. Otherwise each agent runs its own files, so the leader's files always count.
+    pub stores_modules: bool,
 }
 
 /// A change that is not possible. Nothing changed.
@@ -60,6 +70,18 @@ pub enum RosterError {
     /// The text is that of CTS.
     #[error("a task with name '{0}' does not exist or has not been initialized yet")]
     Unknown(TaskName),
+    /// The files of the leader do not have the task.
+    #[error("the files of the leader do not define task '{0}': reload the leader, or send the task with -task-file")]
+    NotInFiles(TaskName),
+    /// The task has no such revision.
+    #[error("task '{0}' has no such earlier revision: `quorate task history {0}` lists those that it has")]
+    NoRevision(TaskName),
+    /// The leader lacks a secret or a provider block that the revision names.
+    #[error("this revision of task '{0}' needs {1}, which the leader does not have")]
+    Lacks(TaskName, String),
+    /// Another revision was submitted since the plan.
+    #[error("task '{0}' has got another revision since this one was planned: plan it again")]
+    Overtaken(TaskName),
 }
 
 /// The result of a reload.
@@ -73,6 +95,10 @@ pub struct Difference {
     pub removed: Vec<TaskName>,
     /// In the files, but deleted at run time: they stay deleted.
     pub still_deleted: Vec<TaskName>,
+    /// The number of the revision that each added or changed task has now.
+    pub revisions: BTreeMap<TaskName, u64>,
+    /// The tasks whose files on this agent do not count, each with the agents that lack these files.
+    pub waiting: BTreeMap<TaskName, Vec<String>>,
 }
 
 impl Difference {
@@ -82,7 +108,7 @@ impl Difference {
     }
 }
 
-/// How a task of an agent's files differs from what the leader's files say.
+/// How a task of an agent's files differs from the files that last counted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Differs {
@@ -105,91 +131,56 @@ impl Differs {
     }
 }
 
-/// The last change of each task at run time. Copies share the texts.
+/// The last change of each task at run time.
 pub type LastChanges = BTreeMap<TaskName, Arc<Changed>>;
 
-/// See the module.
+/// See the module. Copies share the tasks and the files.
 #[derive(Debug, Clone, Default)]
 pub struct Roster {
-    files: Vec<TaskSpec>,
-    /// The place of each name in `files`.
-    places: BTreeMap<TaskName, usize>,
-    records: BTreeMap<TaskName, Record>,
-    last_changes: LastChanges,
-    /// The name of each record, after the same name in lower case.
-    names: BTreeSet<(String, TaskName)>,
-    /// The place of the next task of the API.
-    next_order: u64,
+    own: OwnFiles,
+    tasks: Arc<TasksByName>,
+    last_changes: Arc<LastChanges>,
+    /// What the changed tasks were before.
+    changed: TasksByName,
+    /// Where this leader's files are behind those that last counted, as far as nobody has edited them since.
+    outdated: BTreeMap<TaskName, task_revision::Differences>,
     version: u64,
+    rules: Rules,
 }
 
 impl Roster {
-    /// From this agent's files and the current records.
-    pub fn new(files: Vec<TaskSpec>, records: BTreeMap<TaskName, Record>) -> Self {
-        let mut roster = Self::default();
-        roster.set_files(files);
-        roster.set_records(records);
-        roster
+    /// The roster of an agent that knows no stored task yet.
+    pub fn new(own: OwnFiles, rules: Rules) -> Self {
+        Self { own, rules, ..Self::default() }
+    }
+
+    /// The roster of this agent with these stored tasks.
+    #[must_use]
+    pub fn with_tasks(&self, tasks: TasksByName) -> Self {
+        let changes = tasks.iter().filter_map(|(name, it)| Some((name.clone(), it.record.changed.clone()?.into())));
+        let (last_changes, version) = (Arc::new(changes.collect()), self.version + 1);
+        Self { tasks: tasks.into(), last_changes, version, ..Self::new(self.own.clone(), self.rules) }
     }
 
     /// This agent's files.
-    pub fn files(&self) -> &[TaskSpec] {
-        &self.files
+    pub fn own(&self) -> &OwnFiles {
+        &self.own
     }
 
-    /// The records, as far as known here.
-    pub fn records(&self) -> &BTreeMap<TaskName, Record> {
-        &self.records
-    }
-
-    /// The last change of each task at run time.
-    pub fn last_changes(&self) -> &LastChanges {
-        &self.last_changes
-    }
-
-    /// Replaces the known records.
-    pub fn set_records(&mut self, records: BTreeMap<TaskName, Record>) {
-        self.last_changes = last_changes(&records);
-        self.names = records.keys().map(|name| (name.to_ascii_lowercase(), name.clone())).collect();
-        self.next_order = records.values().filter_map(Record::order).max().map_or(0, |newest| newest + 1);
-        self.records = records;
+    /// This agent has read its configuration again. Nothing counts yet.
+    pub fn set_files(&mut self, specs: Vec<TaskSpec>) {
+        self.own.set_specs(specs);
         self.version += 1;
     }
 
-    /// All tasks, with the enabled flags that apply: those of the files in their order, then those of the API by age.
-    pub fn tasks(&self) -> Vec<TaskSpec> {
-        self.defined_tasks().into_iter().map(with_enabled_flag).collect()
+    /// Every name about which something is stored.
+    pub fn stored(&self) -> &Arc<TasksByName> {
+        &self.tasks
     }
 
-    /// One of [`Self::tasks`].
-    pub fn task(&self, name: &str) -> Option<TaskSpec> {
-        self.find(name).map(with_enabled_flag)
-    }
-
-    /// Whether there is a task of this name.
-    pub fn has(&self, name: &str) -> bool {
-        self.find(name).is_some()
-    }
-
-    /// Whether this agent or the files of another have a task of this name.
-    pub fn is_known(&self, name: &str) -> bool {
-        self.has(name) || self.records.get(name).is_some_and(|record| !record.deleted)
-    }
-
-    /// A task of this agent's files.
-    pub fn file(&self, name: &str) -> Option<&TaskSpec> {
-        self.places.get(name).map(|place| &self.files[*place])
-    }
-
-    /// A task as it is defined, with its record.
-    fn find(&self, name: &str) -> Option<(&TaskSpec, Option<&Record>)> {
-        let record = self.records.get(name);
-        let file = self.file(name).filter(|_| !record.is_some_and(Record::hides));
-        match (file, record.map(|record| &record.origin)) {
-            (Some(spec), _) => Some((spec, record)),
-            (None, Some(Origin::Api { spec, .. })) => Some((spec, record)),
-            (None, _) => None,
-        }
+    /// The last change of each task at run time.
+    pub fn last_changes(&self) -> &Arc<LastChanges> {
+        &self.last_changes
     }
 
     /// Grows with every change.
@@ -197,188 +188,164 @@ impl Roster {
         self.version
     }
 
-    /// Every task as it is defined, with its record.
-    fn defined_tasks(&self) -> Vec<(&TaskSpec, Option<&Record>)> {
-        let files = self.files.iter().map(|spec| (spec, self.records.get(&spec.name)));
-        let mut defined_tasks: Vec<_> = files.filter(|(_, record)| !record.is_some_and(Record::hides)).collect();
-        let names: BTreeSet<&str> = defined_tasks.iter().map(|(spec, _)| spec.name.as_str()).collect();
-        let mut made = Vec::new();
-        for (name, record) in &self.records {
-            if let Origin::Api { order, spec, .. } = &record.origin
-                && !names.contains(name.as_str())
-            {
-                made.push((*order, (&**spec, Some(record))));
-            }
-        }
-        made.sort_by(|a, b| (a.0, &a.1.0.name).cmp(&(b.0, &b.1.0.name)));
-        defined_tasks.extend(made.into_iter().map(|(_, task)| task));
-        defined_tasks
+    /// All tasks as this agent runs them: those of the files in their order, then those of the API by age.
+    pub fn tasks(&self) -> Vec<TaskSpec> {
+        let mut names: Vec<_> = self.tasks.iter().collect();
+        names.sort_by_cached_key(|(name, task)| (task.record.order(), self.own.place(name).unwrap_or(usize::MAX)));
+        names.into_iter().filter_map(|(name, _)| self.task(name)).collect()
     }
 
-    /// This agent leads now. Returns the records that must be written so that they agree with its files. Records of
-    /// tasks in other agents' files stay. `at`: seconds since 1970.
-    pub fn adopt(&mut self, at: i64) -> Vec<Write> {
-        let mut writes = Vec::new();
-        for spec in self.files.clone() {
-            let record = match self.records.get(&spec.name) {
-                Some(record) if record.hides() => continue,
-                Some(record) => record.followed_by(&spec, at),
-                None => Record::of_files(&spec, at),
-            };
-            self.put(&spec.name, Some(record), &mut writes);
-        }
-        writes
+    /// The same, and the tasks of this agent's files of which the cluster knows nothing yet.
+    pub fn expected_tasks(&self) -> Vec<TaskSpec> {
+        let unknown = self.own.specs().iter().filter(|spec| !self.tasks.contains_key(&spec.name));
+        self.tasks().into_iter().chain(unknown.cloned()).collect()
     }
 
-    /// Takes over new files while this agent leads. Returns the differences and the records to write. `at`: seconds since
-    /// 1970.
-    pub fn reload(&mut self, files: Vec<TaskSpec>, at: i64) -> (Difference, Vec<Write>) {
-        let before: BTreeMap<TaskName, TaskSpec> =
-            self.tasks().into_iter().map(|spec| (spec.name.clone(), spec)).collect();
-        let mut writes = Vec::new();
-        for spec in &files {
-            let record = self.records.get(&spec.name);
-            let before = self.file(&spec.name);
-            // A deleted task comes back if an operator has changed its definition in the file.
-            let changed = before.is_none_or(|before| hash(before) != hash(spec));
-            let record = match record {
-                Some(record) if record.hides() && !changed => continue,
-                Some(record) if !record.hides() => record.followed_by(spec, at),
-                _ => Record::of_files(spec, at),
-            };
-            self.put(&spec.name, Some(record), &mut writes);
-        }
-        let named: BTreeSet<&str> = files.iter().map(|spec| spec.name.as_str()).collect();
-        let own: BTreeSet<TaskName> = self.files.iter().map(|spec| spec.name.clone()).collect();
-        for name in own.iter().filter(|name| !named.contains(name.as_str())) {
-            if self.records.get(name).is_some_and(|record| matches!(record.origin, Origin::Files { .. })) {
-                self.put(name, None, &mut writes);
-            }
-        }
-        self.set_files(files);
-        let mut difference = Difference::default();
-        let after = self.tasks();
-        for spec in &after {
-            match before.get(&spec.name) {
-                None => difference.added.push(spec.name.clone()),
-                Some(old) if old != spec => difference.changed.push(spec.name.clone()),
-                Some(_) => {}
-            }
-        }
-        let gone = before.keys().filter(|name| !self.has(name));
-        difference.removed = gone.cloned().collect();
-        difference.still_deleted = self.deleted();
-        (difference, writes)
+    /// One of [`Self::tasks`].
+    pub fn task(&self, name: &str) -> Option<TaskSpec> {
+        Some(self.spec_of(self.revision(name)?))
+    }
+
+    /// The revision of the next run of a task.
+    pub fn revision(&self, name: &str) -> Option<&Arc<TaskRevision>> {
+        self.tasks.get(name)?.wanted()
+    }
+
+    /// The identity of the task that has this name now.
+    pub fn id(&self, name: &str) -> Option<TaskId> {
+        self.tasks.get(name).filter(|task| task.wanted().is_some()).map(|task| task.record.id)
+    }
+
+    /// Whether there is a task of this name.
+    pub fn has(&self, name: &str) -> bool {
+        self.revision(name).is_some()
+    }
+
+    /// The same, or it is a task of an earlier release whose definition only the files of another agent have.
+    pub fn is_known(&self, name: &str) -> bool {
+        self.tasks.get(name).is_some_and(|task| !task.record.deleted)
+    }
+
+    /// The last revision of each removed task that had a module.
+    pub fn removed(&self) -> impl Iterator<Item = &Arc<TaskRevision>> {
+        self.tasks.values().filter(|task| task.record.deleted).filter_map(|task| task.revisions.last())
     }
 
     /// Tasks of this agent's files that were deleted at run time.
     pub fn deleted(&self) -> Vec<TaskName> {
-        let deleted = |spec: &&TaskSpec| self.records.get(&spec.name).is_some_and(|record| record.deleted);
-        self.files.iter().filter(deleted).map(|spec| spec.name.clone()).collect()
+        let is_deleted = |task: &Arc<Task>| task.record.deleted && task.record.offers.counted().definition.is_some();
+        let names = self.own.specs().iter().map(|spec| &spec.name);
+        names.filter(|name| self.tasks.get(*name).is_some_and(is_deleted)).cloned().collect()
     }
 
-    /// Takes over new files while another agent leads. They apply when this agent leads.
-    pub fn set_files(&mut self, files: Vec<TaskSpec>) {
-        self.places = files.iter().enumerate().rev().map(|(place, spec)| (spec.name.clone(), place)).collect();
-        self.files = files;
-        self.version += 1;
+    /// The definition with which this agent runs a revision.
+    pub fn spec_of(&self, revision: &TaskRevision) -> TaskSpec {
+        self.supply(revision, &self.entry(&revision.spec.name).record).0
     }
 
-    /// Creates a task at run time. Nothing changes before [`Roster::apply`]. `at`: seconds since 1970.
-    pub fn create(&self, spec: TaskSpec, at: i64) -> Result<Write, RosterError> {
-        let name = spec.name.clone();
-        let lower = name.to_ascii_lowercase();
-        let similar = self.names.range((lower.clone(), TaskName::default())..).take_while(|(other, _)| *other == lower);
-        let mut known = self.files.iter().map(|spec| &spec.name).chain(similar.map(|(_, other)| other));
-        if known.any(|other| other.eq_ignore_ascii_case(&name) && self.has(other)) {
-            return Err(RosterError::Exists(name));
+    /// What this agent lacks to run a task, for people.
+    pub fn lacks(&self, name: &str) -> Option<String> {
+        self.supply(self.revision(name)?, &self.tasks.get(name)?.record).1
+    }
+
+    /// Completes a revision with what belongs to this agent or to the record. Also returns what is missing.
+    fn supply(&self, revision: &TaskRevision, record: &Record) -> (TaskSpec, Option<String>) {
+        let mut spec = TaskSpec { enabled: record.is_enabled(), ..revision.spec.clone() };
+        let (machine, mut secrets) = (self.own.machine(), Secrets::default());
+        if matches!(record.origin, Origin::Files { .. }) {
+            let own = self.own.spec(&spec.name);
+            supplied::place(&mut spec, own, &machine.working_dir);
+            secrets = own.map(|own| Secrets::split(own).1).unwrap_or_default();
+            if let Some(own) = own.filter(|_| !self.rules.keep(Rule::WholeRevision)) {
+                spec.condition = own.condition.clone();
+            }
         }
-        let shadow = self.file(&name).map(hash);
-        let schedule = Schedule::of(&spec, at);
-        let origin = Origin::Api { order: self.next_order, spec: Box::new(spec), shadow };
-        let record =
-            Record { origin, enabled: None, enabled_at: None, schedule, deleted: false, changed: None, module: None };
-        Ok(Write { task: name, record: Some(record) })
+        secrets.0.extend(record.secrets.0.clone());
+        let secret = secrets.fill(&mut spec).map(|name| format!("the value of {name}"));
+        let block = revision.providers.blocks.difference(&machine.providers.blocks).next();
+        (spec, secret.or_else(|| block.map(|id| format!("the block terraform_provider {id:?}"))))
     }
 
-    /// Deletes a task at run time.
-    pub fn delete(&self, name: &str) -> Result<Write, RosterError> {
-        if !self.has(name) {
-            return Err(RosterError::Unknown(name.into()));
-        }
-        let file = self.file(name);
-        // Without a file that would bring it back, nothing needs to be remembered.
-        let record = file.map(|spec| Record { deleted: true, schedule: None, ..Record::of_files(spec, 0) });
-        Ok(Write { task: name.into(), record })
-    }
-
-    /// Sets the enabled flag at run time; `at`: seconds since 1970.
-    pub fn set_enabled(&self, name: &str, enabled: bool, at: i64) -> Result<Write, RosterError> {
-        let unknown = || RosterError::Unknown(name.into());
-        if !self.has(name) {
-            return Err(unknown());
-        }
-        let file = self.file(name);
-        let record = self.records.get(name).cloned();
-        let record = record.or_else(|| file.map(|spec| Record::of_files(spec, at))).ok_or_else(unknown)?;
-        Ok(Write { task: name.into(), record: Some(Record { enabled: Some(enabled), enabled_at: Some(at), ..record }) })
-    }
-
-    /// Applies a write in memory.
-    pub fn apply(&mut self, write: Write) {
-        self.version += 1;
-        match write.record.as_ref().and_then(|record| record.changed.clone()) {
-            Some(changed) => self.last_changes.insert(write.task.clone(), Arc::new(changed)),
-            None => self.last_changes.remove(write.task.as_str()),
-        };
-        let name = (write.task.to_ascii_lowercase(), write.task.clone());
-        if let Some(record) = write.record {
-            self.next_order = self.next_order.max(record.order().map_or(0, |order| order + 1));
-            self.names.insert(name);
-            self.records.insert(write.task, record);
-        } else {
-            self.names.remove(&name);
-            self.records.remove(&write.task);
-        }
-    }
-
-    /// The differences between this agent's files and the leader's, from the records.
+    /// The tasks that this agent's configuration defines otherwise than the files that last counted.
     pub fn differences(&self) -> BTreeMap<TaskName, Differs> {
-        let mut differences = BTreeMap::new();
-        for spec in &self.files {
-            match self.records.get(&spec.name).map(|record| &record.origin) {
-                Some(Origin::Files { hash: known, .. }) if is_hash_of(known, spec) => {}
-                Some(Origin::Api { shadow: Some(known), .. }) if is_hash_of(known, spec) => {}
-                Some(_) => drop(differences.insert(spec.name.clone(), Differs::Changed)),
-                None => drop(differences.insert(spec.name.clone(), Differs::OnlyHere)),
-            }
-        }
-        for (name, record) in &self.records {
-            let of_files = matches!(record.origin, Origin::Files { .. });
-            if of_files && self.file(name).is_none() {
-                differences.insert(name.clone(), Differs::MissingHere);
-            }
-        }
-        differences
+        let differs =
+            |name: &TaskName| match (self.own.digest(name), self.entry(name).record.offers.counted().definition) {
+                (own, counted) if own == counted => None,
+                (None, _) => Some(Differs::MissingHere),
+                (_, None) if !self.has(name) => Some(Differs::OnlyHere),
+                _ => Some(Differs::Changed),
+            };
+        self.names().into_iter().filter_map(|name| differs(&name).map(|how| (name, how))).collect()
     }
 
-    /// Writes a record if it differs from the known one.
-    fn put(&mut self, name: &str, record: Option<Record>, writes: &mut Vec<Write>) {
-        if self.records.get(name) == record.as_ref() {
+    /// The names in this agent's files, in their order, and then the other stored ones.
+    pub fn names(&self) -> Vec<TaskName> {
+        let others = self.tasks.keys().filter(|name| self.own.spec(name).is_none());
+        self.own.specs().iter().map(|spec| &spec.name).chain(others).cloned().collect()
+    }
+
+    /// What is stored about a name, which may be nothing.
+    pub fn entry(&self, name: &str) -> Arc<Task> {
+        self.tasks.get(name).cloned().unwrap_or_default()
+    }
+
+    /// Changes one task. `at`: seconds since 1970.
+    fn edit(&mut self, name: &TaskName, at: i64, change: impl FnOnce(&mut Task)) {
+        let before = self.entry(name);
+        let mut task = Task::clone(&before);
+        change(&mut task);
+        if let Some(wanted) = task.wanted().cloned() {
+            task.record.follow_schedule(&wanted.spec, at);
+        }
+        if task == *before {
             return;
         }
-        let write = Write { task: name.into(), record };
-        self.apply(write.clone());
-        writes.push(write);
+        if task.record.changed != before.record.changed {
+            let changes = Arc::make_mut(&mut self.last_changes);
+            changes.remove(name);
+            changes.extend(task.record.changed.clone().map(|changed| (name.clone(), changed.into())));
+        }
+        self.changed.entry(name.clone()).or_insert(before);
+        self.set_stored(name, task);
+        self.version += 1;
     }
-}
 
-/// A task with the enabled flag that applies.
-fn with_enabled_flag((spec, record): (&TaskSpec, Option<&Record>)) -> TaskSpec {
-    let enabled = record.map_or(spec.enabled, |record| record.enabled_of(spec));
-    TaskSpec { enabled, ..spec.clone() }
-}
+    /// The task is stored in this form.
+    pub(crate) fn set_stored(&mut self, name: &TaskName, task: Task) {
+        if task.is_empty() {
+            Arc::make_mut(&mut self.tasks).remove(name);
+        } else {
+            Arc::make_mut(&mut self.tasks).insert(name.clone(), task.into());
+        }
+    }
 
-fn last_changes(records: &BTreeMap<TaskName, Record>) -> LastChanges {
-    records.iter().filter_map(|(task, record)| Some((task.clone(), Arc::new(record.changed.clone()?)))).collect()
+    /// The tasks that the changes create.
+    pub fn added(&self) -> Vec<TaskName> {
+        let added = self.changed.iter().filter(|(name, before)| before.wanted().is_none() && self.has(name));
+        added.map(|(name, _)| name.clone()).collect()
+    }
+
+    /// Whether [`Self::take_changes`] has any.
+    pub fn has_changes(&self) -> bool {
+        !self.changed.is_empty()
+    }
+
+    /// The changes since the last call, in the order of the files.
+    pub fn take_changes(&mut self) -> Vec<Change> {
+        let changed = std::mem::take(&mut self.changed).into_iter();
+        let mut changes: Vec<_> = changed.map(|(name, before)| Change { name, before }).collect();
+        changes.sort_by_cached_key(|change| self.own.place(&change.name).unwrap_or(usize::MAX));
+        changes
+    }
+
+    /// The same for one task.
+    pub fn take_change(&mut self, name: &str) -> Option<Change> {
+        self.changed.remove_entry(name).map(|(name, before)| Change { name, before })
+    }
+
+    /// Puts a task among the changes, because something that it depends on has changed.
+    pub fn touch(&mut self, name: &TaskName) {
+        let before = self.entry(name);
+        self.changed.entry(name.clone()).or_insert(before);
+    }
 }

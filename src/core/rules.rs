@@ -45,6 +45,24 @@ pub enum Rule {
     RestoreServesTicks,
     /// W4: no run is skipped because of a success before a restore.
     RestoreEndsSkips,
+    /// V1: a run takes no key of its task from the files of the leader.
+    WholeRevision,
+    /// V2: files count when they change, not because they differ.
+    FilesCountByChanging,
+    /// V3: files that all agents have got count, also if an earlier revision had them.
+    FilesMayGoBack,
+    /// V4: a candidate is stored before its reload is answered.
+    CandidateIsStored,
+    /// V5: a command of Terraform that writes the state stores the revision that it uses.
+    StoreBeforeWrite,
+    /// V6: a new task gets no revision of a former task with its name.
+    NewTaskIsNew,
+    /// V7: a task that gets the state of another gets its pins.
+    PinsFollowState,
+    /// V8: a planned revision is refused if its task has got another one since.
+    OneDeploymentWins,
+    /// V9: after a restore, a task whose files differ from the snapshot waits for a person.
+    RestoreComparesFiles,
 }
 
 /// The rules in force.

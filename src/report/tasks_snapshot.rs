@@ -7,7 +7,6 @@ use chrono::{DateTime, Utc};
 use quorate_proto::MemberId;
 
 pub use crate::coordinator::ExecutorView;
-use crate::coordinator::RevisionsByTask;
 use crate::records::Pause;
 use crate::records::plans::PlanView;
 use crate::roster::{self, Differs};
@@ -38,7 +37,7 @@ pub struct TasksSnapshot {
     /// Plans that wait for a decision or were decided and not applied yet, by task.
     pub plans: BTreeMap<TaskName, Arc<PlanView>>,
     /// The revision of each task that has one.
-    pub revisions: Arc<RevisionsByTask>,
+    pub revisions: Arc<roster::TasksByName>,
     /// Members that execute runs, sorted by id; empty if only the leader executes runs.
     pub executors: Vec<ExecutorView>,
 }

@@ -21,7 +21,7 @@ use crate::delegation::calls::{Call, Reply};
 use crate::peer::api_request::Forwarded;
 use crate::run::revisions::Copies;
 
-/// Starts answering the messages between members about runs. If only the leader executes runs, only questions about `copies` are
+/// Starts answering the messages between members about runs. If only the leader executes runs, only those about files are
 /// answered.
 pub(crate) fn start(
     is_shared: bool,
@@ -44,6 +44,7 @@ pub(crate) fn start(
                         let answer = tokio::task::spawn_blocking(move || copies.answer(&call, &view)).await;
                         answer.unwrap_or_else(|error| Reply::Refused(error.to_string()))
                     }
+                    Ok(call @ Call::Files { .. }) => executor.leases.transport.call_here(call).await,
                     _ if !is_shared => {
                         Reply::Refused("its leader alone executes runs (executors = \"leader\")".to_owned())
                     }

@@ -95,20 +95,20 @@ fn a_state_moves_between_the_workspaces_of_another_backend() {
 }
 
 #[test]
-fn a_leader_with_an_earlier_module_input_does_not_apply() {
+fn a_leader_with_an_earlier_module_input_keeps_the_later_one() {
     let mut net = Net::found("");
-    let reason = |net: &Net| net.task("net")["holds"][0]["reason"].clone();
-    let give_members = |net: &mut Net, agent: usize| {
-        net.site.shape.more = net.task_block("net", "module_input \"members\" {}");
+    net.ok("pause");
+    net.site.shape.more = net.task_block("net", "module_input \"members\" {}");
+    let mut reload = |agent: usize| {
         net.site.configure(agent);
-        assert!(net.site.command(agent, &["reload"]).status.success());
+        String::from_utf8(net.site.command(agent, &["reload"]).stdout).unwrap()
     };
-    give_members(&mut net, 0);
+    let (follower, leader) = (reload(2), reload(0));
+    assert!(follower.contains("waits: the files of net do not count and are missing on a1, a2"), "{follower}");
+    assert!(leader.contains("net has revision 2"), "{leader}");
     net.site[0].kill();
     net.site.wait_leader(1, &[1, 2]);
-    eventually("the task is held", || reason(&net) == "outdated-files");
-    net.refused("task run net", "is held");
-    give_members(&mut net, 1);
-    eventually("the task is released", || reason(&net).is_null());
+    let shown = String::from_utf8(net.site.command(1, &["task", "show", "net"]).stdout).unwrap();
+    assert!(shown.contains("members") && net.task("net")["holds"][0].is_null(), "{shown}");
     net.site.end();
 }

@@ -7,11 +7,12 @@
 //! `outages` takes Consul from some agents, `pause` and `holds` keep runs from starting. `reviews`, `guards`, `manual`,
 //! `editions` and `renames` each add a task with its operator and its promises. In `unsaved`, applies leave their states in files.
 //! Two agents have a `witness` in Consul, `replacements` changes the voters, and `restores` takes the data back to a snapshot.
+//! `files` gives each run its revision, `revisions` changes and checks those, and `stories` rolls files out step by step.
 //! `events` checks what the leaders tell. The environment is that of `cluster`.
 //!
 //! # Not here
 //!
-//! Encryption, logs of runs, files of modules, tokens, and machines that freeze.
+//! Encryption, logs of runs, tokens, and machines that freeze.
 
 mod backends;
 mod checks;
@@ -20,6 +21,7 @@ mod editions;
 mod events;
 mod executor;
 mod faults;
+mod files;
 mod guards;
 mod holds;
 mod host;
@@ -30,9 +32,11 @@ mod renames;
 mod replacements;
 mod restores;
 mod reviews;
+mod revisions;
 mod runs;
 mod scenario;
 mod state_handler;
+mod stories;
 mod successes;
 mod terraform;
 mod unsaved;
@@ -141,6 +145,13 @@ fn removing_any_rule_of_the_agent_breaks_a_promise() {
         (Rule::LateSuccess, &Scenario::ONE_FAULT_DELEGATED, &["tick"]),
         (Rule::LateSuccess, &Scenario::ONE_FAULT_SINGLE, &["tick"]),
         (Rule::CancelOutlivesLeader, &Scenario::OPERATED_DELEGATED, &["cancel"]),
+        (Rule::WholeRevision, &Scenario::REVISIONS, &["whole revision"]),
+        (Rule::FilesCountByChanging, &Scenario::REVISIONS, &["new revision"]),
+        (Rule::CandidateIsStored, &Scenario::REVISIONS, &["lost revision"]),
+        (Rule::StoreBeforeWrite, &Scenario::REVISIONS, &["stored revision"]),
+        (Rule::NewTaskIsNew, &Scenario::REVISIONS, &["new task"]),
+        (Rule::OneDeploymentWins, &Scenario::REVISIONS, &["new revision"]),
+        (Rule::PinsFollowState, &Scenario::RENAMES, &["pins"]),
         (Rule::DecideOnce, &Scenario::OPERATED, &["approval"]),
         (Rule::PlanKeepsBasis, &Scenario::EDITS, &["outdated plan"]),
         (Rule::DisableBeforeDestroy, &Scenario::OPERATED, &["destroy"]),
@@ -175,5 +186,31 @@ fn a_task_without_its_guards_or_its_drift_checks_breaks_their_promise() {
         let band = run_band(scenario.name, 1..200, run, |found| found.invariant == promise);
         println!("{promise}: {band}");
         assert!(band.failures.iter().any(|found| found.violation.invariant == promise), "{promise}: {band}");
+    }
+}
+
+#[test]
+fn each_way_to_roll_files_out_ends_with_the_revision_that_its_operator_expects() {
+    let (from, trace) = (number("SIM_SEED").unwrap_or_else(fresh_seed), number("SIM_SEED").is_some());
+    let mut failures = Vec::new();
+    for seed in (from..).take(if trace { 1 } else { stories::ORDERS.len() }) {
+        let all = stories::all(stories::ORDERS[usize::try_from(seed % 6).unwrap()]).into_iter();
+        for (name, steps, expected) in all.filter(|(name, ..)| wanted().is_none_or(|wanted| wanted == *name)) {
+            let broken = stories::play(&steps, expected, Rules::default(), seed, trace).err();
+            failures.extend(broken.map(|it| format!("SIM_SCENARIO='{name}' SIM_SEED={seed}: {it}")));
+        }
+    }
+    assert!(failures.is_empty(), "{failures:#?}");
+}
+
+#[test]
+fn a_story_ends_with_another_revision_when_its_rule_is_removed() {
+    for (rule, story) in
+        [(Rule::FilesMayGoBack, "back"), (Rule::FilesCountByChanging, "the leader removes the task and dies")]
+    {
+        let (_, steps, expected) =
+            stories::all(stories::ORDERS[1]).into_iter().find(|(name, ..)| *name == story).unwrap();
+        let broken = stories::play(&steps, expected, Rules::without(rule), 1, false).map_err(|it| it.invariant);
+        assert_eq!(broken, Err("story"), "{rule:?}");
     }
 }

@@ -14,7 +14,6 @@ mod history;
 mod leadership;
 mod many_keys;
 mod net;
-mod revisions;
 mod seeds;
 
 #[global_allocator]

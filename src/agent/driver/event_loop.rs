@@ -19,7 +19,6 @@ use super::peer_handle::PeerHandle;
 use super::probes::Probes;
 use super::publish::Published;
 use super::requests::{self, Callers};
-use super::revisions::Found;
 use super::{Seeds, coordinator_settings, last_known};
 use crate::agent::access::Authorizer;
 use crate::agent::event_log;
@@ -39,8 +38,7 @@ use crate::peer::gossip::death_notice::{Datagrams, DeathNotice};
 use crate::peer::persist::ADDRESS_BOOK_PERIOD;
 use crate::peer::replica::keep_sealed;
 use crate::peer::traffic_keys;
-use crate::records;
-use crate::roster::Differs;
+use crate::roster::{Differs, ModuleCopies};
 use crate::run::delegation::LeaderCall;
 use crate::run::runner::RunOutcome;
 use crate::source::consul::Update;
@@ -83,7 +81,7 @@ enum Completion {
     RunEnded(RunId, Box<RunOutcome>),
     NotAssigned { run: RunId, attempt: u32, why: String },
     CancelUnanswered(RunId),
-    Reloaded(Result<Reloaded, String>, ReloadReply),
+    Reloaded(Result<(Reloaded, ModuleCopies), String>, ReloadReply),
 }
 
 /// Why the loop ends.
@@ -107,6 +105,8 @@ pub(super) struct EventLoop {
     /// `None`: no Consul is configured.
     consul: Option<ConsulWatches>,
     files: Files,
+    /// The epoch of the leader that gets the reports about these files.
+    reports_to: Option<Epoch>,
     published: Published,
     callers: Callers,
     /// The runs that wait for a reply.
@@ -142,7 +142,8 @@ impl EventLoop {
         let (completed, completions) = mpsc::unbounded_channel();
         let mut this = Self {
             coordinator: Coordinator::new(settings.clone(), all.tasks.specs, view, seed.tasks, time()),
-            files: Files::new(all.tasks.reload, &peer, settings.is_witness),
+            files: Files::new(all.tasks.reload, peer.replica.clone(), &execution, settings.is_witness),
+            reports_to: None,
             me: all.id,
             settings,
             cluster_name: all.cluster.name,
@@ -191,7 +192,9 @@ impl EventLoop {
                 Some(success) = queues.successes.recv() => self.coordinator.handle_event(&Event::RunSucceeded(success), time()),
                 Some(message) = queues.requests.recv() => self.handle_message(message),
                 Some((call, reply)) = queues.calls.recv() => self.handle_call(call, reply),
-                Some(found) = self.execution.revisions.found.recv() => self.handle_found(found),
+                Some(found) = self.execution.revisions.found.recv() => {
+                    self.execution.revisions.handle_found(found, &mut self.coordinator, time());
+                }
                 Some(update) = queues.consul.recv() => self.handle_consul(Some(update)),
                 Some(()) = queues.hang_up.recv() => self.begin_reload(None),
                 Ok(()) = queues.death_notice.changed() => {
@@ -205,7 +208,8 @@ impl EventLoop {
                 () = queues.shutdown.cancelled(), if !self.coordinator.tenure().is_stopping() => self.coordinator.stop(time()),
                 _ = address_book.tick() => self.remember_addresses(),
                 _ = files.tick() => {
-                    self.files.check(&self.coordinator);
+                    self.coordinator.retry_candidates(time());
+                    self.files.check(&self.coordinator, false);
                     self.execution.revisions.survey(&self.coordinator, false);
                     queues.probes.follow(self.coordinator.roster());
                 }
@@ -271,6 +275,11 @@ impl EventLoop {
     fn handle_view(&mut self, leads: bool) {
         let view = self.peer.views.borrow_and_update().clone();
         let changed = leads.then(|| members::members(&view)).filter(|members| *members != self.members);
+        let votes = view.members.iter().any(|member| member.voter && member.id == self.me);
+        let reports_to = view.leader.as_ref().filter(|_| votes).map(|_| view.epoch);
+        if std::mem::replace(&mut self.reports_to, reports_to) != reports_to {
+            self.files.check(&self.coordinator, true);
+        }
         self.coordinator.handle_view(view, changed.as_deref(), time());
         if let Some(members) = changed {
             self.members = members;
@@ -314,9 +323,10 @@ impl EventLoop {
             Completion::StatesRead(epoch, read) => coordinator.handle_states(epoch, &read, time()),
             Completion::CancelUnanswered(run) => coordinator.handle_cancel_unanswered(run, time()),
             Completion::Reloaded(loaded, reply) => {
-                if let Some((tasks, answer)) = self.files.reloaded(loaded, reply, coordinator.roster()) {
+                if let Some((request, answer)) = self.files.reloaded(loaded, reply, coordinator.roster()) {
                     let id = self.callers.add(answer);
-                    coordinator.handle_request(id, coordinator::Request::Reload(tasks), time());
+                    coordinator.handle_request(id, request, time());
+                    self.files.check(coordinator, false);
                     self.execution.revisions.survey(coordinator, true);
                 }
             }
@@ -332,8 +342,10 @@ impl EventLoop {
             Message::Reload(reply) => self.begin_reload(Some(reply)),
             Message::Differences(agent, mut differs) => {
                 // A record may outlive its task in the files of all agents.
-                let files = self.coordinator.roster().files();
-                differs.retain(|task, how| *how != Differs::MissingHere || files.iter().any(|it| it.name == *task));
+                let roster = self.coordinator.roster();
+                differs.retain(|task, how| {
+                    *how != Differs::MissingHere || roster.has(task) || roster.own().spec(task).is_some()
+                });
                 if self.coordinator.tenure().lease().is_some() && self.published.note_differences(agent, differs) {
                     self.publish();
                 }
@@ -371,11 +383,6 @@ impl EventLoop {
         self.coordinator.handle_call(id, call, time());
     }
 
-    fn handle_found(&mut self, Found { epoch, findings, reply }: Found) {
-        self.coordinator.handle_findings(epoch, findings, time());
-        drop(reply.map(|(caller, reply)| caller.send(reply)));
-    }
-
     /// Passes on an answer of Consul. Without one, or after an error, it passes on what fails.
     fn handle_consul(&mut self, update: Option<Update>) {
         let Some(consul) = &mut self.consul else { return };
@@ -396,7 +403,7 @@ impl EventLoop {
     }
 
     fn begin_reload(&self, reply: ReloadReply) {
-        let load = self.files.load();
+        let load = self.files.load(&self.coordinator);
         self.spawn(async move { Some(Completion::Reloaded(load.await, reply)) });
     }
 
@@ -511,15 +518,11 @@ impl EventLoop {
     }
 
     fn recover(&self, epoch: Epoch) {
-        let (replica, authorizer) = (self.peer.replica.clone(), self.authorizer.clone());
+        let (read, authorizer) = (self.files.recover(&self.coordinator), self.authorizer.clone());
         self.spawn(async move {
             // This leader must not accept tokens that were revoked under the previous leader.
             authorizer.refresh().await;
-            let stored = match replica.values(records::OF_COORDINATOR).await {
-                Ok(values) => Ok(tokio::task::spawn_blocking(move || Box::new(Stored::decode(&values))).await.ok()?),
-                Err(why) => Err(why.to_string()),
-            };
-            Some(Completion::Stored(epoch, stored))
+            Some(Completion::Stored(epoch, read.await.map_err(|why| why.to_string()).transpose()?))
         });
     }
 

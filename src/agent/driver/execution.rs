@@ -26,7 +26,7 @@ use crate::guardian::{Datagram, Guardian, GuardianEvent, OnSuccess, successes};
 use crate::peer::api_request::Forwarded;
 use crate::run::delegation::{self, DelegatedLeases, Executor, LeaderCall, Transport};
 use crate::run::logs::{self, LogWriter};
-use crate::run::revisions::{Copies, Drafter};
+use crate::run::revisions::{Contents, Copies};
 use crate::run::runner::{
     Authority, Environment, Processes, ProgressTable, RunOutcome, RunRevisions, Runner, StateAccess, TerraformTools,
 };
@@ -98,10 +98,8 @@ impl Execution {
         let (state_listener_addr, address) = watch::channel(None);
         let variable_files = settings.tasks.reload.as_ref().map(|files| files.variable_files()).unwrap_or_default();
         let sources = Sources::new(&data_dir, &settings.runs.working_dir, variable_files);
-        let copies = Arc::new(Copies::new(sources, settings.runs.terraform.clone()));
-        let drafter = Drafter::new(copies.clone(), peer.replica.clone(), transport.clone(), services.survey.clone());
-        let has_revisions = settings.cluster.role == AgentRole::Agent
-            && (settings.network.is_none() || settings.cluster.mode == LeadershipMode::Quorum);
+        let copies = Arc::new(Copies::new(sources, &settings.runs.terraform));
+        let contents = Arc::new(Contents::new(copies.clone(), peer.replica.clone(), transport.clone()));
         let runner = Arc::new(Runner {
             me: settings.id.clone(),
             processes: Processes::new(guardian),
@@ -126,7 +124,7 @@ impl Execution {
             traces,
             state: state_of_runs(settings, services, address),
         });
-        let revisions = Revisions::new(Arc::new(drafter), peer.replica.clone(), runner.clone(), has_revisions);
+        let revisions = Revisions::new(contents, peer.replica.clone(), runner.clone(), services.survey.clone());
         let executor = Arc::new(Executor {
             leases,
             runner: runner.clone(),

@@ -1,25 +1,32 @@
-//! The configuration files of a running agent: reads them again, and compares a follower's with the leader's.
+//! The configuration files of a running agent: reads them again, and reports a follower's to the leader.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use tokio::sync::watch;
+use tokio::sync::Mutex;
 use tracing::{debug, error, info, warn};
 
-use super::peer_handle::PeerHandle;
+use super::execution::Execution;
 use super::requests::Answerer;
 use crate::access::Caller;
 use crate::agent::request::{ChangeError, ReloadReport, ReplyTo};
 use crate::agent::settings::{Reload, Reloaded};
-use crate::cluster::View;
-use crate::coordinator::{Answer, Coordinator};
+use crate::cluster::Feature;
+use crate::coordinator::{Answer, Coordinator, Request, Stored, own_process};
+use crate::delegation::calls::{Call, Reply};
 use crate::peer::api_request::ApiRequest;
-use crate::peer::control::Control;
+use crate::peer::at_rest::Unreadable;
 use crate::peer::replica::Replica;
-use crate::records::TASK;
-use crate::roster::Roster;
-use crate::task::TaskSpec;
+use crate::records::tasks::{self, StoredTasks};
+use crate::records::{self, REVISION_CONTENT, Undecodable};
+use crate::roster::{Difference, ModuleCopies, Report, Roster};
+use crate::run::delegation::Transport;
+use crate::run::revisions::Copies;
 
+/// How often, and after which pause, a report is repeated to a leader that has not read the tasks yet.
+const REPORT_ATTEMPTS: u32 = 20;
+const REPORT_PAUSE: Duration = Duration::from_millis(100);
 /// Timeout for reporting differences to the leader.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Path on which an agent tells the leader how its files differ. Only over the control connection.
@@ -36,33 +43,80 @@ pub(super) struct Files {
     /// A witness has no tasks, so it has nothing to compare.
     is_witness: bool,
     replica: Replica,
-    control: Control,
-    views: watch::Receiver<Arc<View>>,
+    transport: Transport,
+    copies: Arc<Copies>,
+    /// The number of the next report.
+    reports: Arc<AtomicU64>,
+    /// Held during a regular report.
+    reporting: Arc<Mutex<()>>,
+}
+
+/// The tasks in this agent's registers.
+pub(super) async fn stored_tasks(replica: &Replica) -> Result<StoredTasks, Unreadable> {
+    let values = replica.values(tasks::REGISTERS).await?;
+    Ok(tokio::task::spawn_blocking(move || StoredTasks::read(&values, &mut Undecodable::new()))
+        .await
+        .unwrap_or_default())
 }
 
 impl Files {
-    pub(super) fn new(reload: Option<Arc<dyn Reload>>, peer: &PeerHandle, is_witness: bool) -> Self {
-        let (replica, control, views) = (peer.replica.clone(), peer.control.clone(), peer.views.clone());
-        Self { reload, is_witness, replica, control, views }
+    pub(super) fn new(
+        reload: Option<Arc<dyn Reload>>,
+        replica: Replica,
+        execution: &Execution,
+        is_witness: bool,
+    ) -> Self {
+        let (transport, copies) = (execution.transport.clone(), execution.revisions.contents.copies.clone());
+        Self { reload, is_witness, replica, transport, copies, reports: Arc::default(), reporting: Arc::default() }
     }
 
-    /// Reads the files on another thread.
-    pub(super) fn load(&self) -> impl Future<Output = Result<Reloaded, String>> + use<> {
-        let reload = self.reload.clone();
+    /// Reads the configuration and the local modules on another thread.
+    pub(super) fn load(
+        &self,
+        coordinator: &Coordinator,
+    ) -> impl Future<Output = Result<(Reloaded, ModuleCopies), String>> + use<> {
+        let (this, mut roster, reads) = (self.clone(), coordinator.roster().clone(), !coordinator.runs_own_files());
         async move {
-            let reload = reload.ok_or("this agent has no configuration files to reload")?;
-            tokio::task::spawn_blocking(move || reload.load()).await.unwrap_or_else(|error| Err(error.to_string()))
+            let reload = this.reload.ok_or("this agent has no configuration files to reload")?;
+            let loaded =
+                tokio::task::spawn_blocking(move || reload.load()).await.map_err(|error| error.to_string())??;
+            roster.set_files(loaded.tasks.clone());
+            Ok((loaded, this.copies.read(if reads { roster.to_read() } else { Vec::new() }, true).await))
         }
     }
 
-    /// The files were read. Returns their tasks for the coordinator, and what to do with its answer.
+    /// Reads what a new leader takes over, and its own local modules. `None`: the agent ends.
+    pub(super) fn recover(
+        &self,
+        coordinator: &Coordinator,
+    ) -> impl Future<Output = Result<Option<Box<Stored>>, Unreadable>> + use<> {
+        let (this, roster, reads) = (self.clone(), coordinator.roster().clone(), !coordinator.runs_own_files());
+        async move {
+            let values = this.replica.values(records::OF_COORDINATOR).await?;
+            let decode = tokio::task::spawn_blocking(move || Box::new(Stored::decode(&values)));
+            let Ok(mut stored) = decode.await else { return Ok(None) };
+            for (name, task) in &mut stored.tasks.partial {
+                if task.lacks_variables(name, roster.own()) {
+                    task.set_content(
+                        &this.replica.get(&REVISION_CONTENT.register.key(name)).await?.unwrap_or_default(),
+                    );
+                }
+            }
+            if reads {
+                stored.copies = this.copies.read(stored.tasks.roster(&roster).to_read(), true).await;
+            }
+            Ok(Some(stored))
+        }
+    }
+
+    /// The files were read. Returns the request for the coordinator, and what to do with its answer.
     pub(super) fn reloaded(
         &self,
-        loaded: Result<Reloaded, String>,
+        loaded: Result<(Reloaded, ModuleCopies), String>,
         reply: ReloadReply,
         roster: &Roster,
-    ) -> Option<(Vec<TaskSpec>, Answerer)> {
-        let Reloaded { tasks, needs_restart } = match loaded {
+    ) -> Option<(Request, Answerer)> {
+        let (Reloaded { tasks, needs_restart }, copies) = match loaded {
             Ok(loaded) => loaded,
             Err(report) => {
                 refuse(reply, report);
@@ -83,36 +137,77 @@ impl Files {
         let answerer = move |result| match result {
             Ok(Answer::Reloaded(difference)) => send(reply, Ok(ReloadReport { leading: true, difference, ..report })),
             Ok(_) => {
-                info!("configuration reloaded; the tasks come from the leader's files");
-                tokio::spawn(this.compare(roster, reply, report));
+                info!("configuration reloaded; changed tasks are offered to the leader");
+                let number = this.reports.fetch_add(1, Ordering::Relaxed);
+                tokio::spawn(this.compare(roster, number, reply, report));
             }
             Err(ChangeError::Invalid(why)) => refuse(reply, why),
             Err(error) => send(reply, Err(error)),
         };
-        Some((tasks, Box::new(answerer)))
+        Some((Request::Reload(tasks, copies), Box::new(answerer)))
     }
 
-    /// A follower compares its files with the leader's regularly, because either may have changed.
-    pub(super) fn check(&self, coordinator: &Coordinator) {
-        if coordinator.tenure().lease().is_none() && self.views.borrow().leader.is_some() && !self.is_witness {
-            tokio::spawn(self.clone().compare(coordinator.roster().clone(), None, ReloadReport::default()));
+    /// A follower reports its files regularly, because a module may have changed. `is_due`: the leader is new.
+    pub(super) fn check(&self, coordinator: &Coordinator, is_due: bool) {
+        let (tenure, roster) = (coordinator.tenure(), coordinator.roster().clone());
+        if coordinator.snapshot().is_some() {
+            return self.copies.note(roster);
+        }
+        // A leader that stops must not report as a follower: the files with which it starts again are a leader's.
+        let follows =
+            tenure.lease().is_none() && !tenure.is_stopping() && self.transport.views.borrow().leader.is_some();
+        let turn = self.reporting.clone().try_lock_owned();
+        if follows && !self.is_witness && (is_due || turn.is_ok()) {
+            let compare = self.clone().compare(
+                roster,
+                self.reports.fetch_add(1, Ordering::Relaxed),
+                None,
+                ReloadReport::default(),
+            );
+            tokio::spawn(async move { (compare.await, turn) });
         }
     }
 
+    /// Offers the files to a leader that takes offers. Returns what has counted, and what waits.
+    async fn report(&self, roster: &mut Roster, number: u64) -> Option<Difference> {
+        let view = self.transport.views.borrow().clone();
+        let leader = view.members.iter().find(|it| it.leader && it.id != view.observer)?;
+        if leader.version? < Feature::WholeRevisions.since()
+            || !view.members.iter().any(|it| it.voter && it.id == view.observer)
+        {
+            return None;
+        }
+        roster.set_copies(self.copies.read(roster.to_read(), false).await);
+        let (agent, (instance, generation)) = (view.observer.to_string(), own_process(&view));
+        let report = Report { agent, instance, sequence: (generation, number), tasks: roster.report() };
+        let call = Call::Files { report: serde_json::to_vec(&report).ok()? };
+        for _ in 0..REPORT_ATTEMPTS {
+            match self.transport.send(&leader.id, &call, REPORT_TIMEOUT).await? {
+                Reply::Revision(difference, _) => return serde_json::from_slice(&difference?).ok(),
+                _ => tokio::time::sleep(REPORT_PAUSE).await,
+            }
+        }
+        None
+    }
+
     /// Compares this agent's files with those of the leader. Tells the leader, and the caller that asked for a reload.
-    async fn compare(self, mut roster: Roster, reply: ReloadReply, report: ReloadReport) {
-        match self.replica.values(&[TASK.register]).await {
-            Ok(values) => roster.set_records(TASK.all(&values)),
+    async fn compare(self, roster: Roster, number: u64, reply: ReloadReply, report: ReloadReport) {
+        let stored = match stored_tasks(&self.replica).await {
+            Ok(stored) => stored,
             Err(why) => {
                 // The leader's tasks are unknown here. The next comparison reports the differences.
                 debug!(reason = %why, "the configuration files could not be compared with the leader's");
                 return send(reply, Err(ChangeError::Failed(format!("the configuration is read again, but {why}"))));
             }
-        }
-        let differs = roster.differences();
+        };
+        let mut roster = stored.roster(&roster);
+        self.copies.note(roster.clone());
+        let difference = self.report(&mut roster, number).await.unwrap_or_default();
+        let mut differs = stored.differences(&roster);
+        differs.retain(|task, _| !difference.revisions.contains_key(task) && !difference.removed.contains(task));
         let body = serde_json::to_vec(&differs).unwrap_or_default();
-        send(reply, Ok(ReloadReport { differs, ..report }));
-        let view = self.views.borrow().clone();
+        send(reply, Ok(ReloadReport { difference, differs, ..report }));
+        let view = self.transport.views.borrow().clone();
         let me = &view.observer;
         let Some(leader) = view.members.iter().find(|member| member.leader && member.id != *me) else { return };
         let request = ApiRequest {
@@ -123,7 +218,7 @@ impl Files {
             caller: Caller::member(me),
         };
         // If the report is lost, the next comparison repeats it.
-        drop(self.control.ask(leader.gossip_addr, request, REPORT_TIMEOUT).await);
+        drop(self.transport.control.ask(leader.gossip_addr, request, REPORT_TIMEOUT).await);
     }
 }
 

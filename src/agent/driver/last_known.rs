@@ -11,7 +11,7 @@ use crate::coordinator::Stored;
 use crate::journal::Journal;
 use crate::peer::at_rest::Unreadable;
 use crate::peer::replica::Replica;
-use crate::records::{HOLDS, PAUSE, REVISION, RUN, TASK, history};
+use crate::records::{HOLDS, PAUSE, RUN, history, tasks};
 use crate::report::tasks_snapshot::TasksSnapshot;
 use crate::roster::Roster;
 use crate::task::report::{Activity, TaskReport};
@@ -39,22 +39,19 @@ pub(super) fn answer(
 /// `current`: the last moment at which a leader was known; `None`: none since this process `began`.
 async fn last_known(
     replica: &Replica,
-    mut roster: Roster,
+    roster: Roster,
     current: Option<DateTime<Utc>>,
     began: DateTime<Utc>,
 ) -> Result<LastKnown, Unreadable> {
     let values = replica
-        .values(
-            &[history::REGISTERS, &[TASK.register, RUN.register, PAUSE.register, REVISION.register, HOLDS.register]]
-                .concat(),
-        )
+        .values(&[history::REGISTERS, tasks::REGISTERS, &[RUN.register, PAUSE.register, HOLDS.register]].concat())
         .await?;
-    let Stored { records, histories: kept, journal, revisions, holds, .. } = Stored::decode(&values);
-    let revisions = Arc::new(revisions.into_iter().map(|(task, revision)| (task, revision.into())).collect());
-    roster.set_records(records);
+    let Stored { tasks: stored, histories: kept, journal, holds, .. } = Stored::decode(&values);
+    let roster = stored.roster(&roster);
+    let revisions = roster.stored().clone();
     let since = current.unwrap_or_else(|| newest(&kept).map_or(began, |newest| newest.min(began)));
     let active_runs = active_runs(journal);
-    let (specs, changed) = (roster.tasks(), Arc::new(roster.last_changes().clone()));
+    let (specs, changed) = (roster.expected_tasks(), roster.last_changes().clone());
     // No run starts here, so the seed is never used.
     let mut tasks = Tasks::new(specs.clone(), task::Settings::default(), [0; 32]);
     tasks.restore(kept, &BTreeSet::new());

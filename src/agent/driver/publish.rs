@@ -83,7 +83,7 @@ impl Published {
         let leading = shown.is_some();
         self.moves = progress.moves();
         let tasks = shown.map(|shown| {
-            let Snapshot { mut tasks, specs, trials, changed, deleted, pause, plans, revisions, executors } =
+            let Snapshot { mut tasks, specs, trials, changed, deleted, differs, pause, plans, revisions, executors } =
                 Snapshot::clone(shown);
             let progress = progress.all();
             if !progress.is_empty() {
@@ -93,7 +93,8 @@ impl Published {
                     }
                 }
             }
-            let differences = self.differences.clone();
+            let mut differences = self.differences.clone();
+            differences.extend((!differs.is_empty()).then(|| (view.observer.clone(), differs)));
             TasksSnapshot {
                 leading,
                 tasks,

@@ -1,34 +1,35 @@
-//! Connects the coordinator with the parts that read files for its decisions about revisions.
+//! Connects the coordinator with the parts that read files for the revisions of runs.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_proto::{Epoch, codec};
-use tokio::sync::{Mutex, mpsc, oneshot};
+use quorate_proto::codec;
+use tokio::sync::{Mutex, mpsc, oneshot, watch};
+use tracing::warn;
 
-use crate::coordinator::{AllRevisions, Coordinator};
-use crate::delegation::calls::{Call, Reply};
+use crate::coordinator::{Coordinator, RunReads, Time};
+use crate::delegation::calls::{Call, ExecutorProcess, Reply};
 use crate::peer::replica::Replica;
-use crate::records::{REVISION, TASK};
-use crate::revision::Finding;
-use crate::run::revisions::{Drafter, StateWriters};
+use crate::revision::{Content, Revision};
+use crate::roster::{ModuleCopy, TaskRevision};
+use crate::run::revisions::{Contents, StateWriters, Survey};
 use crate::run::runner::Runner;
+use crate::task::{RunId, TaskName};
 use crate::terraform::Binary;
 
-/// What was found under an epoch, and the reply that waits until the coordinator knows it.
+/// What was read for the coordinator.
 #[derive(Debug)]
-pub(super) struct Found {
-    pub(super) epoch: Epoch,
-    pub(super) findings: Vec<Finding>,
-    pub(super) reply: Option<(oneshot::Sender<Reply>, Reply)>,
+pub(super) enum Found {
+    /// What a task last ran with, before the cluster stored modules.
+    LastUsed(TaskName, Box<(Revision, Content)>),
+    /// The leader's module, for a run that waits for its revision.
+    Copy { from: ExecutorProcess, run: RunId, copy: Option<ModuleCopy>, reply: oneshot::Sender<Reply> },
 }
 
 /// See the module.
 pub(super) struct Revisions {
-    drafter: Arc<Drafter>,
+    pub(super) contents: Arc<Contents>,
     replica: Replica,
-    /// Agents that do not replicate registers cannot agree on a revision.
-    is_on: bool,
+    survey: watch::Sender<Survey>,
     /// Held during a survey.
     surveying: Arc<Mutex<StateWriters>>,
     runner: Arc<Runner>,
@@ -37,71 +38,91 @@ pub(super) struct Revisions {
 }
 
 impl Revisions {
-    pub(super) fn new(drafter: Arc<Drafter>, replica: Replica, runner: Arc<Runner>, is_on: bool) -> Self {
+    pub(super) fn new(
+        contents: Arc<Contents>,
+        replica: Replica,
+        runner: Arc<Runner>,
+        survey: watch::Sender<Survey>,
+    ) -> Self {
         let (finder, found) = mpsc::unbounded_channel();
-        Self { drafter, replica, is_on, surveying: Arc::default(), runner, finder, found }
+        Self { contents, replica, survey, surveying: Arc::default(), runner, finder, found }
     }
 
     /// Answers a run that asks for its revision, or for the content of it.
     pub(super) fn answer(&self, coordinator: &Coordinator, call: &Call, reply: oneshot::Sender<Reply>) {
-        let (Call::Revision { from, run, .. } | Call::RevisionContent { from, run, .. }) = call else { return };
-        let run = *run;
-        let (epoch, kind, facts) = match coordinator.revision_facts(from, run) {
-            Ok(Some(known)) if self.is_on => known,
-            Ok(_) => return drop(reply.send(Reply::Done)),
-            Err(refusal) => return drop(reply.send(refusal)),
-        };
-        let (drafter, finder) = (self.drafter.clone(), self.finder.clone());
-        if let Call::RevisionContent { id, .. } = *call {
-            tokio::spawn(async move {
-                let content = drafter.content(&facts.spec.name, id).await;
-                drop(
-                    reply
-                        .send(content.map_or_else(Reply::Refused, |it| Reply::Revision(None, codec::encode(&it).ok()))),
-                );
-            });
-            return;
-        }
+        let (Call::Revision { from, run, .. } | Call::RevisionContent { from, run, .. }) = call.clone() else { return };
         let takes_edits = matches!(call, Call::Revision { takes_edits: true, .. });
+        let Some(RunReads { module, last_used }) = coordinator.reads_for(&from, run, takes_edits) else {
+            return drop(reply.send(Reply::NotLeading));
+        };
+        if let Call::RevisionContent { id, .. } = call {
+            return match coordinator.revision_of(run).filter(|revision| revision.id() == Some(*id)) {
+                Some(revision) => self.send_content(None, revision.clone(), reply),
+                None => {
+                    drop(reply.send(Reply::Refused("the revision of the task has changed during the run".to_owned())))
+                }
+            };
+        }
+        let (contents, finder) = (self.contents.clone(), self.finder.clone());
         tokio::spawn(async move {
-            let ordered = drafter.order((run, epoch, kind), takes_edits, facts).await;
-            let (answer, findings) = ordered.unwrap_or_else(|why| (Reply::Refused(why), Vec::new()));
-            drop(finder.send(Found { epoch, findings, reply: Some((reply, answer)) }));
+            if let Some((spec, agent)) = last_used {
+                let task = spec.name.clone();
+                match contents.last_used(spec, &agent).await {
+                    Ok(found) => drop(found.map(|found| finder.send(Found::LastUsed(task, found.into())))),
+                    Err(why) => warn!(task = task.as_str(), %agent, "{why}: this agent's module is used"),
+                }
+            }
+            let copy = contents.copies.read(module.into_iter().collect(), true).await.into_values().next();
+            drop(finder.send(Found::Copy { from, run, copy, reply }));
         });
     }
 
-    /// Compares this agent's copies with the revisions. The leader also looks for the revisions that tasks lack. `is_due`:
+    /// Gives the coordinator what was read, and a run its revision.
+    pub(super) fn handle_found(&self, found: Found, coordinator: &mut Coordinator, time: Time) {
+        match found {
+            Found::LastUsed(task, used) => coordinator.handle_last_used(&task, used.0, used.1, time),
+            Found::Copy { from, run, copy, reply } => match coordinator.order(&from, run, copy, time) {
+                Ok((order, revision)) if order.draft.is_some() => {
+                    self.send_content(serde_json::to_vec(&order).ok(), revision, reply)
+                }
+                Ok((order, _)) => drop(reply.send(Reply::Revision(serde_json::to_vec(&order).ok(), None))),
+                Err(other) => drop(reply.send(other)),
+            },
+        }
+    }
+
+    fn send_content(&self, order: Option<Vec<u8>>, revision: Arc<TaskRevision>, reply: oneshot::Sender<Reply>) {
+        let contents = self.contents.clone();
+        tokio::spawn(async move {
+            drop(reply.send(match contents.of(&revision).await {
+                Ok(content) => Reply::Revision(order, codec::encode(&content).ok()),
+                Err(why) => Reply::Refused(why.to_string()),
+            }));
+        });
+    }
+
+    /// Compares this agent's copies with the revisions. The leader also looks for the modules that tasks lack. `is_due`:
     /// the leadership or the files are new, so this does not wait for the next call.
     pub(super) fn survey(&self, coordinator: &Coordinator, is_due: bool) {
-        if !self.is_on || !is_due && self.surveying.try_lock().is_err() {
+        if coordinator.runs_own_files() || !is_due && self.surveying.try_lock().is_err() {
             return;
         }
-        let leading = coordinator.revisions().ok_or_else(|| Box::new(coordinator.roster().clone()));
-        let (drafter, replica, finder) = (self.drafter.clone(), self.replica.committed(), self.finder.clone());
+        let (contents, replica, finder) = (self.contents.clone(), self.replica.committed(), self.finder.clone());
         let (surveying, binary) = (self.surveying.clone(), self.runner.terraform.found());
+        let (survey, missing) = (self.survey.clone(), coordinator.missing_modules());
         tokio::spawn(async move {
-            let mut writers = surveying.lock().await;
-            let (epoch, missing) = match leading {
-                Ok(AllRevisions { epoch, tasks, stored, missing }) => {
-                    drafter.copies.note(tasks, stored);
-                    (Some(epoch), missing)
+            let (mut writers, copies) = (surveying.lock().await, contents.copies.clone());
+            let differing = tokio::task::spawn_blocking(move || copies.differing()).await.unwrap_or_default();
+            survey.send_modify(|survey| survey.differing = differing);
+            for (spec, agent) in missing {
+                let task = spec.name.clone();
+                if let Ok(Some(found)) = contents.last_used(spec, &agent).await {
+                    drop(finder.send(Found::LastUsed(task, found.into())));
                 }
-                Err(mut roster) => {
-                    let Ok(values) = replica.values(&[TASK.register, REVISION.register]).await else { return };
-                    roster.set_records(TASK.all(&values));
-                    let stored = REVISION.all(&values).into_iter().map(|(task, it)| (task, it.into())).collect();
-                    drafter.copies.note(roster.tasks().into_iter().map(Arc::new).collect(), Arc::new(stored));
-                    (None, BTreeMap::new())
-                }
-            };
-            let surveyor = drafter.clone();
-            drop(tokio::task::spawn_blocking(move || surveyor.survey(epoch)).await);
-            if let Some(epoch) = epoch.filter(|_| !missing.is_empty()) {
-                drop(finder.send(Found { epoch, findings: drafter.adopt(&missing).await, reply: None }));
             }
             if let Some(Binary { kind, version, .. }) = binary {
                 let found = (Some(format!("{kind} {version}")), writers.newer_than(&version, &replica).await);
-                drafter.survey.send_modify(|survey| (survey.terraform, survey.too_old_for) = found);
+                survey.send_modify(|survey| (survey.terraform, survey.too_old_for) = found);
             }
         });
     }

@@ -42,6 +42,8 @@ pub(crate) async fn reload(at: &AtAgent<'_>, call: &Call<'_>) -> ApiResult {
         changed: texts(&report.difference.changed),
         removed: texts(&report.difference.removed),
         still_deleted: texts(&report.difference.still_deleted),
+        revisions: report.difference.revisions.iter().map(|(task, number)| (task.to_string(), *number)).collect(),
+        waiting: report.difference.waiting.iter().map(|(task, agents)| (task.to_string(), agents.clone())).collect(),
         differs: by_text(&report.differs),
         needs_restart: report.needs_restart,
         request_id: call.id(),

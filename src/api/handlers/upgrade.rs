@@ -9,8 +9,9 @@ use super::query::form_pairs;
 use super::time::rfc3339;
 use crate::agent::handle::{Request, RunMode};
 use crate::api::bodies::{RevisionBody, RevisionModule, Upgrade};
-use crate::coordinator::UpgradeReport;
-use crate::revision::{Package, Revision, RevisionId};
+use crate::coordinator::Deployment;
+use crate::revision::{Package, RevisionId};
+use crate::roster::{Source, TaskRevision};
 
 /// What a request asks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -20,15 +21,16 @@ enum Wanted {
     Both,
 }
 
-/// Converts a revision for answers.
-pub(super) fn shown(revision: &Revision) -> RevisionBody {
+/// Converts a revision for answers. `None`: it has no module, or nothing has fetched that yet.
+pub(super) fn shown(of: &TaskRevision) -> Option<RevisionBody> {
+    let revision = of.module.as_ref().filter(|_| of.layers.iter().any(|layer| !layer.is_local))?;
     let module = |(name, package): (&String, &Package)| RevisionModule {
         name: name.clone(),
         hash: package.digest.short().to_string(),
         commit: package.commit.clone(),
         version: package.version.clone(),
     };
-    RevisionBody {
+    Some(RevisionBody {
         id: revision.id().to_string(),
         number: revision.number,
         since: rfc3339(DateTime::from_timestamp(revision.origin.at, 0).unwrap_or_default()),
@@ -37,25 +39,30 @@ pub(super) fn shown(revision: &Revision) -> RevisionBody {
         stored: revision.is_stored(),
         modules: revision.packages.iter().map(module).collect(),
         providers: revision.providers.clone(),
-    }
+    })
 }
 
 pub(crate) async fn upgrade(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
     let (task, wanted) = (call.task()?.to_string(), wanted(call.query)?);
     let ask = async |revision: Option<RevisionId>| {
         let mode = if revision.is_some() { RunMode::Now } else { RunMode::Inspect };
-        let request = call.forced(Request::Upgrade { by: call.by(), task: task.as_str().into(), revision });
-        at.handle.ask_without_timeout::<UpgradeReport>(request).await.map_err(|error| ApiError::of_run(mode, error))
+        let (by, task) = (call.by(), task.as_str().into());
+        let request = call.forced(match revision {
+            Some(planned) => Request::SubmitRevision { by, task, planned },
+            None => Request::PlanRevision { by, task, source: Source::Upgrade },
+        });
+        at.handle.ask_without_timeout::<Deployment>(request).await.map_err(|error| ApiError::of_run(mode, error))
     };
     let mut report = ask(if let Wanted::Planned(id) = wanted { Some(id) } else { None }).await?;
     if wanted == Wanted::Both && report.is_new() {
-        let done = ask(Some(report.to.id())).await?;
-        report = UpgradeReport { plan: report.plan, ..done };
+        let done = ask(Some(report.id)).await?;
+        report = Deployment { plan: report.plan, ..done };
     }
     let upgraded = wanted != Wanted::Plan && report.is_new();
-    let UpgradeReport { from, to, plan, has_run: ran } = report;
+    let Deployment { from, to, plan, has_run: ran, .. } = report;
     let (changes_present, plan) = plan.map(|plan| (plan.changes_present, plan.text)).unzip();
-    let (request_id, from, to) = (call.id(), from.as_deref().map(shown), shown(&to));
+    let (request_id, from, to) = (call.id(), from.as_deref().and_then(shown), shown(&to));
+    let to = to.ok_or_else(|| ApiError::conflict(format!("task '{task}' has no module now")))?;
     Ok(json(StatusCode::OK, &Upgrade { request_id, task, from, to, changes_present, plan, upgraded, ran }))
 }
 

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use super::progress::Progress;
 use crate::cli::file_argument::{self, Destination, directory};
-use crate::records::{REVISION, RUN, STATE};
+use crate::records::{REVISION_CONTENT, RUN, STATE};
 use crate::store::snapshot::{Header, Item, ReadError, Reader};
 
 /// Bytes that are read or written at a time.
@@ -42,7 +42,8 @@ impl Survey {
     fn note(&mut self, key: &str, value: &[u8]) {
         let task = |prefix| key.strip_prefix(prefix).map(str::to_owned);
         self.running.extend(task(RUN.register.name).filter(|_| RUN.decode(value).is_some_and(|run| !run.finished)));
-        self.modules.extend(task(REVISION.register.name));
+        self.modules
+            .extend(task(REVISION_CONTENT.register.name).and_then(|key| Some(key.split('/').next()?.to_owned())));
         self.states.extend(task(STATE.name));
     }
 

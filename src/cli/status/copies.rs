@@ -30,7 +30,7 @@ pub(super) fn warnings(
     for (id, member) in members {
         if !member.differing_copies.is_empty() {
             let advice = if leader == Some(id) {
-                "an edit counts from the next run on; for files that it had before it led, use `quorate task upgrade`"
+                "an edit counts from the next run on; for files that it had before it led, use `quorate task deploy NAME`"
             } else {
                 "runs use the revision"
             };

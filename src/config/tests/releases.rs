@@ -10,7 +10,8 @@ use quorate_proto::hex;
 
 use super::{good, task};
 use crate::config::Settings;
-use crate::roster::{self, Origin, Roster};
+use crate::records::tasks::StoredTasks;
+use crate::roster::{self, Machine, OwnFiles, Roster};
 use crate::task::Instance;
 use crate::task::consul_query::ConsulQuery;
 use crate::task::spec::Work;
@@ -45,20 +46,26 @@ fn definitions_have_the_hashes_of_the_second_release() {
 #[test]
 fn equal_files_are_equal_under_a_leader_of_the_first_release_and_after_it() {
     let mut files = good(include_str!("first_release.hcl")).tasks;
-    let mut roster = Roster::new(files.clone(), BTreeMap::new());
-    roster.adopt(0);
-    let mut records = roster.records().clone();
-    for (name, first) in FIRST {
-        let Origin::Files { hash, .. } = &mut records.get_mut(name).unwrap().origin else { panic!("{name}") };
-        first.clone_into(hash);
-    }
-    roster.set_records(records);
-    assert_eq!(roster.differences(), BTreeMap::new());
-    assert_eq!(roster.adopt(0), [], "followers of the first release know only their own hashes");
+    let record = |hash| format!(r#"{{"origin": {{"files": {{"hash": "{hash}", "enabled": true}}}}}}"#).into_bytes();
+    let stored = StoredTasks::read(
+        &FIRST.map(|(name, hash)| (format!("task/{name}"), record(hash))).into(),
+        &mut BTreeMap::new(),
+    );
+    let roster = |files: &[TaskSpec]| {
+        stored.roster(&Roster::new(
+            OwnFiles::new(files.to_vec(), Machine::default()),
+            quorate_core::rules::Rules::default(),
+        ))
+    };
+    let rewritten = |roster: Roster| {
+        let keeps = |name, first| matches!(&roster.entry(name).record.origin, roster::Origin::Files { hash, .. } if hash == first);
+        FIRST.into_iter().filter(|(name, first)| !keeps(*name, *first)).count()
+    };
+    assert_eq!(stored.differences(&roster(&files)), BTreeMap::new());
+    assert_eq!(rewritten(roster(&files)), 0, "followers of the first release know only their own hashes");
     files[0].description.push('!');
-    roster.set_files(files);
-    assert_eq!(roster.differences().into_keys().collect::<Vec<_>>(), ["services"]);
-    assert_eq!(roster.adopt(0).len(), 1);
+    assert_eq!(stored.differences(&roster(&files)).into_keys().collect::<Vec<_>>(), ["services"]);
+    assert_eq!(rewritten(roster(&files)), 1);
 }
 
 #[test]

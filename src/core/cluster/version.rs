@@ -65,6 +65,8 @@ pub enum Feature {
     Relays,
     /// The voters hear of a scheduled command that has succeeded when its agent cannot store that.
     LateSuccess,
+    /// The cluster stores the whole definition of each task, with a history.
+    WholeRevisions,
     /// An event and a journal entry are one record each, which can gain fields.
     ExtensibleRecords,
     /// The cluster stores where the state of each task lives.
@@ -88,7 +90,7 @@ impl Feature {
             | Self::RetryLater
             | Self::Relays
             | Self::LateSuccess => 6,
-            Self::StateLocations | Self::ExtensibleRecords => 7,
+            Self::StateLocations | Self::ExtensibleRecords | Self::WholeRevisions => 7,
         }
     }
 
@@ -112,6 +114,7 @@ impl Feature {
             Self::LateSuccess => "counting the success of a run whose agent is lost",
             Self::ExtensibleRecords => "storing events and runs as extensible records",
             Self::StateLocations => "storing where states are",
+            Self::WholeRevisions => "deploying or rolling back a task",
             Self::Relays => "relays between learners",
             Self::RetryLater => "`retry_later` with `executors = \"members\"`",
         }

@@ -6,16 +6,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::context::Context;
+use super::context::{Context, forget};
 use super::manual::ManualRuns;
 use super::pausing::Pausing;
 use super::state::State;
-use super::{Answer, CallId, ChangeError, Output, Plan, Request, RunMode, TrialResult, UpgradeReport, revisions};
+use super::{
+    Answer, CallId, ChangeError, Deployment, Output, Plan, Request, RunMode, TrialResult, definitions, revisions,
+};
 use crate::access::Caller;
 use crate::cluster::Feature;
-use crate::cluster::settings::LeadershipMode;
 use crate::records::{ACCEPTED, RUN_REQUEST, RunRequest};
 use crate::revision::RevisionId;
+use crate::roster::{Source, Submission};
 use crate::task::{Obstacle, ObstacleKind, Outcome, RunId, RunKind, TaskError, TaskName, TaskSpec};
 
 /// A request that waits for its trial run.
@@ -33,8 +35,8 @@ struct Trial {
 #[derive(Debug)]
 enum Next {
     ShowPlan,
-    ShowUpgrade,
-    Create(Box<TaskSpec>, Caller),
+    ShowRevision,
+    Create(Caller),
     Enable(Caller),
 }
 
@@ -56,8 +58,8 @@ pub(super) struct Changes {
     stored: BTreeMap<TaskName, BTreeSet<u64>>,
     /// The callers that wait for the end of a run, and their tasks, by ticket.
     waiting: BTreeMap<u64, (CallId, TaskName)>,
-    /// The answers of those of them that have confirmed an upgrade.
-    upgrades: BTreeMap<u64, UpgradeReport>,
+    /// The answers of those of them that have confirmed a revision.
+    deployments: BTreeMap<u64, Deployment>,
 }
 
 impl Changes {
@@ -117,7 +119,8 @@ impl Changes {
                 Ok(Progress::Changed(Answer::Decided(decided)))
             }),
             Request::Drain { by, member, drained } => cx.drain(&member, drained, &by).map(done),
-            Request::Upgrade { by, task, revision } => self.upgrade(id, &task, revision, &by, &mut cx),
+            Request::PlanRevision { by, task, source } => self.plan_revision(id, &task, source, &by, &mut cx),
+            Request::SubmitRevision { by, task, planned } => self.submit_revision(id, &task, planned, &by, &mut cx),
             Request::ChangeHolds { task, changes } => cx.state.check_decodable(&task).map(|()| {
                 for change in &changes {
                     cx.state.change_holds(&task, change);
@@ -126,7 +129,7 @@ impl Changes {
             }),
             Request::AcceptHidden { by, task } => cx.accept_hidden(&task, &by).map(done),
             Request::ShowInputs { task } => cx.inputs(&task).map(Answer::Inputs).map(Progress::Unchanged),
-            Request::Reload(_) | Request::StepDown | Request::Leave | Request::ForceLeave { .. } => {
+            Request::Reload(..) | Request::StepDown | Request::Leave | Request::ForceLeave { .. } => {
                 unreachable!("other machines handle these")
             }
         };
@@ -147,17 +150,19 @@ impl Changes {
         cx: &mut Context<'_>,
     ) -> Result<Progress, ChangeError> {
         cx.check_new(&spec)?;
+        let source = Source::Sent { spec: spec.clone().into(), module: None };
+        let submission = cx.state.roster.plan(&spec.name, source, by.kept(), &definitions::leader(cx.state))?;
         let kind = match run {
-            RunMode::Inspect => return self.try_out(id, spec, RunKind::Inspect, Next::ShowPlan, cx),
+            RunMode::Inspect => return self.try_submission(id, submission, RunKind::Inspect, Next::ShowPlan, cx),
             RunMode::Now if spec.enabled => RunKind::FirstApply,
             _ if spec.module().is_some() => RunKind::Prepare,
             // Another definition is tried under this name, or its process has not ended.
             _ if cx.state.tasks.all_specs().any(|other| other.name == spec.name) => {
                 return Err(TaskError::Active(spec.name).into());
             }
-            _ => return cx.create(spec, &by).map(|()| Progress::Changed(Answer::Done)),
+            _ => return cx.create(&submission).map(|()| Progress::Changed(Answer::Done)),
         };
-        self.try_out(id, spec.clone(), kind, Next::Create(Box::new(spec), by), cx)
+        self.try_submission(id, submission, kind, Next::Create(by), cx)
     }
 
     fn set_enabled(
@@ -195,42 +200,66 @@ impl Changes {
         Ok(Progress::WaitsForRun)
     }
 
-    /// Plans an upgrade, or stores the planned `revision` and runs the task.
-    fn upgrade(
+    fn plan_revision(
         &mut self,
         id: CallId,
         task: &TaskName,
-        revision: Option<RevisionId>,
+        source: Source,
         by: &Caller,
         cx: &mut Context<'_>,
     ) -> Result<Progress, ChangeError> {
-        let (spec, view) = (cx.task(task)?, &cx.state.view);
-        if spec.module().is_none() {
+        let (state, is_upgrade) = (&*cx.state, matches!(source, Source::Upgrade));
+        state.check_decodable(task)?;
+        if is_upgrade && cx.task(task)?.module().is_none() {
             return Err(ChangeError::Invalid(format!("task '{task}' runs a command: only a module can be upgraded")));
         }
-        if cx.state.settings.clustered && view.mode != LeadershipMode::Quorum {
+        if definitions::runs_own_files(state) {
             return Err(ChangeError::Invalid("in mode `alive` the cluster stores no revisions".to_owned()));
         }
-        view.version.require(Feature::Revisions).map_err(|why| ChangeError::Conflict(why.to_string()))?;
-        let Some(revision) = revision else {
-            let progress = self.try_out(id, spec, RunKind::Inspect, Next::ShowUpgrade, cx)?;
-            cx.state.revisions.begin_upgrade(task);
-            return Ok(progress);
-        };
-        if cx.state.tasks.has_run(task) || cx.recovery.alive(task, cx.state).is_some() {
-            return Err(TaskError::Active(task.clone()).into());
-        }
+        let feature = if is_upgrade { Feature::Revisions } else { Feature::WholeRevisions };
+        state.view.version.require(feature).map_err(|why| ChangeError::Conflict(why.to_string()))?;
+        let submission = state.roster.plan(task, source, by.kept(), &definitions::leader(state))?;
+        if state.roster.has(task) { cx.check_providers(&submission.spec) } else { cx.check_new(&submission.spec) }?;
+        self.try_submission(id, submission, RunKind::Inspect, Next::ShowRevision, cx)
+    }
+
+    fn submit_revision(
+        &mut self,
+        id: CallId,
+        task: &TaskName,
+        planned: RevisionId,
+        by: &Caller,
+        cx: &mut Context<'_>,
+    ) -> Result<Progress, ChangeError> {
+        let submission = cx.state.revisions.planned(task, planned)?.clone();
         if cx.tenure.is_handing_over() {
             return Err(ChangeError::NotLeading);
         }
-        let report = revisions::confirm(task, revision, cx.state)?;
-        if !spec.enabled {
-            return Ok(Progress::Changed(Answer::Upgrade(report)));
+        let (from, mut roster, time) =
+            (cx.state.roster.entry(task).newest().cloned(), cx.state.roster.clone(), cx.state.time);
+        roster.submit(&submission, &definitions::leader(cx.state))?;
+        let (spec, to) =
+            roster.task(task).zip(roster.revision(task).cloned()).ok_or_else(|| ChangeError::Unknown(task.clone()))?;
+        if cx.state.tasks.is_provisional(task) {
+            return Err(TaskError::Active(task.clone()).into());
+        }
+        if from.is_some() { cx.check_providers(&spec) } else { cx.check_new(&spec) }?;
+        // A new revision may be what ends another obstacle, so only a pause refuses it.
+        let runs = spec.enabled && !spec.runs_only_on_schedule();
+        let refusals = cx.state.tasks.refusals(&spec, RunKind::Apply, cx.force, time.now, time.wall);
+        if let Some(pause) = refusals.iter().find(|it| runs && it.kind == ObstacleKind::Paused) {
+            return Err(ChangeError::stopped(task, pause));
+        }
+        cx.state.roster = roster;
+        definitions::follow(runs.then_some(task), cx.runs, cx.recovery, cx.state);
+        let deployment = Deployment { id: planned, from, to, plan: None, has_run: runs };
+        if !runs {
+            return Ok(Progress::Changed(Answer::Deployment(deployment)));
         }
         self.request_run(task, by, cx)?;
         let ticket = self.stored.get(task).and_then(BTreeSet::last).copied().unwrap_or_default();
         self.waiting.insert(ticket, (id, task.clone()));
-        self.upgrades.insert(ticket, UpgradeReport { has_run: true, ..report });
+        self.deployments.insert(ticket, deployment);
         Ok(Progress::WaitsForRun)
     }
 
@@ -253,12 +282,12 @@ impl Changes {
             self.stored.remove(task);
             state.recorder.write([RUN_REQUEST.delete(task)]);
         }
-        if let Some(report) = self.upgrades.remove(&ticket)
+        if let Some(report) = self.deployments.remove(&ticket)
             && let Some((caller, _)) = self.waiting.remove(&ticket)
         {
-            let failed = |error| format!("the task has revision {}, but its run has failed: {error}", report.to.id());
+            let failed = |error| format!("the task has revision {}, but its run has failed: {error}", report.to.number);
             let error = error.map(failed).map(ChangeError::Failed);
-            state.answer(caller, error.map_or(Ok(Answer::Upgrade(report)), Err));
+            state.answer(caller, error.map_or(Ok(Answer::Deployment(report)), Err));
         } else if let Some((caller, _)) = self.waiting.remove(&ticket) {
             let error = error.map(|error| ChangeError::Failed(format!("Unable to run the task: {error}")));
             state.answer(caller, error.map_or(Ok(Answer::Done), Err));
@@ -269,7 +298,7 @@ impl Changes {
     pub(super) fn answer_stuck(&mut self, state: &mut State) {
         self.waiting.retain(|ticket, (caller, task)| {
             let Some(obstacle) = state.tasks.stuck_at(task).map(Obstacle::to_string) else { return true };
-            self.upgrades.remove(ticket);
+            self.deployments.remove(ticket);
             state.answer(*caller, Err(ChangeError::Conflict(format!("the requested run waits: {obstacle}"))));
             false
         });
@@ -287,11 +316,26 @@ impl Changes {
     ) -> Result<Progress, ChangeError> {
         cx.check_triable(&spec)?;
         let (task, state) = (spec.name.clone(), &mut *cx.state);
-        let by = if let Next::Create(_, by) | Next::Enable(by) = &next { Some(by.kept()) } else { None };
+        let by = if let Next::Create(by) | Next::Enable(by) = &next { Some(by.kept()) } else { None };
         let run = state.tasks.begin_trial(spec, kind, by, state.time.now, state.time.wall)?;
         self.trials.insert(run, Trial { caller, task, kind, next, is_outdated: false });
         state.watch();
         Ok(Progress::WaitsForRun)
+    }
+
+    /// A trial run with a revision that is not stored.
+    fn try_submission(
+        &mut self,
+        caller: CallId,
+        submission: Submission,
+        kind: RunKind,
+        next: Next,
+        cx: &mut Context<'_>,
+    ) -> Result<Progress, ChangeError> {
+        let progress = self.try_out(caller, submission.spec.clone(), kind, next, cx)?;
+        let run = self.trials.iter().find(|(_, trial)| trial.caller == caller);
+        cx.state.revisions.tried.extend(run.map(|(run, _)| (*run, submission)));
+        Ok(progress)
     }
 
     /// A later request or reload has created, deleted, enabled or disabled this task.
@@ -322,16 +366,11 @@ impl Changes {
         let plan = self.take_plan(run);
         let Some(Trial { caller, task, kind, next, is_outdated }) = self.trials.remove(&run) else { return };
         let only_looked = !kind.applies();
-        let is_upgrade = matches!(next, Next::ShowUpgrade);
-        let planned = is_upgrade.then(|| cx.state.revisions.end_planning(&task, outcome == Outcome::Success)).flatten();
+        let submission = cx.state.revisions.tried.remove(&run).ok_or_else(|| ChangeError::Unknown(task.clone()));
         let result = ChangeError::of_trial(outcome).and_then(|()| match next {
             Next::ShowPlan => Ok(Answer::Plan(plan)),
-            Next::ShowUpgrade => {
-                let to = planned.ok_or_else(|| ChangeError::Unknown(task.clone()))?;
-                let from = cx.state.revisions.stored.get(&task).cloned();
-                Ok(Answer::Upgrade(UpgradeReport { from, to, plan: Some(plan), has_run: false }))
-            }
-            Next::Create(spec, by) => cx.create(*spec, &by).map(|()| Answer::Done),
+            Next::ShowRevision => Ok(Answer::Deployment(revisions::note_planned(submission?, plan, cx.state))),
+            Next::Create(_) => cx.create(&submission?).map(|()| Answer::Done),
             Next::Enable(_) if is_outdated => Err(ChangeError::Conflict(format!(
                 "task '{task}' was changed while it was inspected, so it was not enabled: try again"
             ))),
@@ -339,12 +378,12 @@ impl Changes {
         });
         if cx.state.tasks.is_provisional(&task) {
             cx.state.tasks.remove(&task, cx.state.time.now, cx.state.time.wall);
-            cx.state.watch();
             // The files of another agent may have a task of this name, whose events stay.
             if !cx.state.roster.is_known(&task) {
-                cx.forget(&task);
+                forget(&task, cx.runs, cx.recovery, cx.state);
             }
         }
+        cx.state.watch();
         if only_looked && result != Ok(Answer::Done) {
             cx.state.answer_unchanged(caller, result);
         } else {
@@ -365,11 +404,6 @@ fn admit(request: &Request, force: bool, state: &State) -> Result<(), ChangeErro
         Request::Manual { task, run, .. } => ask(task, run.kind()),
         Request::SetEnabled { task, enabled: true, run: RunMode::Now, .. } => {
             state.roster.task(task).map_or(Ok(()), |spec| ask_enabled(spec, force))
-        }
-        Request::Upgrade { task, revision: Some(_), .. } if let Some(spec) = state.roster.task(task) => {
-            // A disabled task only gets the revision.
-            let force = force || !spec.enabled;
-            ask_enabled(spec, force)
         }
         Request::Decide { task, approved: true, .. } if let Some(spec) = state.roster.task(task) => {
             // An approved plan may wait for its time.

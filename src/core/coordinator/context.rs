@@ -9,13 +9,11 @@ use super::recorder::Held;
 use super::recovery::Recovery;
 use super::runs::Runs;
 use super::state::State;
-use super::{
-    Answer, CallId, CancelledReport, ChangeError, InputsView, Output, Tenure, baselines, plans, renames, watched,
-};
+use super::{CancelledReport, ChangeError, InputsView, Output, Tenure, baselines, definitions, plans};
 use crate::access::Caller;
 use crate::records::plans::{Decision, PlanView};
 use crate::records::{self, APPROVAL, CANCELLATION, Cancellation, DRAINED, Owner, RUN_REQUEST, TASK};
-use crate::roster::{Difference, Roster, Write};
+use crate::roster::Submission;
 use crate::rules::Rule;
 use crate::task::{RunId, Seen, TaskError, TaskName, TaskSpec, Trigger};
 
@@ -46,21 +44,27 @@ impl Context<'_> {
         }
     }
 
-    /// Checks that this task may be created, and returns its record.
-    pub(super) fn check_new(&self, spec: &TaskSpec) -> Result<Write, ChangeError> {
+    /// Checks that this task may be created.
+    pub(super) fn check_new(&self, spec: &TaskSpec) -> Result<(), ChangeError> {
         let state = &*self.state;
         state.check_decodable(&spec.name)?;
         state.check_storable(spec)?;
         if state.tasks.being_removed().any(|removed| removed.name == spec.name) {
             return Err(ChangeError::Exists(spec.name.clone()));
         }
-        let write = state.roster.create(spec.clone(), state.time.wall.timestamp())?;
-        if state.roster.records().len() >= TASKS_MAX {
+        state.roster.check_free(&spec.name)?;
+        if state.tasks.all_specs().count() >= TASKS_MAX {
             return Err(ChangeError::Conflict(format!("there are {TASKS_MAX} tasks, which is the limit: delete some")));
         }
+        self.check_providers(spec)
+    }
+
+    /// Checks that no other task has a provider with `auto_commit` that this one names.
+    pub(super) fn check_providers(&self, spec: &TaskSpec) -> Result<(), ChangeError> {
+        let state = &*self.state;
         let providers = state.tasks.all_specs().map(|other| state.shared_provider([other, spec]));
         let conflict = providers.take_while(|_| !state.settings.committing_providers.is_empty()).flatten().next();
-        conflict.map_or(Ok(write), |conflict| Err(ChangeError::Invalid(conflict)))
+        conflict.map_or(Ok(()), |conflict| Err(ChangeError::Invalid(conflict)))
     }
 
     /// Checks that a trial run of this task could start.
@@ -76,19 +80,19 @@ impl Context<'_> {
     }
 
     /// Creates a task, which may be provisional.
-    pub(super) fn create(&mut self, spec: TaskSpec, by: &Caller) -> Result<(), ChangeError> {
-        let (now, wall) = (self.state.time.now, self.state.time.wall);
-        let write = self.check_new(&spec)?.noting("created", &by.kept(), wall.timestamp());
-        info!(task = write.task.as_str(), by = by.kept(), "task created through the API");
-        self.state.record_task(&write);
-        self.state.roster.apply(write);
+    pub(super) fn create(&mut self, submission: &Submission) -> Result<(), ChangeError> {
+        let (now, wall, spec) = (self.state.time.now, self.state.time.wall, submission.spec.clone());
         let task = spec.name.clone();
+        self.check_new(&spec)?;
+        self.state.roster.submit(submission, &definitions::leader(self.state))?;
+        info!(task = task.as_str(), by = submission.revision.by, "task created through the API");
+        definitions::store(&task, self.state);
         if self.state.tasks.is_provisional(&task) {
             self.state.tasks.confirm(&task, now, wall);
             self.state.record_history(&task);
         } else {
             self.state.tasks.add(spec, now, wall);
-            self.wait_for_former_run(&task);
+            wait_for_former_run(&task, self.recovery, self.state);
             self.state.watch();
         }
         self.state.events.note_holds(&task, &[], self.state.tasks.holds(&task));
@@ -96,24 +100,10 @@ impl Context<'_> {
         Ok(())
     }
 
-    /// A new task waits for the run of a deleted one with its name, whose leader has died.
-    fn wait_for_former_run(&mut self, task: &TaskName) {
-        let time = self.state.time;
-        if let Some(it) = self.recovery.alive(task, self.state) {
-            self.state.tasks.hold_until(task, &it.run.agent, it.until, time.now, time.wall);
-            let mut entry = it.run.clone();
-            entry.disown();
-            self.state.record_run(task, &entry);
-        }
-    }
-
     pub(super) fn delete(&mut self, task: &TaskName, by: &Caller) -> Result<(), ChangeError> {
         let time = self.state.time;
-        match self.state.roster.delete(task) {
-            Ok(write) => {
-                let write = write.noting("deleted", &by.kept(), time.wall.timestamp());
-                self.state.record_task(&write);
-                self.state.roster.apply(write);
+        match self.state.roster.delete(task, by.kept(), time.wall.timestamp()) {
+            Ok(()) => {
                 baselines::keep(task, self.state);
                 self.state.tasks.remove(task, time.now, time.wall);
                 self.state.watch();
@@ -123,27 +113,17 @@ impl Context<'_> {
             Err(error) => return Err(error.into()),
         }
         info!(task = task.as_str(), by = by.kept(), "task deleted through the API");
-        self.forget(task);
+        forget(task, self.runs, self.recovery, self.state);
+        definitions::store(task, self.state);
         Ok(())
-    }
-
-    /// Deletes what is stored about a task that does not exist. Its fence stays until its run is certainly over (O5).
-    pub(super) fn forget(&mut self, task: &TaskName) {
-        self.state.forget_task(task);
-        let may_run = self.runs.has_task(task) || self.recovery.has(task);
-        if !may_run || !self.state.settings.rules.keep(Rule::FenceOutlivesTask) {
-            self.state.recorder.write(records::forget(Owner::Run, task));
-        }
     }
 
     pub(super) fn set_enabled(&mut self, task: &TaskName, enabled: bool, by: &Caller) -> Result<(), ChangeError> {
         let state = &mut *self.state;
-        let (what, at) = (if enabled { "enabled" } else { "disabled" }, state.time.wall.timestamp());
         let is_new = enabled && state.roster.task(task).is_some_and(|before| !before.enabled);
-        let write = state.roster.set_enabled(task, enabled, at)?.noting(what, &by.kept(), at);
         state.tasks.set_enabled(task, enabled, state.time.now, state.time.wall)?;
-        state.record_task(&write);
-        state.roster.apply(write);
+        state.roster.set_enabled(task, enabled, by.kept(), state.time.wall.timestamp());
+        definitions::store(task, state);
         if is_new {
             self.catch_up_after_pause(task);
         }
@@ -153,24 +133,8 @@ impl Context<'_> {
     /// A pause refuses the first run of a task that is created or enabled, so the task runs afterwards if it needs to.
     fn catch_up_after_pause(&mut self, task: &TaskName) {
         if self.state.pause.current().is_some() {
-            self.expect_edited_state(task);
-            self.trigger_changed(&[task]);
-        }
-    }
-
-    /// These tasks run, also under the next leader.
-    fn trigger_changed(&mut self, tasks: &[&TaskName]) {
-        let state = &mut *self.state;
-        for task in tasks {
-            state.end_cancellation(task);
-        }
-        state.tasks.handle_reload(tasks.iter().copied(), state.time.now, state.time.wall);
-    }
-
-    /// A module is disabled so that a person can change its state. So the run that follows its enabling is not skipped.
-    fn expect_edited_state(&mut self, task: &TaskName) {
-        if self.state.roster.task(task).is_some_and(|spec| spec.enabled && spec.module().is_some()) {
-            self.state.forbid_skip(task);
+            self.state.expect_edited_state(task);
+            self.state.trigger_changed(&[task]);
         }
     }
 
@@ -188,64 +152,6 @@ impl Context<'_> {
         let nothing = queries.into_iter().map(|query| (query, Seen::default())).collect();
         self.state.recorder.hold(Held::Output(Output::Expect(nothing)));
         Ok(())
-    }
-
-    /// The files of this leader have these tasks now. Returns the tasks that this has added, removed, enabled or disabled.
-    pub(super) fn reload(mut self, id: CallId, files: Vec<TaskSpec>) -> Vec<TaskName> {
-        let (now, wall) = (self.state.time.now, self.state.time.wall);
-        let mut roster = self.state.roster.clone();
-        let (difference, writes) = roster.reload(files, wall.timestamp());
-        let tasks = roster.tasks();
-        // The tasks of the API come last, and had the provider first.
-        if let Some(conflict) = self.state.shared_provider(tasks.iter().rev()) {
-            self.state.answer_unchanged(id, Err(ChangeError::Invalid(conflict)));
-            return Vec::new();
-        }
-        log_reload(&difference);
-        let suspects =
-            renames::suspects(self.state.roster.records(), &roster, false, |task| self.state.tasks.kept(task));
-        renames::note(suspects, self.state);
-        let before = std::mem::replace(&mut self.state.roster, roster);
-        let is_enabled = |roster: &Roster, task: &TaskName| roster.task(task).map(|spec| spec.enabled);
-        let all = difference.added.iter().chain(&difference.changed).chain(&difference.removed);
-        let switched: Vec<TaskName> =
-            all.filter(|task| is_enabled(&before, task) != is_enabled(&self.state.roster, task)).cloned().collect();
-        for task in &difference.removed {
-            baselines::keep(task, self.state);
-        }
-        self.state.tasks.begin_reload(tasks, now, wall);
-        for task in &difference.changed {
-            plans::handle_reload(task, self.state);
-            if is_enabled(&before, task) == Some(false) {
-                self.expect_edited_state(task);
-            }
-            self.state.recorder.end_decision();
-        }
-        for write in writes {
-            if write.record.is_none() {
-                self.forget(&write.task);
-            }
-            if !self.state.undecodable.contains_key(&write.task) {
-                self.state.record_task(&write);
-            }
-            self.state.recorder.end_decision();
-        }
-        for task in &difference.removed {
-            self.state.events.note_removed(task);
-        }
-        for task in &difference.added {
-            self.state.events.note_holds(task, &[], self.state.tasks.holds(task));
-            self.runs.disown(task, self.state);
-            self.wait_for_former_run(task);
-        }
-        self.state.stop_undecodable();
-        watched::compare(before.files(), self.state);
-        renames::read_states(self.state);
-        self.trigger_changed(&difference.added.iter().chain(&difference.changed).collect::<Vec<_>>());
-        self.state.watch();
-        self.state.prepare_disabled();
-        self.state.answer(id, Ok(Answer::Reloaded(difference)));
-        switched
     }
 
     /// Stops the run of a task at once, and stores that, so that no later leader starts it again.
@@ -339,6 +245,26 @@ impl Context<'_> {
     }
 }
 
+/// A new task waits for the run of a deleted one with its name, whose leader has died.
+pub(super) fn wait_for_former_run(task: &TaskName, recovery: &Recovery, state: &mut State) {
+    let time = state.time;
+    if let Some(it) = recovery.alive(task, state) {
+        state.tasks.hold_until(task, &it.run.agent, it.until, time.now, time.wall);
+        let mut entry = it.run.clone();
+        entry.disown();
+        state.record_run(task, &entry);
+    }
+}
+
+/// Deletes what is stored about a task that does not exist. Its fence stays until its run is certainly over (O5).
+pub(super) fn forget(task: &TaskName, runs: &Runs, recovery: &Recovery, state: &mut State) {
+    state.forget_task(task);
+    let may_run = runs.has_task(task) || recovery.has(task);
+    if !may_run || !state.settings.rules.keep(Rule::FenceOutlivesTask) {
+        state.recorder.write(records::forget(Owner::Run, task));
+    }
+}
+
 /// Checks that this is the newest plan and that it is not decided yet.
 fn may_decide(task: &TaskName, shown: &PlanView, plan: RunId) -> Result<(), ChangeError> {
     let conflict = match &shown.decision {
@@ -356,23 +282,6 @@ fn may_decide(task: &TaskName, shown: &PlanView, plan: RunId) -> Result<(), Chan
         }
     };
     Err(ChangeError::Conflict(conflict))
-}
-
-fn log_reload(difference: &Difference) {
-    let Difference { added, changed, removed, still_deleted } = difference;
-    if difference.is_empty() {
-        info!("configuration reloaded: no task changed");
-    } else {
-        info!(
-            added = added.join(","),
-            changed = changed.join(","),
-            removed = removed.join(","),
-            "configuration reloaded"
-        );
-    }
-    if !still_deleted.is_empty() {
-        info!(tasks = still_deleted.join(","), "the files define tasks that the API deleted: they stay deleted");
-    }
 }
 
 #[cfg(test)]

@@ -219,6 +219,7 @@ impl Delegator {
     ) {
         let (task, run, epoch) = (query.task.clone(), query.run, lease.epoch());
         let (now, wall, grace) = (state.time.now, state.time.wall, query.grace);
+        let revision = former.run.revision;
         // The former leader's authority counts until this one gives its own.
         let lasts = former.until.saturating_sub(now.mono + journal::wait(grace));
         self.delegations.adopt(assignment(&task, run, query.attempt, from.clone(), grace), lasts, now.mono);
@@ -250,8 +251,8 @@ impl Delegator {
             inputs: former.run.inputs.filter(|stored| stored.attempt == query.attempt).map(|stored| stored.hash),
         };
         let is_adopted = state.tasks.adopt(adopted, epoch, now, wall);
+        super::revisions::adopt_run(&task, run, revision, state);
         runs.enter(run, state);
-        state.tasks.note_revision(run, state.revisions.id(&task));
         debug_assert!(is_adopted, "the task exists and has no run");
         info!(task = task.as_str(), %run, member = %from.id, %epoch, "the run of the former leader continues");
         self.adopting.insert(run);

@@ -9,7 +9,7 @@ use chrono::{DateTime, Local};
 use quorate_proto::message::Entry;
 use quorate_proto::{Epoch, MemberId};
 
-use super::{Recap, TaskEvent, UpgradeReport};
+use super::{Deployment, Recap, TaskEvent};
 use crate::access::Caller;
 use crate::cluster::view::MemberChange;
 use crate::cluster::{Lease, Now};
@@ -19,7 +19,7 @@ use crate::hold;
 use crate::records::Pause;
 use crate::records::plans::PlanView;
 use crate::revision::RevisionId;
-use crate::roster::{Difference, RosterError};
+use crate::roster::{Difference, Machine, ModuleCopies, RosterError, Source};
 use crate::rules::Rules;
 use crate::task::manual::{ManualResult, ManualRun};
 use crate::task::obstacle::Waiver;
@@ -56,6 +56,8 @@ pub struct Settings {
     pub executor: Option<Executor>,
     /// The times of delegated runs.
     pub delegation: DelegationTiming,
+    /// What it adds to the definitions of tasks.
+    pub machine: Machine,
     /// The ids of the providers with `auto_commit`.
     pub committing_providers: BTreeSet<String>,
     /// The rules in force.
@@ -111,8 +113,10 @@ pub enum Request {
     Decide { by: Caller, task: TaskName, plan: RunId, approved: bool },
     /// Give a member no new runs, or end that.
     Drain { by: Caller, member: MemberId, drained: bool },
-    /// Plan the newest revision that the constraints allow. With `revision`: store that planned one, and run the task.
-    Upgrade { by: Caller, task: TaskName, revision: Option<RevisionId> },
+    /// Plan a new revision of a task, which need not exist. Nothing changes.
+    PlanRevision { by: Caller, task: TaskName, source: Source },
+    /// Store the planned revision with this [`Deployment::id`], and run the task. The answer waits for the run.
+    SubmitRevision { by: Caller, task: TaskName, planned: RevisionId },
     /// Change the holds of a task, which need not exist. Without changes this only asks whether it is held.
     ChangeHolds { task: TaskName, changes: Vec<hold::Change> },
     /// Start no run until [`Request::Resume`], or for this time.
@@ -125,8 +129,8 @@ pub enum Request {
     AcceptHidden { by: Caller, task: TaskName },
     /// The inputs of a run that would start now.
     ShowInputs { task: TaskName },
-    /// Any agent: these are the tasks of its files now. A follower answers [`Answer::Done`] and uses them when it leads.
-    Reload(Vec<TaskSpec>),
+    /// Any agent: these are the tasks and modules of its files now. A follower answers [`Answer::Done`].
+    Reload(Vec<TaskSpec>, ModuleCopies),
     /// Hand over the leadership. The answer comes when it has ended.
     StepDown,
     /// Remove a member that is down, and its vote.
@@ -160,8 +164,8 @@ pub enum Answer {
     Cancelled(CancelledReport),
     /// To [`Request::Decide`].
     Decided(PlanView),
-    /// To [`Request::Upgrade`].
-    Upgrade(UpgradeReport),
+    /// To [`Request::PlanRevision`] and [`Request::SubmitRevision`].
+    Deployment(Deployment),
     /// To [`Request::ChangeHolds`]: why the task is held afterwards, if it is.
     Held(Option<String>),
     /// To [`Request::Pause`]: the pause. To [`Request::Resume`]: the one that has ended.
@@ -276,6 +280,8 @@ impl From<RosterError> for ChangeError {
         match error {
             RosterError::Exists(task) => Self::Exists(task),
             RosterError::Unknown(task) => Self::Unknown(task),
+            RosterError::NotInFiles(_) | RosterError::NoRevision(_) => Self::Invalid(error.to_string()),
+            RosterError::Lacks(..) | RosterError::Overtaken(_) => Self::Conflict(error.to_string()),
         }
     }
 }

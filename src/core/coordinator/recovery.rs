@@ -12,15 +12,16 @@ use std::time::Duration;
 use chrono::{DateTime, Local};
 use quorate_proto::identity::AgentRole;
 use quorate_proto::{Epoch, MemberId};
-use tracing::{debug, error, info, warn};
+use tracing::{debug, info};
 
 use super::after_restore::AfterRestore;
 use super::pausing::{Pausing, StoredPause};
 use super::recorder::Held;
 use super::revisions::Revisions;
+use super::runs::Runs;
 use super::state::State;
 use super::successes::Heard;
-use super::{LastSeen, Output, renames, watched};
+use super::{LastSeen, Output, definitions, renames};
 use crate::cluster::leadership::{PastLeaders, Released};
 use crate::cluster::member::MemberState;
 use crate::delegation::calls::ExecutorProcess;
@@ -30,10 +31,10 @@ use crate::hold::Hold;
 use crate::journal::{self, EndedProcesses, Journal, JournalEntry};
 use crate::parts::PartSet;
 use crate::records::plans::{self, PlanView};
+use crate::records::tasks::StoredTasks;
 use crate::records::{self, Cancellation, Owner, RunRequest, SteppedDown, Values, history};
-use crate::records::{CANCELLATION, DRAINED, RUN_REQUEST, STEPPED_DOWN, TASK};
-use crate::revision::Revision;
-use crate::roster;
+use crate::records::{CANCELLATION, DRAINED, RUN_REQUEST, STEPPED_DOWN};
+use crate::roster::ModuleCopies;
 use crate::rules::Rule;
 use crate::task::report::{CutShort, RunEvent};
 use crate::task::spec::Executor;
@@ -46,15 +47,15 @@ const ENDED_MAX: usize = 64;
 /// The stored data about the tasks, decoded.
 #[derive(Debug)]
 pub struct Stored {
-    /// The records of the tasks.
-    pub records: BTreeMap<TaskName, roster::Record>,
+    /// The tasks.
+    pub tasks: StoredTasks,
     /// Their events.
     pub histories: BTreeMap<TaskName, SavedHistory>,
     stored_events: BTreeMap<TaskName, history::Written>,
     /// Their newest runs.
     pub journal: Journal,
-    /// Their revisions.
-    pub revisions: BTreeMap<TaskName, Revision>,
+    /// Their local modules on this agent, which the driver adds.
+    pub copies: ModuleCopies,
     /// Their holds and marks.
     pub holds: BTreeMap<TaskName, Vec<Hold>>,
     pub(super) requests: BTreeMap<TaskName, RunRequest>,
@@ -67,7 +68,6 @@ pub struct Stored {
     plan_parts: BTreeMap<TaskName, PartSet>,
     plan_bases: BTreeMap<TaskName, plans::Basis>,
     renames: BTreeMap<TaskName, records::Rename>,
-    watched: BTreeMap<TaskName, records::Watched>,
     workspaces: BTreeMap<TaskName, Workspace>,
     after_restore: AfterRestore,
     drained: BTreeSet<MemberId>,
@@ -82,12 +82,11 @@ impl Stored {
     /// Decodes the values of `records::OF_COORDINATOR`. With many tasks this takes long, so it is no input.
     pub fn decode(values: &Values) -> Self {
         let mut undecodable = BTreeMap::new();
-        let records = TASK.decode_all(values, &mut undecodable);
+        let tasks = StoredTasks::read(values, &mut undecodable);
         let cancellations = CANCELLATION.decode_all(values, &mut undecodable);
         let terraform_runs = records::TERRAFORM_RUNS.decode_all(values, &mut undecodable);
         let holds = records::HOLDS.decode_all(values, &mut undecodable);
         let renames = records::RENAME.decode_all(values, &mut undecodable);
-        let watched = records::WATCHED.decode_all(values, &mut undecodable);
         let last_seen = LastSeen::new(records::SEEN.decode_all(values, &mut undecodable));
         let plans = records::PLAN.decode_all(values, &mut undecodable).into_iter();
         let plan_parts = plans.filter_map(|(task, plan)| Some((task, plan.parts()?))).collect();
@@ -95,14 +94,13 @@ impl Stored {
         let accepted = records::ACCEPTED.decode_all(values, &mut undecodable);
         let baselines = records::BASELINE.decode_all(values, &mut undecodable);
         let plan_bases = records::PLAN_BASIS.decode_all(values, &mut undecodable);
-        let revisions = records::REVISION.decode_all(values, &mut undecodable);
         let (histories, stored_events) = history::read(values, &mut undecodable);
         Self {
-            records,
+            tasks,
             histories,
             stored_events,
             journal: records::journal::read(values, &mut undecodable),
-            revisions,
+            copies: ModuleCopies::new(),
             holds,
             requests: RUN_REQUEST.all(values),
             baselines,
@@ -115,7 +113,6 @@ impl Stored {
             plan_parts,
             plan_bases,
             renames,
-            watched,
             workspaces: records::WORKSPACE.decode_all(values, &mut undecodable),
             after_restore: AfterRestore(records::RESTORE_POINT.get(values, "")),
             drained: DRAINED.each(values).filter_map(|(member, _)| MemberId::new(member).ok()).collect(),
@@ -157,20 +154,21 @@ impl Recovery {
         self.former.clear();
     }
 
-    /// The tasks are now those of this agent's files, changed by the stored records. `executors`: the members that have
+    /// The tasks are now the stored ones, and changes of this agent's files count. `executors`: the members that have
     /// reported to this leader so far.
     pub(super) fn take_over(
         &mut self,
         epoch: Epoch,
         stored: Stored,
         executors: BTreeMap<MemberId, Executor>,
+        runs: &mut Runs,
         state: &mut State,
     ) {
-        let Stored { records, mut histories, journal, requests, cancellations, plans, drained, .. } = stored;
+        let Stored { mut histories, journal, requests, cancellations, plans, drained, .. } = stored;
         let (now, wall) = (state.time.now, state.time.wall);
         (state.is_recovered, state.is_outdated, state.undecodable) = (true, true, stored.undecodable);
         state.plans = plans.into_iter().map(|(task, plan)| (task, plan.into())).collect();
-        state.revisions = Revisions::new(stored.revisions, &histories, &journal);
+        state.revisions = Revisions::new(&histories, &journal);
         state.terraform_runs = stored.terraform_runs;
         (state.plan_parts, state.plan_bases) = (stored.plan_parts, stored.plan_bases);
         state.stored_events = stored.stored_events;
@@ -180,28 +178,27 @@ impl Recovery {
         super::workspaces::take_over(stored.workspaces, &mut holds, state);
         state.tasks.restore_holds(if reads_holds { holds } else { BTreeMap::new() });
         state.renames = stored.renames;
-        renames::note(renames::suspects(&records, &state.roster, true, |task| histories.get(task)), state);
         // Before the first task is written, because a cluster with one is not new.
         Pausing::take_over(stored.pause, state);
+        let due_since: BTreeMap<TaskName, Option<i64>> = stored.tasks.due_since().collect();
         let is_void =
-            |task: &TaskName, run| records.get(task).is_some_and(|it| serves_former_schedule(run, it.due_since()));
+            |task: &TaskName, run| due_since.get(task).is_some_and(|since| serves_former_schedule(run, *since));
         let void: BTreeSet<&TaskName> = journal
             .0
             .iter()
             .filter(|(task, run)| is_void(task, run) || after_restore.has_served(run, state))
             .map(|(task, _)| task)
             .collect();
-        adopt_files(records, state);
+        definitions::take_over(stored.tasks, stored.copies, state);
+        renames::note_added(&state.roster.added(), Some(&histories), state);
         super::baselines::take_over(stored.baselines, &histories, state);
-        state.watched = stored.watched;
-        watched::compare(&[], state);
         state.abilities.restore(stored.unable);
         state.last_seen = stored.last_seen;
         // The first run of a task that was then not created has left its names.
         state.recorder.write(state.last_seen.retain(|task| state.roster.is_known(task)));
         state.emit(Output::Expect(state.last_seen.by_query()));
-        for (task, record) in state.roster.records() {
-            histories.entry(task.clone()).or_default().due_since = record.due_since();
+        for (task, stored) in state.roster.stored().iter() {
+            histories.entry(task.clone()).or_default().due_since = stored.record.due_since();
         }
         after_restore.correct(&mut histories, &journal, state);
         let homes = journal.0.iter().map(|(task, run)| (task.clone(), run.agent.clone())).collect();
@@ -232,6 +229,7 @@ impl Recovery {
         }
 
         let unfinished = self.note_former_runs(epoch, journal, state);
+        definitions::end_take_over(runs, self, state);
         let (since, tasks) = (self.since, state.tasks.all_specs().count());
         state.emit(Output::TookOver { epoch, since, tasks, unfinished: unfinished.len() });
         renames::read_states(state);
@@ -398,26 +396,6 @@ fn newest_apply(run: Option<&JournalEntry>, history: Option<&SavedHistory>) -> O
     entered.filter(|entered| !is_later(entered)).or(Some(newest.id))
 }
 
-/// Makes the stored records agree with this agent's files, and defines the tasks.
-fn adopt_files(records: BTreeMap<TaskName, roster::Record>, state: &mut State) {
-    state.roster.set_records(records);
-    for write in state.roster.adopt(state.time.wall.timestamp()) {
-        if !state.undecodable.contains_key(&write.task) {
-            state.record_task(&write);
-            state.recorder.end_decision();
-        }
-    }
-    for key in state.undecodable.values() {
-        warn!(key, "a record of a task cannot be read; a newer version may have written it");
-    }
-    let tasks = state.roster.tasks();
-    // The tasks of the API come last, and had the provider first.
-    if let Some(conflict) = state.shared_provider(tasks.iter().rev()) {
-        error!("the files of this agent conflict with a task of the API: {conflict}");
-    }
-    state.tasks.replace(tasks, state.time.now, state.time.wall);
-}
-
 /// The success of a run without an end in the journal, if this agent has heard of one.
 fn heard_success(run: &JournalEntry, state: &State) -> Option<Heard> {
     state.successes.of(run.run).filter(|_| !run.finished)
@@ -441,7 +419,7 @@ fn close(task: &TaskName, run: &JournalEntry, state: &mut State) {
         state.record_run(task, &run.clone().ended(interrupted));
     }
     let Some(event) = event_of(run, state.time.wall) else { return };
-    let event = RunEvent { revision: state.revisions.id(task), ..event };
+    let event = RunEvent { revision: state.roster.entry(task).current().and_then(|current| current.id()), ..event };
     let (id, word) = (event.id, if success.is_some() { "success, although" } else { "interrupted:" });
     let line = format!("{word} {LEADER_LOST}");
     // A run that changes nothing causes no event. Of these runs only drift checks have a log, which gets its end too.
@@ -529,7 +507,7 @@ mod tests {
     #[test]
     fn any_record_of_a_task_that_cannot_be_decoded_holds_the_task() {
         let of_task = |it: &&records::Register| it.owner != Owner::Cluster && it.encoding != records::Encoding::Own;
-        for register in records::OF_COORDINATOR.iter().filter(of_task).chain([&TASK.register]) {
+        for register in records::OF_COORDINATOR.iter().filter(of_task).chain([&records::TASK.register]) {
             let stored = Stored::decode(&Values::from([(register.key("web"), vec![0xff; 3])]));
             assert_eq!(stored.undecodable.get("web"), Some(&register.key("web")));
         }

@@ -8,42 +8,37 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use super::Output;
-use super::context::Context;
+use super::context::{Context, forget};
+use super::definitions;
 use super::state::State;
 use crate::hold::{Change, Hold, Reason, dismiss_command};
 use crate::records::{FormerTask, RENAME, Rename};
-use crate::roster::{Origin, Record, Roster, Write};
+use crate::roster::Task;
 use crate::task::report::CutShort;
 use crate::task::{ObstacleKind, SavedHistory, TaskName, Trigger};
 
 const READING: &str = "for a look at the state of a removed task with the same module";
 
-/// The tasks of `after` that had no record, with the tasks that they may continue. `before`: the records up to now.
-/// `is_take_over`: another agent may have written them, which has its local modules in another directory.
-pub(super) fn suspects<'a>(
-    before: &BTreeMap<TaskName, Record>,
-    after: &Roster,
-    is_take_over: bool,
-    history: impl Fn(&str) -> Option<&'a SavedHistory>,
-) -> BTreeMap<TaskName, Rename> {
-    let is_of_files = |record: &Record| matches!(record.origin, Origin::Files { .. });
-    let names: BTreeSet<&str> = after.files().iter().map(|spec| spec.name.as_str()).collect();
-    let gone: Vec<_> = before.iter().filter(|(name, it)| is_of_files(it) && !names.contains(name.as_str())).collect();
-    let added = after.files().iter().filter(|spec| !before.contains_key(&spec.name));
-    let suspect = |name: &TaskName, module: &str| {
-        // The records of earlier releases name no module.
-        let is_same = |known: &String| {
-            let (known, module) = (Path::new(known), Path::new(module));
-            let may_be_moved = is_take_over && known.is_absolute() && module.is_absolute();
-            known == module || may_be_moved && known.file_name() == module.file_name()
+/// Notes the tasks that these new ones may continue. `stored`: the histories, at a take-over.
+pub(super) fn note_added(added: &[TaskName], stored: Option<&BTreeMap<TaskName, SavedHistory>>, state: &mut State) {
+    let history = |name: &TaskName| stored.and_then(|all| all.get(name)).or_else(|| state.tasks.kept(name));
+    let suspect = |name: &TaskName| {
+        let module = Path::new(state.roster.revision(name)?.spec.module()?);
+        let is_same = |known: &str| {
+            Path::new(known) == module || module.is_absolute() && Path::new(known).file_name() == module.file_name()
         };
-        let same = gone.iter().filter(|(_, record)| record.module.as_ref().is_none_or(is_same));
+        let has_module = |task: &Task| match task.revisions.last() {
+            Some(last) => last.spec.module().is_some_and(is_same),
+            // The records of earlier releases name no module.
+            None => !task.record.deleted && task.record.module.as_deref().is_none_or(is_same),
+        };
+        let gone = state.roster.stored().iter().filter(|(_, task)| task.wanted().is_none() && has_module(task));
         let former =
             |name: &TaskName| FormerTask { name: name.clone(), has_applied: history(name).is_some_and(has_applied) };
-        let from: Vec<_> = same.map(|(name, _)| former(name)).collect();
-        (!from.is_empty()).then(|| (name.clone(), Rename { from, is_held: false }))
+        let from: Vec<_> = gone.map(|(name, _)| former(name)).collect();
+        (!from.is_empty() && !state.renames.contains_key(name)).then(|| (name.clone(), Rename { from, is_held: false }))
     };
-    added.filter_map(|spec| suspect(&spec.name, spec.module()?)).collect()
+    note(added.iter().filter_map(suspect).collect(), state);
 }
 
 /// Whether a run since the last destruction has got further than its plan.
@@ -53,7 +48,7 @@ fn has_applied(history: &SavedHistory) -> bool {
 }
 
 /// Stores new suspects. A suspect that is renamed again passes its former tasks on.
-pub(super) fn note(suspects: BTreeMap<TaskName, Rename>, state: &mut State) {
+fn note(suspects: BTreeMap<TaskName, Rename>, state: &mut State) {
     for (task, mut rename) in suspects.into_iter().filter(|_| state.settings.mode == super::Mode::Daemon) {
         let earlier = rename.from.iter().filter_map(|former| state.renames.get(&former.name)).flat_map(|it| &it.from);
         for former in earlier.cloned().collect::<Vec<_>>() {
@@ -106,6 +101,12 @@ pub(super) fn decide(read: &StatesRead, may_run: impl Fn(&TaskName) -> bool, sta
         }
         let stored = |task: &TaskName| read.with_resources.as_ref().map(|tasks| tasks.contains(task));
         let has_resources = |it: &FormerTask| may_run(&it.name) || stored(&it.name).unwrap_or(it.has_applied);
+        // A leader may have moved the state and died before the pins followed.
+        let is_moved =
+            |it: &&FormerTask| rename.is_held && (stored(&it.name), stored(&task)) == (Some(false), Some(true));
+        if let Some(former) = rename.from.iter().find(is_moved) {
+            state.roster.note_state_gone(&former.name, Some(&task), &definitions::leader(state));
+        }
         rename.from.retain(|former| !state.roster.has(&former.name) && has_resources(former));
         let is_dismissed = rename.is_held && !state.tasks.holds(&task).iter().any(|it| it.reason == Reason::Renamed);
         if is_dismissed || !rename.is_held && stored(&task) == Some(true) {
@@ -119,14 +120,11 @@ pub(super) fn decide(read: &StatesRead, may_run: impl Fn(&TaskName) -> bool, sta
 pub(super) fn note_state_gone(former: &TaskName, to: Option<&TaskName>, cx: &mut Context<'_>) {
     super::baselines::pass_on(former, to, cx.state);
     super::workspaces::note_state_gone(former, to, cx.state);
-    let roster = &cx.state.roster;
-    if to.is_some() && !roster.has(former) && roster.is_known(former) {
-        // Another agent may still have the old name in its files. Without the record, that task is a suspect there.
-        let write = Write { task: former.clone(), record: None };
-        cx.state.record_task(&write);
-        cx.state.roster.apply(write);
-        cx.forget(former);
+    if to.is_some() && !cx.state.roster.has(former) && cx.state.roster.is_known(former) {
+        forget(former, cx.runs, cx.recovery, cx.state);
     }
+    cx.state.roster.note_state_gone(former, to, &definitions::leader(cx.state));
+    definitions::follow(None, cx.runs, cx.recovery, cx.state);
     let state = &mut *cx.state;
     if let Some(to) = to {
         let lost = state.tasks.holds(former).iter().filter(|hold| hold.reason == Reason::LostApply);
@@ -174,48 +172,4 @@ fn hold(task: &TaskName, from: &[FormerTask], is_in_cluster: bool) -> Hold {
          '{former}' under a new name"
     );
     Hold { command: format!("quorate state move {former} {task}"), ..Hold::new(task, Reason::Renamed, text) }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::task::TaskSpec;
-    use crate::task::spec::{TerraformWork, Work};
-
-    fn roster(tasks: &[(&str, &str)]) -> Roster {
-        let work = |module: &str| match module {
-            "" => Work::Command { argv: vec!["true".to_owned()] },
-            _ => Work::Terraform(TerraformWork {
-                module: module.to_owned(),
-                version: String::new(),
-                providers: Vec::new(),
-                variables: BTreeMap::new(),
-            }),
-        };
-        let mut roster =
-            Roster::new(tasks.iter().map(|(name, it)| TaskSpec::new(name, work(it))).collect(), BTreeMap::new());
-        roster.adopt(0);
-        roster
-    }
-
-    fn found(before: &[(&str, &str)], after: &[(&str, &str)]) -> Vec<String> {
-        let suspects = suspects(roster(before).records(), &roster(after), true, |_| None);
-        suspects.iter().flat_map(|(task, it)| it.from.iter().map(move |it| format!("{}>{task}", it.name))).collect()
-    }
-
-    #[test]
-    fn a_task_that_was_deleted_at_run_time_may_still_have_resources() {
-        let mut before = roster(&[("a", "./m")]);
-        before.apply(before.delete("a").unwrap());
-        assert_eq!(suspects(before.records(), &roster(&[("b", "./m")]), false, |_| None)["b"].from[0].name, "a");
-    }
-
-    #[test]
-    fn a_new_task_is_a_suspect_if_one_with_its_module_has_left() {
-        assert_eq!(found(&[("a", "./m"), ("b", "./n")], &[("c", "./m/"), ("d", "./m"), ("e", "./o")]), ["a>c", "a>d"]);
-        assert_eq!(found(&[("a", "./m")], &[("a", "./m"), ("b", "./m")]), [""; 0], "none has left");
-        assert_eq!(found(&[("a", "./m"), ("b", "./m")], &[("b", "./m")]), [""; 0], "none is new");
-        assert_eq!(found(&[("a", "/one/m")], &[("b", "/two/m"), ("c", "/one/n")]), ["a>b"]);
-        assert_eq!(found(&[("a", "")], &[("b", "./m"), ("c", "")]), [""; 0], "a command has no state");
-    }
 }

@@ -1,91 +1,83 @@
-//! The revisions of the tasks as the leader has them, and their writes. The rules are in [`crate::revision`].
+//! The revision of each run, and the revisions that people have planned and not confirmed yet.
+//!
+//! A run asks for its module before it enters the journal. If that is a draft, the run validates it and sends it back, and
+//! goes on only when a majority has it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use quorate_proto::{Epoch, MemberId, hex};
-use tracing::info;
+use quorate_proto::MemberId;
+use tracing::warn;
 
-use super::recorder::Recorder;
+use super::definitions::{self, leader};
 use super::state::State;
 use super::{ChangeError, Plan};
-use crate::cluster::View;
 use crate::journal::Journal;
-use crate::records::{REVISION, REVISION_CONTENT};
-use crate::revision::{Content, Definition, Revision, RevisionId};
-use crate::task::{RunKind, SavedHistory, TaskName, TaskSpec};
+use crate::records::REVISION_CONTENT;
+use crate::revision::{Order, Revision, RevisionId};
+use crate::roster::{ModuleCopy, Standing, Submission, TaskId, TaskRevision, ToRead};
+use crate::rules::Rule;
+use crate::task::{Outcome, RunId, RunKind, SavedHistory, Start, TaskName, TaskSpec};
 
-/// The revision of each task that has one. Copies share the revisions.
-pub type RevisionsByTask = BTreeMap<TaskName, Arc<Revision>>;
+/// The most revisions that wait for their confirmation. The next leader knows none of them.
+const PLANNED_MAX: usize = 32;
+/// A candidate gets so many retries at most, because the current revision does not serve meanwhile.
+const CANDIDATE_RETRIES: u32 = 2;
 
-/// What the leader knows about the revision of one task.
-#[derive(Debug, Clone)]
-pub struct RevisionFacts {
-    /// The leader's definition of the task.
-    pub spec: TaskSpec,
-    /// Its revision.
-    pub stored: Option<Arc<Revision>>,
-    /// The agent that ran it last, if it has succeeded before the cluster stored revisions.
-    pub last_agent: Option<MemberId>,
-    /// A run of this task plans an upgrade.
-    pub is_upgrade: bool,
-}
-
-/// What the leader knows about the revisions of all tasks.
-#[derive(Debug, Clone)]
-pub struct AllRevisions {
-    /// The epoch of its leadership.
-    pub epoch: Epoch,
-    /// Its definitions of the tasks.
-    pub tasks: Vec<Arc<TaskSpec>>,
-    /// Their revisions.
-    pub stored: Arc<RevisionsByTask>,
-    /// The tasks that have run without a revision, each with the agent that ran it last.
-    pub missing: BTreeMap<TaskName, MemberId>,
-}
-
-/// A planned or stored upgrade.
+/// A revision that a person has planned or confirmed.
 #[derive(Debug, Clone, PartialEq)]
-pub struct UpgradeReport {
+pub struct Deployment {
+    /// The name with which it is confirmed.
+    pub id: RevisionId,
     /// The revision before.
-    pub from: Option<Arc<Revision>>,
+    pub from: Option<Arc<TaskRevision>>,
     /// The new one.
-    pub to: Arc<Revision>,
+    pub to: Arc<TaskRevision>,
     /// The plan with the new one, if this request has made it.
     pub plan: Option<Plan>,
     /// A run with the new one has succeeded.
     pub has_run: bool,
 }
 
-impl UpgradeReport {
-    /// Whether there is anything newer.
+impl Deployment {
+    /// Whether the two revisions differ.
     pub fn is_new(&self) -> bool {
-        self.from.as_ref().is_none_or(|from| from.id() != self.to.id())
+        self.from.as_ref().is_none_or(|from| from.digest() != self.to.digest())
     }
 }
 
-/// An upgrade that is being planned, or waits for its confirmation. The next leader does not know it.
+/// What the driver reads before the leader tells a run its revision.
+#[derive(Debug, Clone, Default)]
+pub struct RunReads {
+    /// The local module on the leader, whose edits count with this run.
+    pub module: Option<ToRead>,
+    /// The task, and the agent that ran it last, if the cluster has not stored its module yet.
+    pub last_used: Option<(TaskSpec, MemberId)>,
+}
+
+/// The revision of one attempt.
 #[derive(Debug)]
-enum Upgrade {
-    Planning,
-    Drafted { base: Option<RevisionId>, revision: Box<Revision>, content: Content, is_planned: bool },
+struct Used {
+    revision: Arc<TaskRevision>,
+    /// The task that has this revision. `None`: it is not stored.
+    of: Option<TaskId>,
+    attempt: u32,
 }
 
 /// See the module.
 #[derive(Debug, Default)]
 pub(super) struct Revisions {
-    pub(super) stored: Arc<RevisionsByTask>,
+    used: BTreeMap<RunId, Used>,
+    /// The submissions whose trial run is not over.
+    pub(super) tried: BTreeMap<RunId, Submission>,
+    planned: VecDeque<Submission>,
+    /// The agent that last ran each task.
     last_agents: BTreeMap<TaskName, MemberId>,
-    upgrades: BTreeMap<TaskName, Upgrade>,
 }
 
 impl Revisions {
     /// What a new leader has found.
-    pub(super) fn new(
-        stored: BTreeMap<TaskName, Revision>,
-        histories: &BTreeMap<TaskName, SavedHistory>,
-        journal: &Journal,
-    ) -> Self {
+    pub(super) fn new(histories: &BTreeMap<TaskName, SavedHistory>, journal: &Journal) -> Self {
         let last_agent = |(task, history): (&TaskName, &SavedHistory)| {
             let mut successes = history.events.iter().filter(|event| event.success).peekable();
             successes.peek()?;
@@ -93,140 +85,190 @@ impl Revisions {
             let newest = journal.0.get(task).filter(|run| !run.only_looks()).map(|run| run.agent.clone());
             Some((task.clone(), newest.or_else(|| successes.find_map(|event| event.agent.clone()))?))
         };
-        let last_agents =
-            histories.iter().filter(|(task, _)| !stored.contains_key(*task)).filter_map(last_agent).collect();
-        let stored = Arc::new(stored.into_iter().map(|(task, revision)| (task, revision.into())).collect());
-        Self { stored, last_agents, upgrades: BTreeMap::new() }
+        Self { last_agents: histories.iter().filter_map(last_agent).collect(), ..Self::default() }
     }
 
-    pub(super) fn facts(&self, spec: TaskSpec) -> RevisionFacts {
-        let task = &spec.name;
-        let (stored, last_agent) = (self.stored.get(task).cloned(), self.last_agents.get(task).cloned());
-        RevisionFacts { stored, last_agent, is_upgrade: self.is_planning(task), spec }
-    }
-
-    /// The tasks that have run without a revision.
-    pub(super) fn missing(&self) -> &BTreeMap<TaskName, MemberId> {
-        &self.last_agents
+    /// The revision of an attempt.
+    pub(super) fn of_run(&self, run: RunId) -> Option<&Arc<TaskRevision>> {
+        self.used.get(&run).map(|used| &used.revision)
     }
 
     /// A run of this task has succeeded on this agent.
     pub(super) fn note_success(&mut self, task: &TaskName, agent: MemberId) {
-        if !self.stored.contains_key(task) {
-            self.last_agents.insert(task.clone(), agent);
-        }
+        self.last_agents.insert(task.clone(), agent);
     }
 
-    pub(super) fn id(&self, task: &TaskName) -> Option<RevisionId> {
-        self.stored.get(task).map(|revision| revision.id())
-    }
-
-    fn is_planning(&self, task: &TaskName) -> bool {
-        matches!(self.upgrades.get(task), Some(Upgrade::Planning | Upgrade::Drafted { is_planned: false, .. }))
-    }
-
-    pub(super) fn begin_upgrade(&mut self, task: &TaskName) {
-        self.upgrades.insert(task.clone(), Upgrade::Planning);
-    }
-
-    /// The run that plans an upgrade is over. Returns the revision that it has planned.
-    pub(super) fn end_planning(&mut self, task: &TaskName, has_succeeded: bool) -> Option<Arc<Revision>> {
-        if let Some(Upgrade::Drafted { revision, is_planned, .. }) =
-            self.upgrades.get_mut(task).filter(|_| has_succeeded)
-        {
-            *is_planned = true;
-            return Some(Arc::new(Revision::clone(revision)));
-        }
-        self.upgrades.remove(task);
-        None
-    }
-
-    pub(super) fn forget(&mut self, task: &TaskName, is_undecodable: bool, recorder: &mut Recorder) {
+    pub(super) fn forget(&mut self, task: &TaskName) {
         self.last_agents.remove(task);
-        self.upgrades.remove(task);
-        if self.stored.contains_key(task) || is_undecodable {
-            Arc::make_mut(&mut self.stored).remove(task);
-            recorder.write([REVISION_CONTENT.delete(task)]);
-        }
+    }
+
+    /// The planned revision with this name.
+    pub(super) fn planned(&self, task: &TaskName, id: RevisionId) -> Result<&Submission, ChangeError> {
+        self.planned.iter().rfind(|it| it.spec.name == *task && it.has_id(id)).ok_or_else(|| {
+            ChangeError::Conflict(format!(
+                "no revision {id} of task '{task}' is planned under this leader: plan it again"
+            ))
+        })
     }
 }
 
-/// The name of this agent's data directory in a revision.
-pub fn own_instance(view: &View) -> String {
-    let me = view.members.iter().find(|member| member.id == view.observer);
-    me.map(|me| hex(&me.instance.0[..6])).unwrap_or_default()
+/// Keeps a submission whose plan a person gets now.
+pub(super) fn note_planned(submission: Submission, plan: Plan, state: &mut State) -> Deployment {
+    let (id, from) = (submission.id(), state.roster.entry(&submission.spec.name).newest().cloned());
+    let (to, planned) = (submission.revision.clone(), &mut state.revisions.planned);
+    planned.drain(..planned.len().saturating_sub(PLANNED_MAX - 1));
+    planned.push_back(submission);
+    Deployment { id, from, to, plan: Some(plan), has_run: false }
 }
 
-/// A run has validated a draft of the revision `base`. Returns its name. `Err`: why it is not stored, for people.
+/// An attempt starts. Its task may have got another revision since the scheduler took the definition.
+pub(super) fn begin(start: &Start, state: &mut State) {
+    let (task, roster) = (state.roster.entry(&start.task), &state.roster);
+    let is_it = |it: &&Arc<TaskRevision>| TaskSpec { enabled: start.spec.enabled, ..roster.spec_of(it) } == *start.spec;
+    let (revision, of) = match state.revisions.tried.get(&start.run) {
+        Some(submission) => (Some(&submission.revision), None),
+        None => (task.wanted().into_iter().chain(task.revisions.iter().rev()).find(is_it), roster.id(&start.task)),
+    };
+    let used = revision.map(|revision| (start.run, Used { revision: revision.clone(), of, attempt: start.attempt }));
+    state.revisions.used.extend(used);
+}
+
+/// A run of a former leader goes on. `number`: that of its revision, if the journal has it.
+pub(super) fn adopt_run(task: &TaskName, run: RunId, number: Option<u64>, state: &mut State) {
+    let stored = state.roster.entry(task);
+    if let Some(revision) = number.map_or_else(|| stored.wanted(), |number| stored.numbered(number)).cloned() {
+        state.tasks.note_revision(run, revision.id().filter(|_| !revision.is_draft()));
+        state.revisions.used.insert(run, Used { revision, of: state.roster.id(task), attempt: 0 });
+    }
+}
+
+/// The task and its last agent, if it has run before the cluster stored modules.
+pub(super) fn last_used(task: &TaskName, state: &State) -> Option<(TaskSpec, MemberId)> {
+    let revision = state.roster.revision(task).filter(|it| it.module.is_none() && it.spec.module().is_some())?;
+    let agent = state.revisions.last_agents.get(task).filter(|_| leader(state).stores_modules)?;
+    Some((state.roster.spec_of(revision), agent.clone()))
+}
+
+pub(super) fn reads(task: &TaskName, run: RunId, takes_edits: bool, state: &State) -> RunReads {
+    let lacks_module = state.revisions.of_run(run).is_some_and(|revision| revision.module.is_none());
+    let module = match state.revisions.tried.get(&run) {
+        _ if !leader(state).stores_modules => None,
+        Some(submission) => submission.to_read(&state.roster),
+        None => state.roster.own().to_read(task, &state.roster.entry(task)).filter(|_| takes_edits || lacks_module),
+    };
+    RunReads { module, last_used: last_used(task, state) }
+}
+
+/// The leader has read its module for a run. An edit counts now; an inspection only shows it. Returns whether the run has
+/// the revision that the task wants.
+pub(super) fn take_copy(
+    task: &TaskName,
+    run: RunId,
+    kind: RunKind,
+    copy: Option<ModuleCopy>,
+    state: &mut State,
+) -> bool {
+    let leader = leader(state);
+    let Some(used) = state.revisions.used.get_mut(&run).filter(|_| leader.stores_modules) else { return false };
+    if let Some(submission) = state.revisions.tried.get_mut(&run) {
+        copy.inspect(|copy| submission.take_copy(copy, &state.roster));
+        used.revision = submission.revision.clone();
+        return false;
+    }
+    if used.of != state.roster.id(task) {
+        return false;
+    }
+    let only_shows =
+        kind == RunKind::Inspect || kind == RunKind::Terraform && !state.settings.rules.keep(Rule::StoreBeforeWrite);
+    let (stored, mut preview) = (state.roster.revision(task).cloned(), only_shows.then(|| state.roster.clone()));
+    let roster = preview.as_mut().unwrap_or(&mut state.roster);
+    let was_edited = copy.is_some_and(|copy| roster.set_copy(task, copy));
+    roster.capture(task, &leader);
+    if was_edited || !roster.entry(task).record.offers.is_settled() {
+        roster.note_own(task, Standing::Leader, &leader);
+    }
+    if let Some(name) = roster.outdated(task).filter(|_| was_edited) {
+        warn!(
+            task = task.as_str(),
+            "an edit is not used, because this agent's {name:?} is older than the revision: bring it up to date, or take \
+             the files as they are with `quorate task deploy {task}`"
+        );
+    }
+    let fits = |it: &&Arc<TaskRevision>| {
+        it.number == used.revision.number || roster.spec_of(it) == roster.spec_of(&used.revision)
+    };
+    let Some(wanted) = roster.revision(task).filter(fits) else { return false };
+    (used.revision, used.of) = (wanted.clone(), used.of.filter(|_| !only_shows || stored.as_ref() == Some(wanted)));
+    true
+}
+
+/// What a run is told about its module. `None`: it uses the files of its agent.
+pub(super) fn order(task: &TaskName, run: RunId, state: &mut State) -> Option<(Order, Arc<TaskRevision>)> {
+    let Used { revision, of, .. } = state.revisions.used.get(&run)?;
+    let module = Revision::clone(revision.module.as_ref()?);
+    let is_kept = of.is_some() || state.revisions.tried.contains_key(&run);
+    state.tasks.note_revision(run, module.is_validated.then(|| module.id()));
+    let current = state.roster.entry(task).current().and_then(|current| current.module.as_deref().cloned());
+    let (stored, draft) =
+        if module.is_validated { (Some(module), None) } else { (current.filter(|it| it.is_validated), Some(module)) };
+    Some((Order { stored, draft, is_kept }, revision.clone()))
+}
+
+/// Why the leader does not take the module that a run has validated.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum NotKept {
+    #[error("the revision cannot be read")]
+    Unreadable,
+    #[error("the files and variables of the task have more than 16 MiB, the limit of a revision")]
+    TooLarge,
+    #[error("the revision of the task has changed during the run")]
+    Changed,
+}
+
+/// A run has validated its draft. Returns the name of the module.
 pub(super) fn keep(
     task: &TaskName,
+    run: RunId,
     kind: RunKind,
-    (base, revision, content): (Option<RevisionId>, &[u8], &[u8]),
+    (module, content): (&[u8], &[u8]),
     state: &mut State,
-) -> Result<RevisionId, String> {
-    let (Some(revision), Some(content)) = (REVISION.decode(revision), REVISION_CONTENT.decode(content)) else {
-        return Err("the revision cannot be read".to_owned());
-    };
+) -> Result<RevisionId, NotKept> {
+    let module: Revision = serde_json::from_slice(module).map_err(|_| NotKept::Unreadable)?;
+    let content = REVISION_CONTENT.decode(content).ok_or(NotKept::Unreadable)?;
     if !content.fits() {
-        return Err(format!("the files and variables of task '{task}' have more than 16 MiB, the limit of a revision"));
+        return Err(NotKept::TooLarge);
     }
-    let (id, present) = (revision.id(), state.revisions.id(task));
-    // If only the answer was lost, the revision is stored already.
-    if present != base && present != Some(id) {
-        return Err(format!("the revision of task '{task}' has changed during the run"));
+    let (id, used) = (module.id(), state.revisions.used.get_mut(&run).ok_or(NotKept::Changed)?);
+    match &used.revision.module {
+        // Only the answer was lost.
+        Some(known) if known.is_validated && known.id() == id => return Ok(id),
+        Some(known) if known.is_validated || known.variables != module.variables => return Err(NotKept::Changed),
+        _ => used.revision = used.revision.completed(module, content).into(),
     }
-    if kind != RunKind::Inspect {
-        store(task, revision, &content, state);
-    } else if state.revisions.is_planning(task) {
-        let drafted = Upgrade::Drafted { base, revision: Box::new(revision), content, is_planned: false };
-        state.revisions.upgrades.insert(task.clone(), drafted);
+    if let Some(submission) = state.revisions.tried.get_mut(&run) {
+        submission.revision = used.revision.clone();
+        if kind.applies() {
+            state.roster.keep_uncreated(&used.revision);
+            definitions::store(task, state);
+        }
+    } else if used.of == state.roster.id(task) {
+        state.roster.validate(TaskRevision::clone(&used.revision), state.time.wall.timestamp());
     }
     Ok(id)
 }
 
-/// Stores the planned upgrade with this name, so that nobody confirms one whose plan they have not seen.
-pub(super) fn confirm(task: &TaskName, id: RevisionId, state: &mut State) -> Result<UpgradeReport, ChangeError> {
-    let (present, from) = (state.revisions.id(task), state.revisions.stored.get(task).cloned());
-    let is_it = |upgrade: &Upgrade| matches!(upgrade, Upgrade::Drafted { base, content, is_planned: true, .. } if content.id == id && *base == present);
-    if state.revisions.upgrades.get(task).is_some_and(is_it)
-        && let Some(Upgrade::Drafted { revision, content, .. }) = state.revisions.upgrades.remove(task)
+/// An attempt is over. If it has failed with a candidate that it could not validate, the current revision serves again.
+pub(super) fn end(task: &TaskName, run: RunId, outcome: &Outcome, state: &mut State) {
+    if let Some(Used { revision, of, attempt }) = state.revisions.used.remove(&run)
+        && matches!(outcome, Outcome::Failure(_) | Outcome::TimedOut(_))
+        && of.is_some_and(|id| state.roster.id(task) == Some(id))
+        && (!state.tasks.is_open(run) || attempt >= CANDIDATE_RETRIES)
     {
-        store(task, *revision, &content, state);
+        state.roster.reject(
+            task,
+            revision.number,
+            format!("run {run} could not validate it"),
+            state.time.wall.timestamp(),
+        );
     }
-    if let Some(to) = state.revisions.stored.get(task).filter(|stored| stored.id() == id) {
-        return Ok(UpgradeReport { from, to: to.clone(), plan: None, has_run: false });
-    }
-    Err(ChangeError::Conflict(format!(
-        "no upgrade of task '{task}' to revision {id} is planned: the task or the leader has changed since, or another \
-         plan has replaced it. Plan it again (quorate task upgrade {task})"
-    )))
-}
-
-/// Stores what a task last ran with as its first revision.
-pub(super) fn adopt(task: &TaskName, revision: Revision, content: &Content, state: &mut State) {
-    if content.fits()
-        && state.revisions.last_agents.contains_key(task)
-        && state.roster.has(task)
-        && !state.undecodable.contains_key(task)
-    {
-        store(task, revision, content, state);
-    }
-}
-
-/// Stores the definition that this leader has, so that it notices a change after a restart.
-pub(super) fn note_definition(task: &TaskName, definition: &Definition, state: &mut State) {
-    let Some(revision) = Arc::make_mut(&mut state.revisions.stored).get_mut(task) else { return };
-    Arc::make_mut(revision).note_leader(&own_instance(&state.view), definition);
-    state.recorder.write([REVISION.put(task, revision)]);
-}
-
-fn store(task: &TaskName, revision: Revision, content: &Content, state: &mut State) {
-    if state.revisions.id(task) != Some(content.id) {
-        let (number, cause) = (revision.number, revision.origin.cause.as_str());
-        info!(task = task.as_str(), revision = %content.id, number, cause, "the task has a new revision");
-    }
-    state.recorder.write([REVISION.put(task, &revision), REVISION_CONTENT.put(task, content)]);
-    state.revisions.last_agents.remove(task);
-    Arc::make_mut(&mut state.revisions.stored).insert(task.clone(), revision.into());
-    state.is_outdated = true;
 }

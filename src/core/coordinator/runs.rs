@@ -193,11 +193,11 @@ impl Runs {
                 }
                 plans::forget(&task, state);
             }
-            Call::KeepRevision { base, revision, content, .. } => {
+            Call::KeepRevision { revision, content, .. } => {
                 let kind = self.get(run).map_or(RunKind::Inspect, |attempt| attempt.kind);
-                match revisions::keep(&task, kind, (base, &revision, &content), state) {
+                match revisions::keep(&task, run, kind, (&revision, &content), state) {
                     Ok(revision) => state.tasks.note_revision(run, Some(revision)),
-                    Err(why) => return state.emit(Output::Reply(id, Reply::Refused(why))),
+                    Err(why) => return state.emit(Output::Reply(id, Reply::Refused(why.to_string()))),
                 }
             }
             Call::KeepWorkspace { workspace, .. } => {
@@ -222,6 +222,7 @@ impl Runs {
         let Some(attempt) = self.attempts.get_mut(&run) else { return };
         let outlives_ms = millis(state.settings.delegation.outlives);
         attempt.entry.placed = attempt.executor.as_ref().map(|process| Placed { boot: process.boot, outlives_ms });
+        attempt.entry.revision = attempt.executor.as_ref().and(state.revisions.of_run(run)).map(|it| it.number);
         attempt.is_entered = true;
         state.record_run(&attempt.task, &attempt.entry);
         state.events.note_start(&attempt.task, run, &state.tasks);
@@ -311,6 +312,7 @@ impl Runs {
         if is_ours && state.tasks.pending_trigger(&attempt.task) == Some(Trigger::Reload) {
             state.end_cancellation(&attempt.task);
         }
+        revisions::end(&attempt.task, run, &outcome, state);
         let is_open = state.tasks.is_open(run);
         let exists = state.roster.has(&attempt.task);
         if is_entered && is_ours {

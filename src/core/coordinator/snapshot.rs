@@ -5,10 +5,9 @@ use std::sync::Arc;
 
 use quorate_proto::MemberId;
 
-use super::RevisionsByTask;
 use crate::records::Pause;
 use crate::records::plans::PlanView;
-use crate::roster::LastChanges;
+use crate::roster::{Differs, LastChanges, TasksByName};
 use crate::task::{Assigner, RunId, TaskName, TaskReport, TaskSpec};
 
 /// The tasks after some decision, all of whose writes are committed.
@@ -24,12 +23,14 @@ pub struct Snapshot {
     pub changed: Arc<LastChanges>,
     /// Tasks of the leader's files that were deleted at run time.
     pub deleted: Vec<TaskName>,
+    /// How the files of the leader differ from those that last counted.
+    pub differs: BTreeMap<TaskName, Differs>,
     /// The pause of the cluster, while there is one.
     pub pause: Option<Arc<Pause>>,
     /// Plans that wait for a decision or were decided and not applied yet, by task.
     pub plans: BTreeMap<TaskName, Arc<PlanView>>,
-    /// The revision of each task that has one.
-    pub revisions: Arc<RevisionsByTask>,
+    /// The revisions of each task.
+    pub revisions: Arc<TasksByName>,
     /// Members that execute runs, sorted by id; empty if only the leader executes runs.
     pub executors: Vec<ExecutorView>,
 }

@@ -7,6 +7,7 @@ use quorate_proto::{Epoch, MemberId};
 use tracing::{info, warn};
 
 use super::ability::Abilities;
+use super::definitions::Definitions;
 use super::events::{Events, Happened};
 use super::last_seen::LastSeen;
 use super::pausing::Pausing;
@@ -20,8 +21,8 @@ use crate::hold::{Change, Hold, Reason};
 use crate::journal::JournalEntry;
 use crate::parts::PartSet;
 use crate::records::plans::{Basis, PlanView};
-use crate::records::{self, HOLDS, Owner, TASK, TerraformRuns, history};
-use crate::roster::{LastChanges, Roster, Write};
+use crate::records::{self, HOLDS, Owner, TerraformRuns, history};
+use crate::roster::{Differs, OwnFiles, Roster};
 use crate::rules::Rule;
 use crate::task::report::RunEvent;
 use crate::task::spec::Work;
@@ -37,6 +38,8 @@ pub(super) struct State {
     pub(super) view: Arc<View>,
     /// This leader has read the stored data. Before that its memory may be old, so it neither shows nor writes it.
     pub(super) is_recovered: bool,
+    /// The files were reloaded since this leader began to read that data.
+    pub(super) is_reloaded: bool,
     /// Which tasks exist.
     pub(super) roster: Roster,
     /// When they run.
@@ -55,9 +58,9 @@ pub(super) struct State {
     pub(super) terraform_runs: BTreeMap<TaskName, TerraformRuns>,
     /// New tasks that may be renamed ones.
     pub(super) renames: BTreeMap<TaskName, records::Rename>,
-    pub(super) watched: BTreeMap<TaskName, records::Watched>,
     /// Where the states live, also those of removed tasks.
     pub(super) workspaces: BTreeMap<TaskName, Arc<Workspace>>,
+    pub(super) definitions: Definitions,
     pub(super) pause: Pausing,
     pub(super) last_seen: LastSeen,
     pub(super) abilities: Abilities,
@@ -66,17 +69,17 @@ pub(super) struct State {
     pub(super) recorder: Recorder,
     /// The tasks have changed since the last snapshot.
     pub(super) is_outdated: bool,
-    definitions: Definitions,
+    shown: ShownRoster,
     outputs: VecDeque<Output>,
 }
 
 /// The part of a snapshot that changes only with the roster.
 #[derive(Debug, Default)]
-struct Definitions {
+struct ShownRoster {
     /// The version of the roster.
     version: Option<u64>,
     specs: Arc<[Arc<TaskSpec>]>,
-    changed: Arc<LastChanges>,
+    differs: BTreeMap<TaskName, Differs>,
     deleted: Vec<TaskName>,
 }
 
@@ -92,11 +95,12 @@ impl State {
         }
         Self {
             recorder: Recorder::new(settings.rules),
+            roster: Roster::new(OwnFiles::new(files, settings.machine.clone()), settings.rules),
             settings,
             time,
             view,
             is_recovered: false,
-            roster: Roster::new(files, BTreeMap::new()),
+            is_reloaded: false,
             tasks,
             plans: BTreeMap::new(),
             plan_parts: BTreeMap::new(),
@@ -106,7 +110,7 @@ impl State {
             stored_events: BTreeMap::new(),
             lacks_former_end: BTreeSet::new(),
             renames: BTreeMap::new(),
-            watched: BTreeMap::new(),
+            shown: ShownRoster::default(),
             terraform_runs: BTreeMap::new(),
             workspaces: BTreeMap::new(),
             pause: Pausing::default(),
@@ -206,6 +210,7 @@ impl State {
 
     /// Watches exactly the queries of the tasks. To be called after every change of them.
     pub(super) fn watch(&mut self) {
+        self.tasks.forget_removed();
         let queries: BTreeSet<Query> = self.tasks.queries();
         self.emit(Output::Watch(queries));
     }
@@ -220,37 +225,47 @@ impl State {
 
     pub(super) fn snapshot(&mut self) -> Arc<Snapshot> {
         let version = Some(self.roster.version());
-        if self.definitions.version != version {
-            self.definitions = Definitions {
+        if self.shown.version != version {
+            self.shown = ShownRoster {
                 version,
                 specs: self.tasks.specs().collect(),
-                changed: Arc::new(self.roster.last_changes().clone()),
+                differs: self.roster.differences(),
                 deleted: self.roster.deleted(),
             };
         }
         let specs = match self.tasks.being_removed().next() {
-            None => self.definitions.specs.clone(),
-            Some(_) => self.definitions.specs.iter().chain(self.tasks.being_removed()).cloned().collect(),
+            None => self.shown.specs.clone(),
+            Some(_) => self.shown.specs.iter().chain(self.tasks.being_removed()).cloned().collect(),
         };
         Arc::new(Snapshot {
             tasks: self.tasks.reports(),
             specs,
             trials: self.tasks.trials().collect(),
-            changed: self.definitions.changed.clone(),
-            deleted: self.definitions.deleted.clone(),
+            changed: self.roster.last_changes().clone(),
+            differs: self.shown.differs.clone(),
+            deleted: self.shown.deleted.clone(),
             pause: self.pause.current().cloned(),
             plans: self.plans.clone(),
-            revisions: self.revisions.stored.clone(),
+            revisions: self.roster.stored().clone(),
             executors: self.tasks.assigner().map(ExecutorView::all).unwrap_or_default(),
         })
     }
 
     // Writes.
 
-    /// Writes the record of a task that the roster has applied.
-    pub(super) fn record_task(&mut self, write: &Write) {
-        let entry = write.record.as_ref().map_or_else(|| TASK.delete(&write.task), |it| TASK.put(&write.task, it));
-        self.recorder.write([entry]);
+    /// These tasks run, also under the next leader.
+    pub(super) fn trigger_changed(&mut self, tasks: &[&TaskName]) {
+        for task in tasks {
+            self.end_cancellation(task);
+        }
+        self.tasks.handle_reload(tasks.iter().copied(), self.time.now, self.time.wall);
+    }
+
+    /// A module is disabled so that a person can change its state. So the run that follows its enabling is not skipped.
+    pub(super) fn expect_edited_state(&mut self, task: &TaskName) {
+        if self.roster.task(task).is_some_and(|spec| spec.enabled && spec.module().is_some()) {
+            self.forbid_skip(task);
+        }
     }
 
     /// Writes the journal entry of a task.
@@ -302,11 +317,10 @@ impl State {
         self.stored_events.remove(task);
         self.lacks_former_end.remove(task);
         self.renames.remove(task);
-        self.watched.remove(task);
         self.terraform_runs.remove(task);
         let is_undecodable = self.undecodable.remove(task).is_some();
         self.tasks.lift_obstacle(task, ObstacleKind::Unreadable);
-        self.revisions.forget(task, is_undecodable, &mut self.recorder);
+        self.revisions.forget(task);
         let is_unknown = is_undecodable && self.tasks.baseline(task).is_none();
         self.recorder.write(is_unknown.then(|| records::BASELINE.delete(task)));
         if is_undecodable || !self.tasks.holds(task).is_empty() {
@@ -358,7 +372,7 @@ impl State {
             super::workspaces::forget_location(task, self);
         }
         if change == Change::Dismiss && holds.iter().any(|hold| hold.reason == Reason::OutdatedFiles) {
-            super::watched::accept(task, self);
+            self.roster.touch(task);
         }
         if self.undecodable.contains_key(task) || !change.clone().apply(&mut holds, self.time.wall.timestamp_millis()) {
             return;

@@ -152,7 +152,7 @@ pub enum Call {
     RevisionContent { from: ExecutorProcess, run: RunId, id: RevisionId },
     /// Executor: the draft of the revision `base` is valid, and this is its final form. Store it.
     KeepRevision { from: ExecutorProcess, run: RunId, base: Option<RevisionId>, revision: Vec<u8>, content: Vec<u8> },
-    /// Leader, to any agent: what is your copy of this task?
+    /// Leader of release 0.2, to any agent: what is your copy of this task?
     OwnCopy { task: TaskName },
     /// Leader, to any agent: send what the last run of this task has left in its directory.
     LastUsed { task: TaskName },
@@ -160,6 +160,8 @@ pub enum Call {
     Changes { from: ExecutorProcess, run: RunId, changes: ResourceChanges },
     /// Executor: store where the state of this run lives. The record is a `workspace::Workspace`, encoded.
     KeepWorkspace { from: ExecutorProcess, run: RunId, workspace: Vec<u8> },
+    /// Follower: these are my files, a [`crate::roster::Report`] as JSON. The answer describes what has counted.
+    Files { report: Vec<u8> },
 }
 
 /// An answer.

@@ -5,9 +5,11 @@
 
 pub(super) mod history;
 pub(super) mod journal;
+pub(super) mod tasks;
 
 use super::{Register, joined};
 
 /// The registers that only these versions write.
-pub(super) const ALL: &[Register] =
+pub(super) const ALL: &[Register] = &joined::<{ OF_RUNS.len() + tasks::REGISTERS.len() }>(OF_RUNS, tasks::REGISTERS);
+const OF_RUNS: &[Register] =
     &joined::<{ history::REGISTERS.len() + journal::REGISTERS.len() }>(history::REGISTERS, journal::REGISTERS);

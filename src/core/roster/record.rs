@@ -6,11 +6,24 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::{Offers, Secrets};
+use crate::extensible::{UnknownFields, is_default};
 use crate::task::TaskSpec;
 use crate::task::spec::{Condition, Work};
 
 /// Names one definition of a task: 16 bytes of a hash, as hexadecimal text.
 pub type Hash = String;
+
+/// Tells a task from earlier and later ones with its name. The default is that of a task from before cluster version 7.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TaskId(pub(super) u64, pub(super) u64);
+
+impl std::fmt::Display for TaskId {
+    /// The epoch of the leader that created the task, and a number that this leader gave once.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}-{}", self.0, self.1)
+    }
+}
 
 /// The stored record of one task: JSON in the register `task/<name>`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,7 +39,7 @@ pub struct Record {
     /// Its schedule, if it has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schedule: Option<Schedule>,
-    /// Deleted at run time; kept so that the files do not bring it back.
+    /// The task does not exist. The record stays so that unchanged files do not bring it back.
     #[serde(default)]
     pub deleted: bool,
     /// The last change at run time. Older agents ignore it.
@@ -35,6 +48,41 @@ pub struct Record {
     /// The module of a task of the files; empty for a command. Older agents leave it out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub module: Option<String>,
+    /// Its identity.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub id: TaskId,
+    /// The number of its current revision. 0: the cluster stores none.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub current: u64,
+    /// What the agents have in their files.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub offers: Offers,
+    /// The secrets that came through the API. They have no history, so a roll-back brings no old password back.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub secrets: Secrets,
+    /// The fields of later releases.
+    #[serde(flatten)]
+    pub unknown: UnknownFields,
+}
+
+impl Default for Record {
+    /// The record of a name without a task.
+    fn default() -> Self {
+        Self {
+            origin: Origin::Files { hash: Hash::new(), enabled: true },
+            enabled: None,
+            enabled_at: None,
+            schedule: None,
+            deleted: true,
+            changed: None,
+            module: None,
+            id: TaskId::default(),
+            current: 0,
+            offers: Offers::default(),
+            secrets: Secrets::default(),
+            unknown: UnknownFields::default(),
+        }
+    }
 }
 
 /// The schedule of a task, and since when the task has it.
@@ -71,7 +119,7 @@ pub struct Changed {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Origin {
-    /// The configuration files of the leader.
+    /// The configuration files.
     Files {
         /// The hash of the definition.
         hash: Hash,
@@ -82,7 +130,7 @@ pub enum Origin {
     Api {
         /// Grows with each task that is made.
         order: u64,
-        /// The whole definition.
+        /// The definition that was sent last.
         spec: Box<TaskSpec>,
         /// The definition of the files that was deleted before, if there was one.
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -91,35 +139,12 @@ pub enum Origin {
 }
 
 impl Record {
-    /// The record of an unchanged task of the files. `at`: seconds since 1970.
-    pub(super) fn of_files(spec: &TaskSpec, at: i64) -> Self {
-        Self {
-            origin: Origin::Files { hash: hash(spec), enabled: spec.enabled },
-            enabled: None,
-            enabled_at: None,
-            schedule: Schedule::of(spec, at),
-            deleted: false,
-            changed: None,
-            module: Some(spec.module().unwrap_or_default().to_owned()),
-        }
-    }
-
-    /// Whether a change at run time hides the task that the files define under this name. The definition does not
-    /// matter: that of another agent may differ a little, and a new leader must not undo a deletion.
-    pub(super) fn hides(&self) -> bool {
-        match &self.origin {
-            Origin::Files { .. } => self.deleted,
-            Origin::Api { shadow, .. } => shadow.is_some(),
-        }
-    }
-
     /// The enabled flag that applies.
-    pub(super) fn enabled_of(&self, spec: &TaskSpec) -> bool {
-        match (&self.origin, self.enabled) {
-            (Origin::Files { enabled: said, .. }, Some(_)) if *said != spec.enabled => spec.enabled,
-            (_, Some(enabled)) => enabled,
-            (_, None) => spec.enabled,
-        }
+    pub fn is_enabled(&self) -> bool {
+        self.enabled.unwrap_or(match &self.origin {
+            Origin::Files { enabled, .. } => *enabled,
+            Origin::Api { spec, .. } => spec.enabled,
+        })
     }
 
     /// Scheduled runs that were missed before this time are not made up for: the task had another schedule or was
@@ -128,26 +153,24 @@ impl Record {
         self.enabled_at.max(self.schedule.as_ref().map(|schedule| schedule.since))
     }
 
-    /// The next record when the files have this definition now.
-    pub(super) fn followed_by(&self, spec: &TaskSpec, at: i64) -> Self {
-        let stands = matches!(&self.origin, Origin::Files { enabled, .. } if *enabled == spec.enabled);
-        let (enabled, enabled_at) = if stands { (self.enabled, self.enabled_at) } else { (None, None) };
-        let changed = self.changed.clone().filter(|_| enabled.is_some());
-        let next = Self::of_files(spec, at);
-        let is_same = |now: &Schedule| {
-            stands
-                && self
-                    .schedule
-                    .as_ref()
-                    .is_some_and(|before| before.cron == now.cron && before.timezone == now.timezone)
-        };
-        let schedule = if next.schedule.as_ref().is_some_and(is_same) { self.schedule.clone() } else { next.schedule };
+    /// This definition of the files counts. A flag that was set at run time ends if the files have another one than before.
+    pub(crate) fn follow_files(&mut self, spec: &TaskSpec) {
+        if !matches!(&self.origin, Origin::Files { enabled, .. } if *enabled == spec.enabled) {
+            (self.enabled, self.enabled_at, self.schedule, self.changed) = (None, None, None, None);
+        }
         // Agents of the release that wrote this hash know no other one.
-        let origin = match &self.origin {
-            Origin::Files { hash, .. } if is_hash_of(hash, spec) => self.origin.clone(),
-            Origin::Files { .. } | Origin::Api { .. } => next.origin,
-        };
-        Self { origin, enabled, enabled_at, schedule, changed, deleted: false, module: next.module }
+        if !matches!(&self.origin, Origin::Files { hash, .. } if is_hash_of(hash, spec)) {
+            self.origin = Origin::Files { hash: hash(spec), enabled: spec.enabled };
+        }
+        self.module = Some(spec.module().unwrap_or_default().to_owned());
+    }
+
+    /// The task has the schedule of this definition from now on, unless it has it already.
+    pub(super) fn follow_schedule(&mut self, spec: &TaskSpec, at: i64) {
+        let since = self.schedule.as_ref().map_or(at, |schedule| schedule.since);
+        if Schedule::of(spec, since) != self.schedule {
+            self.schedule = Schedule::of(spec, at);
+        }
     }
 
     pub(super) fn order(&self) -> Option<u64> {

@@ -1,189 +1,261 @@
+//! The simulator has the ways in which files count (`tests/sim/agent/stories.rs`).
+
 use super::*;
-use crate::task::spec::{Condition, Work};
+use crate::records::Values;
+use crate::records::tasks::{self, StoredTasks};
+use crate::revision::{Content, Digest, Revision};
+use crate::task::spec::{Condition, TerraformWork, Work};
 
-fn task(name: &str, argument: &str) -> TaskSpec {
-    TaskSpec::new(name, Work::Command { argv: vec!["render".to_owned(), argument.to_owned()] })
+fn command(name: &str, argument: &str) -> TaskSpec {
+    TaskSpec::new(name, Work::Command { argv: vec!["/bin/render".to_owned(), argument.to_owned()] })
 }
 
-fn names(roster: &Roster) -> Vec<String> {
-    roster.tasks().into_iter().map(|task| task.name.to_string()).collect()
+fn module(variables: &[(&str, &str)]) -> TaskSpec {
+    let variables = variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+    let work = TerraformWork { module: "a/b/c".to_owned(), version: String::new(), providers: Vec::new(), variables };
+    let mut spec = TaskSpec::new("m", Work::Terraform(work));
+    spec.run.sensitive.insert("password".to_owned());
+    spec
 }
 
-/// A leader with these files, its records written.
-fn leader(files: &[TaskSpec]) -> Roster {
-    let mut roster = Roster::new(files.to_vec(), BTreeMap::new());
-    roster.adopt(0);
-    roster
+/// The leader of three agents, and the registers.
+struct Cluster {
+    roster: Roster,
+    leader: Leader,
+    values: Values,
 }
 
-/// The next leader: the same records, its own files.
-fn successor(of: &Roster, files: &[TaskSpec]) -> Roster {
-    let mut roster = Roster::new(files.to_vec(), of.records().clone());
-    roster.adopt(0);
-    roster
-}
-
-fn change(roster: &mut Roster, write: Result<Write, RosterError>) {
-    roster.apply(write.unwrap());
-}
-
-#[test]
-fn the_files_come_first_and_made_tasks_follow_in_their_order() {
-    let mut roster = leader(&[task("z", "1"), task("b", "1")]);
-    for name in ["y", "a"] {
-        let write = roster.create(task(name, "1"), 0);
-        change(&mut roster, write);
+impl Cluster {
+    fn new(files: &[TaskSpec]) -> Self {
+        let agents = Agents { all: ["a1", "a2", "a3"].map(str::to_owned).into(), ..Agents::default() };
+        let leader = Leader { agents, stores_modules: true, ..Leader::default() };
+        let mut cluster = Self { roster: Roster::default(), leader, values: Values::new() };
+        cluster.take_over("a1", files);
+        for spec in files {
+            cluster.roster.note_first(&spec.name, &cluster.leader);
+        }
+        cluster
     }
-    assert_eq!(names(&roster), ["z", "b", "y", "a"]);
-    assert_eq!(names(&successor(&roster, &[task("z", "1"), task("b", "1")])), ["z", "b", "y", "a"]);
-}
 
-#[test]
-fn a_name_is_taken_once_regardless_of_its_case() {
-    let roster = leader(&[task("edge", "1")]);
-    assert_eq!(roster.create(task("Edge", "1"), 0), Err(RosterError::Exists("Edge".into())));
-}
-
-#[test]
-fn adopting_twice_writes_once() {
-    let mut roster = Roster::new(vec![task("a", "1")], BTreeMap::new());
-    assert_eq!(roster.adopt(0).len(), 1);
-    assert!(roster.adopt(0).is_empty());
-}
-
-#[test]
-fn a_flag_survives_a_take_over_and_a_change_of_anything_else() {
-    let mut roster = leader(&[task("a", "1")]);
-    let write = roster.set_enabled("a", false, 1);
-    change(&mut roster, write);
-    assert!(!roster.tasks()[0].enabled);
-    assert!(!successor(&roster, &[task("a", "1")]).tasks()[0].enabled);
-    assert!(!successor(&roster, &[task("a", "2")]).tasks()[0].enabled);
-    let (difference, _) = roster.reload(vec![task("a", "2")], 0);
-    assert_eq!(difference.changed, ["a"]);
-    assert!(!roster.tasks()[0].enabled);
-}
-
-#[test]
-fn a_file_that_says_another_flag_ends_the_one_set_at_run_time() {
-    let mut roster = leader(&[TaskSpec { enabled: false, ..task("a", "1") }]);
-    let write = roster.set_enabled("a", true, 1);
-    change(&mut roster, write);
-    assert!(roster.tasks()[0].enabled);
-    roster.reload(vec![task("a", "1")], 0);
-    roster.reload(vec![TaskSpec { enabled: false, ..task("a", "1") }], 0);
-    assert!(!roster.tasks()[0].enabled);
-}
-
-#[test]
-fn a_task_of_the_files_that_was_deleted_stays_deleted_until_it_is_defined_differently() {
-    let mut roster = leader(&[task("a", "1"), task("b", "1")]);
-    let write = roster.delete("a");
-    change(&mut roster, write);
-    assert_eq!(names(&roster), ["b"]);
-    assert_eq!(names(&successor(&roster, &[task("a", "1"), task("b", "1")])), ["b"]);
-    assert_eq!(names(&successor(&roster, &[task("a", "differs there"), task("b", "1")])), ["b"]);
-    let (difference, writes) = roster.reload(vec![task("a", "1"), task("b", "1")], 0);
-    assert!(difference.is_empty() && writes.is_empty());
-    assert_eq!(difference.still_deleted, ["a"]);
-    let (difference, _) = roster.reload(vec![task("a", "2"), task("b", "1")], 0);
-    assert_eq!(difference.added, ["a"]);
-    assert_eq!(names(&roster), ["a", "b"]);
-}
-
-#[test]
-fn a_made_task_that_is_deleted_leaves_nothing() {
-    let mut roster = leader(&[]);
-    let write = roster.create(task("a", "1"), 0);
-    change(&mut roster, write);
-    let write = roster.delete("a");
-    change(&mut roster, write);
-    assert!(roster.records().is_empty() && names(&roster).is_empty());
-    assert_eq!(roster.delete("a"), Err(RosterError::Unknown("a".into())));
-    assert!(roster.create(task("a", "1"), 0).is_ok(), "the name is free again");
-}
-
-#[test]
-fn a_made_task_in_place_of_a_deleted_one_stands_until_the_files_change() {
-    let mut roster = leader(&[task("a", "1")]);
-    for write in [Roster::delete, |roster: &Roster, name: &str| roster.create(task(name, "mine"), 0)] {
-        let write = write(&roster, "a");
-        change(&mut roster, write);
+    fn store(&mut self) -> &Values {
+        for Change { name, before } in self.roster.take_changes() {
+            let mut task = Task::clone(&self.roster.entry(&name));
+            for entry in tasks::write(&name, &before, &mut task, self.roster.stored()) {
+                self.values.remove(&entry.key);
+                self.values.extend(entry.value.map(|value| (entry.key, value)));
+            }
+            self.roster.set_stored(&name, task);
+        }
+        &self.values
     }
-    let argument = |roster: &Roster| roster.tasks()[0].work.clone();
-    assert_eq!(argument(&roster), task("a", "mine").work);
-    assert_eq!(argument(&successor(&roster, &[task("a", "1")])), task("a", "mine").work);
-    roster.reload(vec![task("a", "2")], 0);
-    assert_eq!(argument(&roster), task("a", "2").work);
+
+    fn take_over(&mut self, agent: &str, files: &[TaskSpec]) {
+        let own = Roster::new(OwnFiles::new(files.to_vec(), Machine::default()), Rules::default());
+        self.roster = StoredTasks::read(self.store(), &mut BTreeMap::new()).roster(&own);
+        (self.leader.agents.leader, self.leader.origin.epoch) = (agent.to_owned(), self.leader.origin.epoch + 1);
+        for name in self.roster.names() {
+            self.roster.note_own(&name, Standing::NewMachine, &self.leader);
+        }
+    }
+
+    fn reload(&mut self, files: &[TaskSpec]) {
+        self.roster.reload(files.to_vec(), ModuleCopies::new(), &self.leader);
+    }
+
+    fn submit(&mut self, name: &str, source: Source) -> Result<(), RosterError> {
+        let submission = self.roster.plan(&name.into(), source, "token a".to_owned(), &self.leader)?;
+        self.roster.submit(&submission, &self.leader)
+    }
+
+    fn send(&mut self, spec: &TaskSpec) -> Result<(), RosterError> {
+        self.submit(&spec.name, Source::Sent { spec: spec.clone().into(), module: None })
+    }
+
+    /// A run of `m` validates its revision. Without a pin it fetches this version of a provider.
+    fn run(&mut self, newest: &str) -> String {
+        let revision = self.roster.revision("m").unwrap().clone();
+        let mut module = Revision { is_validated: true, ..Revision::clone(revision.module.as_ref().unwrap()) };
+        let version = module.providers.entry("null".to_owned()).or_insert(newest.to_owned()).clone();
+        self.roster
+            .validate(revision.completed(module, Content { lock: Some(version.clone()), ..Content::default() }), 0);
+        self.store();
+        version
+    }
+
+    fn names(&self) -> Vec<String> {
+        self.roster.tasks().into_iter().map(|task| task.name.to_string()).collect()
+    }
 }
 
 #[test]
-fn a_reload_says_what_changed() {
-    let mut roster = leader(&[task("same", "1"), task("other", "1"), task("gone", "1")]);
-    let (difference, writes) = roster.reload(vec![task("same", "1"), task("other", "2"), task("new", "1")], 0);
-    assert_eq!(difference.added, ["new"]);
-    assert_eq!(difference.changed, ["other"]);
-    assert_eq!(difference.removed, ["gone"]);
-    let written: Vec<_> = writes.iter().map(|w| (w.task.as_str(), w.record.is_some())).collect();
-    assert_eq!(written, [("other", true), ("new", true), ("gone", false)]);
+fn the_files_come_first_and_a_name_is_taken_once_regardless_of_its_case() {
+    let files = [command("z", "1"), command("b", "1")];
+    let mut cluster = Cluster::new(&files);
+    let created = ["y", "a", "Z"].map(|name| cluster.send(&command(name, "1")));
+    assert_eq!(created, [Ok(()), Ok(()), Err(RosterError::Exists("Z".into()))]);
+    cluster.take_over("a2", &files);
+    assert_eq!(cluster.names(), ["z", "b", "y", "a"]);
+    assert!(!cluster.roster.has_changes(), "a take-over with equal files writes nothing");
 }
 
 #[test]
-fn files_that_differ_are_named_and_the_leaders_count() {
-    let first = leader(&[task("same", "1"), task("other", "1"), task("first", "1")]);
-    let files = [task("same", "1"), task("other", "2"), task("second", "1")];
-    let follower = Roster::new(files.to_vec(), first.records().clone());
+fn a_flag_that_was_set_at_run_time_ends_only_when_the_files_change_theirs() {
+    let mut cluster = Cluster::new(&[command("a", "1")]);
+    cluster.roster.set_enabled(&"a".into(), false, String::new(), 1);
+    cluster.take_over("a2", &[command("a", "1")]);
+    cluster.reload(&[command("a", "2")]);
+    assert_eq!(cluster.roster.tasks(), [TaskSpec { enabled: false, ..command("a", "2") }]);
+    cluster.reload(&cluster.roster.tasks());
+    cluster.reload(&[command("a", "2")]);
+    assert_eq!(cluster.roster.tasks(), [command("a", "2")]);
+}
+
+#[test]
+fn a_deletion_and_a_task_in_its_place_stand_until_the_files_change() {
+    let mut cluster = Cluster::new(&[command("a", "1")]);
+    let first = cluster.roster.id("a");
+    cluster.roster.delete(&"a".into(), String::new(), 0).unwrap();
+    cluster.take_over("a2", &[command("a", "differs there")]);
+    cluster.take_over("a3", &[command("a", "1")]);
+    cluster.reload(&[command("a", "1"), command("b", "1")]);
+    assert_eq!((cluster.names(), cluster.roster.deleted()), (vec!["b".to_owned()], vec!["a".into()]));
+    cluster.send(&command("a", "mine")).unwrap();
+    assert_ne!(cluster.roster.id("a"), first);
+    for (files, expected) in [(vec![command("a", "1")], "mine"), (vec![], "mine"), (vec![command("a", "2")], "2")] {
+        cluster.reload(&files);
+        assert_eq!(cluster.roster.tasks(), [command("a", expected)]);
+    }
+}
+
+#[test]
+fn a_task_of_the_api_leaves_nothing_when_it_and_its_state_are_deleted() {
+    let mut cluster = Cluster::new(&[]);
+    cluster.send(&module(&[])).unwrap();
+    cluster.run("1");
+    cluster.roster.delete(&"m".into(), String::new(), 0).unwrap();
+    cluster.take_over("a2", &[]);
+    assert_eq!(cluster.roster.removed().count(), 1);
+    cluster.roster.note_state_gone(&"m".into(), None, &cluster.leader);
+    assert_eq!(cluster.store(), &Values::new());
+}
+
+#[test]
+fn files_that_differ_are_named_and_do_not_count() {
+    let mut cluster = Cluster::new(&[command("same", "1"), command("other", "1"), command("first", "1")]);
+    let before = cluster.roster.tasks();
+    cluster.take_over("a2", &[command("same", "1"), command("other", "2"), command("second", "1")]);
     let expected = [("first", Differs::MissingHere), ("other", Differs::Changed), ("second", Differs::OnlyHere)];
-    let found = follower.differences();
-    assert_eq!(found.iter().map(|(name, d)| (name.as_str(), *d)).collect::<Vec<_>>(), expected);
-    let second = successor(&first, &files);
-    assert_eq!(names(&second), ["same", "other", "second"]);
-    assert_eq!(names(&successor(&second, &[task("first", "1")])), ["first"], "its flag and events were not lost");
+    assert_eq!(cluster.roster.differences(), expected.map(|(name, how)| (name.into(), how)).into());
+    assert_eq!(cluster.roster.tasks(), before);
 }
 
 #[test]
-fn another_working_directory_by_name_is_the_same_definition() {
-    let here = task("a", "1");
-    let defined_tasks = TaskSpec { working_dir: "/elsewhere/a".into(), ..here.clone() };
-    assert_eq!(hash(&here), hash(&defined_tasks));
-    assert_ne!(hash(&here), hash(&TaskSpec { working_dir: "/elsewhere/x".into(), ..here }));
+fn an_edit_of_outdated_files_counts_when_nothing_outdated_is_left() {
+    let files = |zone, size| [module(&[("zone", zone), ("size", size)])];
+    let mut cluster = Cluster::new(&files("1", "1"));
+    cluster.reload(&files("2", "1"));
+    cluster.take_over("a2", &files("1", "1"));
+    cluster.reload(&files("1", "5"));
+    assert_eq!(cluster.roster.tasks(), files("2", "1"));
+    assert_eq!(cluster.roster.outdated("m").unwrap(), "variables.zone");
+    cluster.reload(&files("3", "5"));
+    assert_eq!(cluster.roster.tasks(), files("3", "5"));
 }
 
 #[test]
-fn records_are_read_back_as_they_were_written() {
-    let mut roster = leader(&[task("a", "1")]);
-    let write = roster.create(task("b", "1"), 0);
-    change(&mut roster, write);
-    for record in roster.records().values() {
-        let text = serde_json::to_vec(record).unwrap();
-        assert_eq!(&serde_json::from_slice::<Record>(&text).unwrap(), record);
+fn each_agent_supplies_its_own_secrets_and_directories() {
+    let mut cluster = Cluster::new(&[module(&[("password", "hunter2")]), command("a", "1")]);
+    assert!(!cluster.store().values().any(|value| String::from_utf8_lossy(value).contains("hunter2")));
+    let work = Work::Command { argv: vec!["/opt/render".to_owned(), "1".to_owned()] };
+    let own = [module(&[("password", "other")]), TaskSpec { work, working_dir: "/x".into(), ..command("a", "1") }];
+    cluster.take_over("a2", &own);
+    assert_eq!((cluster.roster.tasks(), cluster.roster.differences().len()), (own.to_vec(), 0));
+    cluster.take_over("a3", &[module(&[])]);
+    assert_eq!(cluster.roster.lacks("m").unwrap(), "the value of variables.password");
+}
+
+#[test]
+fn a_roll_back_keeps_the_newest_secret_and_what_confines_the_runs() {
+    let confined = |mut spec: TaskSpec| {
+        spec.run.no_new_privs = true;
+        spec
+    };
+    let mut cluster = Cluster::new(&[module(&[("zone", "1"), ("password", "old")])]);
+    cluster.run("1");
+    cluster.reload(&[confined(module(&[("zone", "1"), ("password", "old")]))]);
+    cluster.send(&module(&[("zone", "2"), ("password", "new")])).unwrap();
+    let task = cluster.roster.entry("m");
+    assert_eq!(task.revisions[2].changes_from(&task.revisions[1]), ["variables.zone"]);
+    cluster.submit("m", Source::Earlier(Some(1))).unwrap();
+    assert_eq!(cluster.roster.tasks(), [confined(module(&[("zone", "1"), ("password", "new")]))]);
+}
+
+#[test]
+fn only_an_upgrade_reopens_pins_and_the_history_stays_short() {
+    let mut cluster = Cluster::new(&[module(&[])]);
+    for number in 0..3 * REVISIONS_MAX {
+        cluster.reload(&[module(&[("zone", &number.to_string())])]);
+        assert_eq!(cluster.run(&number.to_string()), "0");
     }
+    assert_eq!(cluster.store().len(), 1 + REVISIONS_MAX + 1, "the record, the revisions, and one shared layer");
+    cluster.submit("m", Source::Upgrade).unwrap();
+    assert_eq!(cluster.run("new"), "new");
+}
+
+#[test]
+fn the_current_revision_serves_while_the_candidate_is_rejected() {
+    let (good, bad) = ([module(&[])], [module(&[("unknown", "1")])]);
+    let mut cluster = Cluster::new(&good);
+    cluster.run("1");
+    cluster.reload(&bad);
+    cluster.take_over("a2", &good);
+    assert_eq!((cluster.roster.tasks(), cluster.roster.entry("m").record.current), (bad.to_vec(), 1));
+    for (at, expected) in [(100, &good), (120, &bad), (899, &good), (900, &bad), (3600, &bad), (99_999, &good)] {
+        cluster.roster.reject(&"m".into(), 2, String::new(), cluster.leader.origin.at);
+        cluster.leader.origin.at = at;
+        cluster.roster.retry_due(&cluster.leader);
+        assert_eq!(cluster.roster.tasks(), expected, "{at}");
+    }
+}
+
+#[test]
+fn a_task_of_cluster_version_6_has_the_variables_that_it_last_ran_with() {
+    let (ran, own) = (module(&[("zone", "2")]), module(&[("zone", "1")]));
+    let (variables, definition) = (plain_variables(&ran), Providers::default().definition(&ran).unwrap());
+    let old = Revision {
+        number: 4,
+        definition,
+        variables: Digest::of(&variables),
+        is_validated: true,
+        ..Revision::default()
+    };
+    let record = br#"{"origin": {"files": {"hash": "", "enabled": true}}}"#.to_vec();
+    let values = [("task/m".to_owned(), record), ("revision/m".to_owned(), serde_json::to_vec(&old).unwrap())];
+    let mut stored = StoredTasks::read(&values.into(), &mut BTreeMap::new());
+    let roster = Roster::new(OwnFiles::new(vec![own], Machine::default()), Rules::default());
+    let partial = stored.partial.get_mut("m").unwrap();
+    assert!(partial.lacks_variables("m", roster.own()));
+    partial.set_content(&quorate_proto::codec::encode(&Content { variables, ..Content::default() }).unwrap());
+    let roster = stored.roster(&roster);
+    assert_eq!((roster.tasks(), roster.revision("m").unwrap().id()), (vec![ran], Some(old.id())));
 }
 
 #[test]
 fn a_schedule_counts_from_the_moment_at_which_the_task_has_it() {
-    let at = |cron: &str| TaskSpec {
+    let on = |cron: &str| TaskSpec {
         condition: Condition::Schedule { cron: cron.to_owned(), timezone: None },
-        ..task("a", "1")
+        ..command("a", "1")
     };
-    let since = |roster: &Roster| roster.records()["a"].due_since();
-    let mut roster = Roster::new(vec![at("30 3 * * *")], BTreeMap::new());
-    roster.adopt(100);
-    assert_eq!(since(&roster), Some(100));
-    roster.adopt(200);
-    roster.reload(vec![TaskSpec { name: "a".into(), grace: std::time::Duration::ZERO, ..at("30 3 * * *") }], 300);
-    assert_eq!(since(&roster), Some(100), "another leader or another command changes nothing");
-    roster.reload(vec![at("30 4 * * *")], 400);
-    assert_eq!(since(&roster), Some(400));
-    let write = roster.set_enabled("a", false, 500);
-    change(&mut roster, write);
-    assert_eq!(since(&roster), Some(500));
-    roster.reload(vec![TaskSpec { enabled: false, ..at("30 4 * * *") }], 600);
-    roster.reload(vec![at("30 4 * * *")], 700);
-    assert_eq!(since(&roster), Some(700), "the file enabled it then");
-    roster.reload(vec![task("a", "1")], 800);
-    assert_eq!(since(&roster), None);
-    let write = roster.create(TaskSpec { name: "b".into(), ..at("30 3 * * *") }, 900);
-    change(&mut roster, write);
-    assert_eq!(roster.records()["b"].due_since(), Some(900));
+    let mut cluster = Cluster::new(&[]);
+    let mut since = |at, spec| {
+        cluster.leader.origin.at = at;
+        cluster.reload(&[spec]);
+        cluster.roster.entry("a").record.due_since()
+    };
+    assert_eq!(since(100, on("30 3 * * *")), Some(100));
+    assert_eq!(since(300, TaskSpec { grace: std::time::Duration::ZERO, ..on("30 3 * * *") }), Some(100));
+    assert_eq!(since(400, on("30 4 * * *")), Some(400));
+    since(600, TaskSpec { enabled: false, ..on("30 4 * * *") });
+    assert_eq!(since(700, on("30 4 * * *")), Some(700), "the file enabled it then");
+    assert_eq!(since(800, command("a", "1")), None);
 }

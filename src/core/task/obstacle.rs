@@ -40,6 +40,8 @@ obstacles! {
     Disabled = "disabled", stops OWN, Waiver::None, Wait::Chosen;
     /// The leader cannot decode a stored record of the task.
     Unreadable = "unreadable", stops ALL, Waiver::None, Wait::Behind;
+    /// The leader lacks a secret or a provider block that the revision names, or the revision is too large.
+    RevisionUnusable = "revision-unusable", stops CHANGES, Waiver::None, Wait::Behind;
     /// The task has a [`Hold`](crate::hold::Hold).
     Held = "held", stops CHANGES, Waiver::None, Wait::Delay;
     /// The task uses a feature that an agent of the cluster lacks.
@@ -58,6 +60,10 @@ obstacles! {
     Parked = "parked", stops OWN, Waiver::Request, Wait::Delay;
     /// This leader starts nothing more.
     HandOver = "hand-over", stops ALL, Waiver::None, Wait::Delay;
+    /// The newest revision has failed its validation. Runs use the one before.
+    RevisionRejected = "revision-rejected", stops NONE, Waiver::None, Wait::Behind;
+    /// An agent has changed files that do not count yet.
+    FilesWait = "files-wait", stops NONE, Waiver::None, Wait::Behind;
     /// A query fails, so changes go unnoticed. Runs get its last answer.
     SourceFailing = "source-failing", stops NONE, Waiver::None, Wait::Behind;
 

@@ -305,6 +305,11 @@ pub(super) struct LastRun {
 }
 
 impl Slot {
+    /// The queries of its next run. A trial run may have another definition than the task.
+    pub(super) fn next_queries(&self) -> std::borrow::Cow<'_, [super::Query]> {
+        self.trial.as_ref().map_or(self.inputs.queries.as_slice().into(), |trial| trial.spec.queries().into())
+    }
+
     pub(super) fn new(spec: TaskSpec, cron: Option<Cron>) -> Self {
         Self {
             schedule: Schedule::new(cron),

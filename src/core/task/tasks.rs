@@ -458,7 +458,7 @@ impl Tasks {
     }
 
     /// Drops the inputs and the executors of tasks that are gone.
-    fn forget_removed(&mut self) {
+    pub(crate) fn forget_removed(&mut self) {
         let asked = self.queries();
         self.sources.data.retain(|query, _| asked.contains(query));
         if let Some(assigner) = &mut self.assigner {
@@ -510,6 +510,7 @@ impl Tasks {
         if before.as_ref() == Some(data) {
             return self.settle(false, at);
         }
+        self.slots.tried().collect::<Vec<_>>().into_iter().for_each(|id| self.slots.touch(id));
         for id in self.slots.users(query) {
             self.slots.touch(id);
             let Some(before) = &before else { continue };
@@ -1075,7 +1076,8 @@ impl Tasks {
     /// All queries to Consul that the tasks need, each once. Also those of disabled tasks, so that they can start at
     /// once.
     pub fn queries(&self) -> BTreeSet<Query> {
-        self.slots.queries().cloned().collect()
+        let tried = self.slots.tried().flat_map(|id| self.slots[id].next_queries().into_owned());
+        self.slots.queries().cloned().chain(tried).collect()
     }
 
     /// Whether this query fails at the moment.

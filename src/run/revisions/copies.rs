@@ -5,14 +5,15 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use quorate_proto::codec;
 use serde::{Deserialize, Serialize};
+use tracing::warn;
 
 use crate::clock;
 use crate::cluster::View;
-use crate::coordinator::{RevisionsByTask, own_instance};
+use crate::coordinator::own_process;
 use crate::delegation::calls::{Call, Reply};
-use crate::revision::{Cause, Content, Definition, Digest, Listing, Origin, OwnCopy, Part, Revision};
-use crate::task::TaskName;
-use crate::task::spec::{TaskSpec, TerraformWork, Work};
+use crate::revision::{Cause, Content, Digest, Origin, Package, Packed, Revision};
+use crate::roster::{ModuleCopies, ModuleCopy, Providers, Roster, ToRead, plain_variables};
+use crate::task::spec::{TaskSpec, Work};
 use crate::terraform::revision::{Installation, Program, Sources};
 use crate::terraform::{self, fingerprint};
 
@@ -32,91 +33,101 @@ pub struct Survey {
 #[derive(Debug)]
 pub(crate) struct Copies {
     pub(crate) sources: Arc<Sources>,
-    settings: terraform::Settings,
-    known: Mutex<Known>,
+    providers: Providers,
+    /// The tasks as this agent last saw them. `None` just after the start, when a missing task means nothing.
+    known: Mutex<Option<Roster>>,
 }
 
-/// The tasks with a module and their revisions, as this agent last saw them.
-#[derive(Debug, Default)]
-struct Known {
-    /// `false` just after the start, when a missing task means nothing.
-    is_read: bool,
-    tasks: BTreeMap<TaskName, Arc<TaskSpec>>,
-    revisions: Arc<RevisionsByTask>,
-}
-
-/// Where the module and the providers of a task come from.
-pub(crate) fn definition(work: &TerraformWork, settings: &terraform::Settings) -> Definition {
-    let required = |id: &String| {
-        let name = id.split('.').next()?;
-        let wanted = settings.required_providers.get(name).cloned().unwrap_or_default();
-        Some((name.to_owned(), (wanted.source, wanted.version)))
-    };
-    let providers = work.providers.iter().filter_map(required).collect();
-    Definition { module: work.module.clone(), version: work.version.clone(), providers }
-}
-
-/// The variables that belong to a revision. Sensitive ones are credentials: each agent has its own, and none is stored.
-pub(crate) fn plain_variables(spec: &TaskSpec, work: &TerraformWork) -> BTreeMap<String, String> {
-    let mut variables = work.variables.clone();
-    variables.retain(|name, _| !spec.run.sensitive.contains(name));
-    variables
-}
-
-pub(super) fn list_variables(variables: &BTreeMap<String, String>) -> Listing {
-    variables.iter().map(|(name, value)| (name.clone(), Digest::of(value))).collect()
+/// What these settings say about providers.
+pub(crate) fn providers(settings: &terraform::Settings) -> Providers {
+    let required = settings.required_providers.iter();
+    Providers {
+        required: required.map(|(name, it)| (name.clone(), (it.source.clone(), it.version.clone()))).collect(),
+        blocks: settings.providers.iter().map(terraform::Provider::id).collect(),
+    }
 }
 
 impl Copies {
-    pub(crate) fn new(sources: Sources, settings: terraform::Settings) -> Self {
-        Self { sources: Arc::new(sources), settings, known: Mutex::default() }
+    pub(crate) fn new(sources: Sources, settings: &terraform::Settings) -> Self {
+        Self { sources: sources.into(), providers: providers(settings), known: Mutex::default() }
     }
 
-    /// The copy of a task. `revision` names its nested packages.
-    pub(super) fn of(&self, spec: &TaskSpec, revision: Option<&Revision>) -> Option<OwnCopy> {
-        let Work::Terraform(work) = &spec.work else { return None };
-        let definition = definition(work, &self.settings);
-        let nested = revision.iter().flat_map(|it| &it.packages).filter(|(key, _)| spec.name != **key);
-        let nested = nested.filter_map(|(key, package)| Some((key.as_str(), package.path.as_deref()?)));
-        let paths = definition.directory().map(|path| (spec.name.as_str(), path)).into_iter().chain(nested);
-        let digest = |key: &str, path: &str| {
-            let equal = revision.and_then(|it| it.packages.get(key)).filter(|it| self.sources.has(path, it));
-            equal.map(|package| package.digest).or_else(|| self.sources.digest(path))
-        };
-        let files = paths.filter_map(|(key, path)| Some((key.to_owned(), digest(key, path)?))).collect();
-        Some(OwnCopy { definition, variables: Digest::of(&plain_variables(spec, work)), files })
-    }
-
-    /// The files or variables of one part of this agent's copy.
-    pub(super) fn list(&self, spec: &TaskSpec, revision: &Revision, part: &Part) -> Option<Listing> {
-        let Work::Terraform(work) = &spec.work else { return None };
-        match part {
-            Part::Definition => None,
-            Part::Variables => Some(list_variables(&plain_variables(spec, work))),
-            Part::Files(key) if spec.name == *key => self.sources.list(definition(work, &self.settings).directory()?),
-            Part::Files(key) => self.sources.list(revision.packages.get(key)?.path.as_deref()?),
+    /// Reads local modules on another thread. `packs`: also the files of those that may make a revision.
+    pub(crate) async fn read(self: &Arc<Self>, wanted: Vec<ToRead>, packs: bool) -> ModuleCopies {
+        if wanted.is_empty() {
+            return ModuleCopies::new();
         }
+        let this = self.clone();
+        let read = move || {
+            let mut seen = BTreeMap::new();
+            wanted.iter().map(|it| (it.spec.name.clone(), this.copy(it, packs, &mut seen))).collect()
+        };
+        tokio::task::spawn_blocking(read).await.unwrap_or_default()
     }
 
-    /// A first draft with this agent's definition and variables, and without packages.
-    pub(super) fn first(&self, spec: &TaskSpec, work: &TerraformWork, view: &View) -> (Revision, Content) {
-        let variables = plain_variables(spec, work);
-        let draft = Revision {
-            number: 1,
-            definition: definition(work, &self.settings),
-            variables: Digest::of(&variables),
-            module_hash: fingerprint::of_module(work).ok().map(Digest::halves),
-            origin: origin(view, Cause::First),
-            ..Revision::default()
+    /// `seen`: the hashes of the directories that other tasks share with this one.
+    fn copy(&self, wanted: &ToRead, packs: bool, seen: &mut BTreeMap<String, Option<Digest>>) -> ModuleCopy {
+        let digest = |(key, path): (&String, &String)| {
+            let own = (*seen.entry(path.clone()).or_insert_with(|| self.sources.digest(path)))?;
+            // Release 0.2 has given the same files another hash.
+            let counted = wanted.task.record.offers.counted().parts.get(key).copied();
+            let mut known = counted.into_iter().chain(wanted.stored(key).map(|package| package.digest));
+            let is_old = |known| !wanted.stored(key).any(|package| package.has_modes && package.digest == known);
+            Some((
+                key.clone(),
+                known.find(|known| *known == own || is_old(*known) && self.has(path, *known)).unwrap_or(own),
+            ))
         };
-        (draft, Content { variables, ..Content::default() })
+        let digests = wanted.paths.iter().filter_map(digest).collect();
+        let mut copy = ModuleCopy { paths: wanted.paths.clone(), digests, packed: None };
+        if packs && copy.differs_from(&wanted.task) {
+            let last = wanted.last.packed.clone().filter(|_| wanted.last.digests == copy.digests);
+            copy.packed = last.or_else(|| Some(self.pack(&wanted.spec, &mut copy).into()));
+        }
+        copy
+    }
+
+    fn has(&self, path: &str, digest: Digest) -> bool {
+        self.sources.has(path, &Package { digest, ..Package::default() })
+    }
+
+    /// Reads the files of a copy. They may have changed since it was hashed.
+    fn pack(&self, spec: &TaskSpec, copy: &mut ModuleCopy) -> Packed {
+        let mut packed = Packed::default();
+        for (key, hashed) in std::mem::take(&mut copy.digests) {
+            // The user of the runs may have chosen the path of a nested package.
+            let (path, is_stored) = (&copy.paths[&key], spec.name == key || spec.run.run_as.is_none());
+            let mut apart = Content::default();
+            match self.sources.pack(&key, path, if is_stored { &mut packed.content } else { &mut apart }) {
+                Ok(mut package) => {
+                    package.is_stored &= is_stored;
+                    copy.digests.insert(
+                        key.clone(),
+                        if hashed == package.digest || self.has(path, hashed) { hashed } else { package.digest },
+                    );
+                    packed.packages.insert(key, package);
+                }
+                Err(error) => warn!(task = spec.name.as_str(), %error, "the module at {path} cannot be read"),
+            }
+        }
+        packed.listing =
+            copy.paths.get(spec.name.as_str()).and_then(|path| self.sources.list(path)).unwrap_or_default();
+        Packed { module_hash: module_hash(spec), ..packed }
     }
 
     /// What the last run of a task on this agent has left in its directory. `None`: nothing.
     pub(super) fn last_used(&self, spec: &TaskSpec, view: &View) -> Option<(Revision, Content)> {
-        let Work::Terraform(work) = &spec.work else { return None };
-        let (mut revision, mut content) = self.first(spec, work, view);
-        let definition = revision.definition.clone();
+        let (definition, variables) = (self.providers.definition(spec)?, plain_variables(spec));
+        let (agent, instance, at) = (view.observer.to_string(), own_process(view).0, clock::utc().timestamp());
+        let mut revision = Revision {
+            number: 1,
+            definition: definition.clone(),
+            variables: Digest::of(&variables),
+            module_hash: module_hash(spec),
+            origin: Origin { agent, instance, epoch: view.epoch.0, at, cause: Cause::First },
+            ..Revision::default()
+        };
+        let mut content = Content { variables, ..Content::default() };
         let (dir, task, is_shared) = (&spec.working_dir, spec.name.as_str(), spec.run.run_as.is_some());
         let installation = Installation {
             dir,
@@ -131,46 +142,57 @@ impl Copies {
     }
 
     /// The tasks of this agent and their revisions are these now.
-    pub(crate) fn note(&self, tasks: Vec<Arc<TaskSpec>>, revisions: Arc<RevisionsByTask>) {
-        let modules = tasks.into_iter().filter(|spec| spec.module().is_some());
-        let tasks = modules.map(|spec| (spec.name.clone(), spec)).collect();
-        *self.known.lock().unwrap_or_else(PoisonError::into_inner) = Known { is_read: true, tasks, revisions };
+    pub(crate) fn note(&self, roster: Roster) {
+        *self.known.lock().unwrap_or_else(PoisonError::into_inner) = Some(roster);
     }
 
-    /// The tasks with a module, each with its revision.
-    pub(super) fn tasks(&self) -> Vec<(Arc<TaskSpec>, Option<Arc<Revision>>)> {
-        let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        known.tasks.iter().map(|(task, spec)| (spec.clone(), known.revisions.get(task).cloned())).collect()
+    /// The tasks as this agent last saw them.
+    pub(crate) fn roster(&self) -> Option<Roster> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    fn task(&self, task: &str) -> Option<(Arc<TaskSpec>, Option<Arc<Revision>>)> {
-        let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        Some((known.tasks.get(task)?.clone(), known.revisions.get(task).cloned()))
-    }
-
-    /// The answer to a leader that asks for this agent's copy of a task, or for what the task last ran with.
-    pub(crate) fn answer(&self, call: &Call, view: &View) -> Reply {
-        if !self.known.lock().unwrap_or_else(PoisonError::into_inner).is_read {
-            return Reply::Refused("it has not read its tasks yet".to_owned());
-        }
-        let found = match call {
-            Call::OwnCopy { task } => {
-                let copy = self.task(task).and_then(|(spec, revision)| self.of(&spec, revision.as_deref()));
-                copy.map(|copy| (serde_json::to_vec(&copy).ok(), None))
-            }
-            Call::LastUsed { task } => {
-                let found = self.task(task).and_then(|(spec, _)| self.last_used(&spec, view));
-                found.map(|(revision, content)| (serde_json::to_vec(&revision).ok(), codec::encode(&content).ok()))
-            }
-            _ => None,
+    /// See [`Survey::differing`].
+    pub(crate) fn differing(&self) -> Vec<String> {
+        let (roster, mut seen) = (self.roster().unwrap_or_default(), BTreeMap::new());
+        let mut differs = |name: &str| {
+            let (task, spec) = (roster.entry(name), own_spec(&roster, name)?);
+            let module = task.wanted()?.module.as_ref()?;
+            let copy = roster.own().to_read(name, &task).map(|it| self.copy(&it, false, &mut seen)).unwrap_or_default();
+            let is_other = |(key, it): (&String, &Package)| {
+                copy.digests.get(key).map_or(it.path.is_some() && !it.is_stored, |own| *own != it.digest)
+            };
+            let own = (self.providers.definition(&spec)?.digest(), Digest::of(&plain_variables(&spec)));
+            Some(own != (module.definition.digest(), module.variables) || module.packages.iter().any(is_other))
         };
-        let (description, content) = found.unwrap_or_default();
-        Reply::Revision(description, content)
+        roster.stored().keys().filter(|name| differs(name) == Some(true)).map(ToString::to_string).collect()
+    }
+
+    /// The answer to a leader that asks what a task last ran with, or to one of release 0.2 that asks for this agent's copy.
+    pub(crate) fn answer(&self, call: &Call, view: &View) -> Reply {
+        let (Some(roster), Call::OwnCopy { task } | Call::LastUsed { task }) = (self.roster(), call) else {
+            return Reply::Refused("it has not read its tasks yet".to_owned());
+        };
+        let Some(spec) = own_spec(&roster, task) else { return Reply::Revision(None, None) };
+        if let Call::OwnCopy { .. } = call {
+            let copy = ToRead::new(&spec, roster.entry(task)).map(|it| self.copy(&it, false, &mut BTreeMap::new()));
+            let (files, variables) = (copy.unwrap_or_default().digests, Digest::of(&plain_variables(&spec)));
+            let copy = serde_json::json!({"definition": self.providers.definition(&spec), "variables": variables, "files": files});
+            return Reply::Revision(serde_json::to_vec(&copy).ok(), None);
+        }
+        let (revision, content) = self.last_used(&spec, view).unzip();
+        Reply::Revision(
+            revision.and_then(|it| serde_json::to_vec(&it).ok()),
+            content.and_then(|it| codec::encode(&it).ok()),
+        )
     }
 }
 
-/// The origin of a draft that this agent makes now.
-pub(super) fn origin(view: &View, cause: Cause) -> Origin {
-    let (agent, instance) = (view.observer.to_string(), own_instance(view));
-    Origin { agent, instance, epoch: view.epoch.0, at: clock::utc().timestamp(), cause }
+/// The task in this agent's files, or the task of the API.
+fn own_spec(roster: &Roster, task: &str) -> Option<TaskSpec> {
+    if roster.entry(task).is_of_files() { roster.own().spec(task).cloned() } else { roster.task(task) }
+}
+
+fn module_hash(spec: &TaskSpec) -> Option<(Digest, Digest)> {
+    let Work::Terraform(work) = &spec.work else { return None };
+    fingerprint::of_module(work).ok().map(Digest::halves)
 }

@@ -73,7 +73,7 @@ impl<'a> Attempt<'a> {
             },
             None => None,
         };
-        let pinned = match interruption.or(runner.terraform.revisions.pin(start, settings)).await.flatten() {
+        let pinned = match interruption.or(runner.terraform.revisions.pin(start)).await.flatten() {
             Ok(pinned) => pinned,
             Err(failed @ Stopped::Failed(_)) => return self.not_started(failed),
             Err(stopped) => return Outcome::from(stopped).into(),

@@ -9,10 +9,11 @@ use super::stopped::{Stopped, blocking};
 use crate::delegation::calls::{Call, Reply};
 use crate::records::REVISION_CONTENT;
 use crate::revision::{Content, Definition, Digest, Order, Revision, RevisionId};
+use crate::roster::plain_variables;
 use crate::run::delegation::DelegatedLeases;
-use crate::run::revisions::{Copies, definition, plain_variables};
+use crate::run::revisions::Copies;
 use crate::task::manual::ManualRun;
-use crate::task::spec::{TaskSpec, Work};
+use crate::task::spec::TaskSpec;
 use crate::task::{RunId, RunKind, Start};
 use crate::terraform::revision::{InstallError, Installation, Placement, Program, Writing};
 use crate::terraform::{self, RequiredProvider};
@@ -64,12 +65,10 @@ impl RunRevisions {
 
     /// Asks the leader for the revision. Returns it, after the run with its module and variables. `None`: the run has no
     /// revision.
-    pub(super) async fn pin(
-        &self,
-        start: &Start,
-        settings: &terraform::Settings,
-    ) -> Result<Option<(Box<Start>, Arc<RunRevision>)>, Stopped> {
-        let Work::Terraform(work) = &start.spec.work else { return Ok(None) };
+    pub(super) async fn pin(&self, start: &Start) -> Result<Option<(Box<Start>, Arc<RunRevision>)>, Stopped> {
+        if start.spec.module().is_none() {
+            return Ok(None);
+        }
         // A check for drift, a destruction and most commands of Terraform are about what is applied.
         let takes_edits = start.manual.as_ref().is_none_or(ManualRun::takes_edits) && start.kind != RunKind::DriftCheck;
         let (order, content) = answer(self.leader.ask_revision(start.run, takes_edits).await)?;
@@ -77,21 +76,11 @@ impl RunRevisions {
         let order: Order = serde_json::from_slice(&order).map_err(|_| unreadable())?;
         let revision = order.draft.as_ref().or(order.stored.as_ref()).ok_or_else(unreadable)?;
         let mut content = content.map(|bytes| REVISION_CONTENT.decode(&bytes).ok_or_else(unreadable)).transpose()?;
-        let (own, mut pinned, mut work) = (definition(work, settings), revision.definition.clone(), work.clone());
-        if let (Some(here), Some(there)) = (own.directory(), pinned.directory()) {
-            pinned.module = pinned.module.replacen(there, here, 1);
+        if content.is_none() && Digest::of(&plain_variables(&start.spec)) != revision.variables {
+            content = Some(fetch(&self.leader, start.run, revision.id()).await?);
         }
-        (work.module, work.version) = (pinned.module.clone(), pinned.version.clone());
-        if Digest::of(&plain_variables(&start.spec, &work)) != revision.variables {
-            let known = match content.take() {
-                Some(known) => known,
-                None => fetch(&self.leader, start.run, revision.id()).await?,
-            };
-            let own = work.variables.into_iter().filter(|(name, _)| start.spec.run.sensitive.contains(name));
-            work.variables = known.variables.clone().into_iter().chain(own).collect();
-            content = Some(known);
-        }
-        let spec = Arc::new(TaskSpec { work: Work::Terraform(work), ..TaskSpec::clone(&start.spec) });
+        let (spec, pinned) = crate::roster::pin(&start.spec, revision, content.as_ref());
+        let spec = Arc::new(spec);
         let progress =
             Mutex::new(Progress { order, content: content.map(Arc::new), is_unchecked: false, writing: None });
         let (run, copies, leader) = (start.run, self.copies.clone(), self.leader.clone());
@@ -271,14 +260,14 @@ impl RunRevision {
         // A download takes the place of a package that is too large to be stored, and may be a newer one.
         let pinned: Vec<_> = draft.packages.iter().filter(|(_, it)| !it.is_stored && it.path.is_none()).collect();
         let pinned: Vec<_> = pinned.into_iter().map(|(key, package)| (key.clone(), package.digest)).collect();
-        let (mut content, leaders) = (content.cloned().unwrap_or_default(), draft.leaders.clone());
+        let mut content = content.cloned().unwrap_or_default();
         let warnings = installation.capture(&mut draft, &mut content)?;
         let is_replaced =
             |(key, digest): &(String, Digest)| draft.packages.get(key).is_some_and(|it| it.digest != *digest);
         if let Some((key, _)) = pinned.into_iter().find(is_replaced) {
             return Err(InstallError::NotStored(key));
         }
-        let revision = Revision { is_validated: true, leaders, ..draft.after(order.stored.as_ref()) };
+        let revision = Revision { is_validated: true, ..draft.after(order.stored.as_ref()) };
         installation.mark(&revision)?;
         Ok(Some(Captured { revision, content: codec::encode(&content).map_err(std::io::Error::other)?, warnings }))
     }

@@ -182,6 +182,7 @@ impl World {
                 ));
             }
         }
+        self.check_site_outcome(leader)?;
         if self.scenario.is_operated() {
             self.check_reviews()?;
             self.check_guarded()?;

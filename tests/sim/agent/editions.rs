@@ -1,16 +1,16 @@
 //! A task whose kind, condition and timeout differ from edition to edition of the files. Agents get the editions at
-//! different times, so each leader may have another one.
+//! different times, so the files of a leader may differ from the revision.
 //!
 //! `checks` judges its runs and ticks. In the end all agents have one edition, which must apply the newest inputs.
 
 use std::time::Duration;
 
-use quorate_core::coordinator::Request;
-use quorate_core::hold::{Change, Reason};
+use quorate_core::coordinator::{Answer, Request};
+use quorate_core::roster::Source;
 use quorate_core::task::TaskSpec;
 use quorate_core::task::spec::ModuleInput;
 
-use super::scenario::{EDITED, EVEN_SECONDS, SECOND, command, key, module, on_consul, on_schedule};
+use super::scenario::{EDITED, EVEN_SECONDS, MS, command, key, module, on_consul, on_schedule};
 use super::world::World;
 
 const EDITIONS: usize = 7;
@@ -43,17 +43,25 @@ impl World {
             self.reload(host);
         }
         self.checks.follow(&task(edition));
-        self.dismiss_outdated();
+        self.after(2_000 * MS, Self::deploy_edition);
     }
 
-    /// That edition may be one that a leader has replaced.
-    fn dismiss_outdated(&mut self) {
-        self.after(SECOND, Self::dismiss_outdated);
+    /// No agent may have been up to date, or none may have changed its files. Then they count only when a person says so.
+    fn deploy_edition(&mut self) {
+        self.after(1_100 * MS, Self::deploy_edition);
         let Some(life) = self.leader() else { return };
         let shown = self.process(life).unwrap().shown.clone().unwrap_or_default();
-        if shown.tasks.iter().flat_map(|task| &task.holds).any(|hold| hold.reason == Reason::OutdatedFiles) {
-            self.stats.count("outdated files");
-            self.send_request(life, Request::ChangeHolds { task: EDITED.into(), changes: vec![Change::Dismiss] });
+        if shown.differs.contains_key(EDITED) {
+            let then = move |world: &mut Self, result| {
+                if let Ok(Answer::Deployment(it)) = result {
+                    world.send_request(
+                        life,
+                        Request::SubmitRevision { by: world.caller(life), task: EDITED.into(), planned: it.id },
+                    );
+                }
+            };
+            let request = Request::PlanRevision { by: self.caller(life), task: EDITED.into(), source: Source::Files };
+            self.later(life, 0, move |world| world.request(life, request, Box::new(then)));
         }
     }
 }

@@ -56,7 +56,7 @@ impl World {
         self.send(from.host, to, move |world| serve(world, Box::new(answer)));
     }
 
-    fn call_leader(&mut self, life: Life, leader: Option<Life>, call: Call, then: Then<Option<Reply>>) {
+    pub(super) fn call_leader(&mut self, life: Life, leader: Option<Life>, call: Call, then: Then<Option<Reply>>) {
         self.exchange(life, leader, Box::new(move |world, answer| world.call(leader.unwrap(), call, answer)), then);
     }
 
@@ -72,7 +72,7 @@ impl World {
         }
     }
 
-    fn known_leader(&mut self, life: Life) -> Option<Life> {
+    pub(super) fn known_leader(&mut self, life: Life) -> Option<Life> {
         let leader = self.process(life)?.cluster.view().leader.clone()?;
         self.life_of_member(&leader)
     }

@@ -4,7 +4,7 @@ use chrono::TimeDelta;
 use quorate_core::cluster::Cluster;
 use quorate_core::coordinator::{Coordinator, Request};
 
-use super::scenario::{self, MS, SECOND};
+use super::scenario::{MS, SECOND};
 use super::world::{Life, World};
 use crate::leadership::clock::Real;
 
@@ -145,14 +145,6 @@ impl World {
         self.stats.count("steps of clocks");
         if let Some(life) = self.life_of(host) {
             self.later(life, 0, move |world| world.with_cluster(life, Cluster::distrust_clock));
-        }
-    }
-
-    /// An agent reads its files again.
-    pub(super) fn reload(&mut self, host: usize) {
-        let files = scenario::files(&self.scenario, self.module, &self.hosts[host]);
-        if let Some(life) = self.life_of(host) {
-            self.send_request(life, Request::Reload(files));
         }
     }
 

@@ -25,6 +25,7 @@ use quorate_proto::{BlobHash, BootNonce, Epoch, Generation, Identity, Instance, 
 
 use super::events::Told;
 use super::executor::Executor;
+use super::revisions::SiteFiles;
 use super::runs::{Attempt, Guardian};
 use super::scenario::{self, MS, SECOND};
 use super::world::{Life, World};
@@ -44,6 +45,7 @@ pub(super) struct Host {
     generation: Generation,
     pub(super) has_extra_task: bool,
     pub(super) edition: usize,
+    pub(super) site: SiteFiles,
     /// Its agent does not start before this time.
     pub(super) away_until: Real,
     /// Its agent cannot decrypt the stored data.
@@ -108,6 +110,7 @@ impl Host {
             generation: Generation(0),
             has_extra_task: false,
             edition: 0,
+            site: SiteFiles::of(0),
             away_until: 0,
             lacks_key: false,
             to_leave: Vec::new(),
@@ -155,6 +158,7 @@ impl World {
         if std::mem::take(&mut machine.is_replaced) {
             machine.disk = Disk::new(life.number, Durable::fresh(machine.id.clone(), Instance(boot.0)));
             machine.succeeded.clear();
+            self.site.note_new_machine(machine.site);
         }
         machine.generation = Generation(machine.generation.0 + 1);
         let identity = Identity {
@@ -172,7 +176,7 @@ impl World {
         let delegation = DelegationTiming::of(&timing.lease);
         let settings = cluster::Settings {
             name: "sim".to_owned(),
-            expect: u16::try_from(agents).unwrap(),
+            expect: u16::try_from(self.scenario.agents).unwrap(),
             seeds: (0..agents).map(|other| address(other).to_string()).collect(),
             mode: LeadershipMode::Quorum,
             timing,
@@ -195,6 +199,7 @@ impl World {
             tasks: task::Settings::default(),
             executor: self.scenario.delegates.then(|| Capacity { labels: BTreeMap::new(), capacity: 2 }),
             delegation,
+            machine: quorate_core::roster::Machine::default(),
             committing_providers: BTreeSet::new(),
             rules: self.rules,
         };
@@ -223,6 +228,7 @@ impl World {
         });
         self.trace(|| format!("n{} starts", host + 1));
         self.read_successes(life);
+        self.keep_reporting(life);
         self.resolve_seeds(life);
         if self.scenario.delegates {
             self.poll_leader(life);
@@ -537,6 +543,9 @@ impl World {
             let Some(output) = process.coordinator.poll_output(load) else {
                 let timeout = process.coordinator.poll_timeout();
                 self.check_told(life);
+                if self.scenario.has_site() {
+                    self.check_site(life);
+                }
                 return self.wake(life, LOOP, timeout);
             };
             self.carry_out(life, output);
@@ -586,7 +595,9 @@ impl World {
                         return world.with_coordinator(life, |it, time| it.handle_stored(epoch, unreadable, time));
                     }
                     world.check_restored(life, epoch, &values);
-                    let stored = Stored::decode(&values);
+                    let mut stored = Stored::decode(&values);
+                    let wanted = stored.tasks.roster(world.process(life).unwrap().coordinator.roster()).to_read();
+                    stored.copies = world.read_modules(life.host, wanted);
                     world.process(life).unwrap().told.committed = values;
                     world.with_coordinator(life, |it, time| it.handle_stored(epoch, Ok(stored), time));
                 };

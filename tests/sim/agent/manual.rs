@@ -1,9 +1,8 @@
 //! A person who uses Terraform on a module, destroys its resources and upgrades it, and the revisions of that module.
 
 use quorate_core::coordinator::{Answer, ChangeError, Request, RunMode, TrialResult};
-use quorate_core::delegation::calls::{Call, Reply};
-use quorate_core::records::{REVISION, REVISION_CONTENT};
-use quorate_core::revision::{Content, Digest, Revision, RevisionId};
+use quorate_core::revision::RevisionId;
+use quorate_core::roster::{Source, TaskRevision};
 use quorate_core::task::manual::{DestroyPlan, ManualResult, ManualRun, Printed, TerraformCommand};
 use quorate_core::task::{Outcome, RunKind, Start};
 
@@ -19,7 +18,7 @@ pub(super) struct Lab {
     is_destroyed: bool,
     /// The upgrade that the person has seen.
     planned: Option<RevisionId>,
-    /// The number of the newest revision that a run or the person was told is stored.
+    /// The number of the newest revision that the person was told is stored.
     revision: u64,
 }
 
@@ -33,8 +32,8 @@ impl World {
         self.later(life, 0, move |world| {
             let request = world.any_lab_request(life);
             let then = |world: &mut Self, result: Result<Answer, ChangeError>| match result {
-                Ok(Answer::Upgrade(report)) if report.plan.is_some() => world.lab.planned = Some(report.to.id()),
-                Ok(Answer::Upgrade(report)) => {
+                Ok(Answer::Deployment(report)) if report.plan.is_some() => world.lab.planned = Some(report.id),
+                Ok(Answer::Deployment(report)) => {
                     world.stats.count("upgrades");
                     world.lab.revision = world.lab.revision.max(report.to.number);
                 }
@@ -52,7 +51,10 @@ impl World {
             1 => ManualRun::PlanDestroy,
             // The id of the plan is the time of the request.
             2..=3 => ManualRun::Destroy { plan: self.now.to_string(), deletes_task: false },
-            4..=7 => return Request::Upgrade { by, task, revision: self.lab.planned.take() },
+            4..=7 if let Some(planned) = self.lab.planned.take() => {
+                return Request::SubmitRevision { by, task, planned };
+            }
+            4..=7 => return Request::PlanRevision { by, task, source: Source::Upgrade },
             n => {
                 (self.lab.enabled_at, self.lab.is_destroyed) = (self.now, false);
                 return Request::SetEnabled { by, task, enabled: true, run: [RunMode::Later, RunMode::Now][n % 2] };
@@ -86,36 +88,13 @@ impl World {
         (Outcome::Success, Some(TrialResult::Manual(result)))
     }
 
-    /// As the runner: stores the first revision or the draft of an upgrade, and ends the attempt.
-    pub(super) fn end_lab(&mut self, life: Life, start: &Start, outcome: Outcome) {
-        let (from, run, is_stored) = (self.me(life), start.run, start.kind != RunKind::Inspect);
-        let leader = self.leader_of(life, run).filter(|leader| self.leader() == Some(*leader));
-        let facts = leader.and_then(|it| self.process(it).unwrap().coordinator.revision_facts(&from, run).ok());
-        let Some((.., facts)) = facts.flatten().filter(|_| outcome == Outcome::Success) else {
-            return self.end(life, run, outcome);
-        };
-        let number = facts.stored.as_ref().map_or(0, |stored| stored.number);
-        if number < self.lab.revision {
-            self.fail("revision", format!("{run} has revision {number}, after {}", self.lab.revision));
+    /// An attempt of the task has its revision.
+    pub(super) fn check_lab_revision(&mut self, start: &Start, revision: &TaskRevision) {
+        if start.kind == RunKind::Apply && revision.number < self.lab.revision {
+            self.fail(
+                "revision",
+                format!("{} has revision {}, after {}", start.run, revision.number, self.lab.revision),
+            );
         }
-        if facts.stored.is_some() && !facts.is_upgrade {
-            return self.end(life, run, outcome);
-        }
-        let draft =
-            Revision { variables: Digest::of(&self.number()), ..Revision::default() }.after(facts.stored.as_deref());
-        let call = Call::KeepRevision {
-            from,
-            run,
-            base: facts.stored.map(|stored| stored.id()),
-            revision: REVISION.put(LAB, &draft).value.unwrap(),
-            content: REVISION_CONTENT.put(LAB, &Content { id: draft.id(), ..Content::default() }).value.unwrap(),
-        };
-        let then = move |world: &mut Self, reply| {
-            if is_stored && reply == Some(Reply::Done) {
-                world.lab.revision = world.lab.revision.max(draft.number);
-            }
-            world.end(life, run, outcome);
-        };
-        self.call_for_run(life, run, call, Box::new(then));
     }
 }

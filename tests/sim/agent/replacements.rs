@@ -59,7 +59,7 @@ impl World {
     }
 
     /// Asks until the lost voter has no vote.
-    fn force_leave(&mut self, host: usize, lost: Instance) {
+    pub(super) fn force_leave(&mut self, host: usize, lost: Instance) {
         if let Some(life) = self.leader() {
             if self.process(life).unwrap().cluster.view().voter_set.iter().all(|voter| voter.instance != lost) {
                 return;

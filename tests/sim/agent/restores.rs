@@ -144,6 +144,7 @@ impl World {
         (self.restores.completed, self.restores.is_paused) = (done, true);
         self.restores.started.clear();
         self.stats.count("restores");
+        self.site.reset(self.now);
         self.checks.forget_past(self.now);
         self.soon(SECOND, move |world| world.cancel_leftovers(life));
     }

@@ -7,11 +7,13 @@ use quorate_core::cluster::settings::Profile;
 use quorate_core::cluster::{DeathNotice, Lease};
 use quorate_core::coordinator::TrialResult;
 use quorate_core::delegation::calls::{Call, ExecutorProcess, Reply, RunEnd};
+use quorate_core::revision::Digest;
 use quorate_core::task::{Fingerprint, Outcome, RunId, Start};
 use quorate_proto::Epoch;
 
 use super::backends::EXTERNAL;
-use super::scenario::{GUARDED, LAB, MODULE, MS, RENAMED, REVIEWED, SECOND};
+use super::files::Pinned;
+use super::scenario::{GUARDED, LAB, MODULE, MS, RENAMED, REVIEWED, SECOND, SITE};
 use super::terraform::Apply;
 use super::world::{Life, World};
 use crate::leadership::clock::Real;
@@ -34,6 +36,8 @@ pub(super) struct Attempt {
     pub(super) start: Start,
     /// It runs under the authority of another leader.
     pub(super) is_delegated: bool,
+    /// The revision of its module.
+    pub(super) pinned: Option<Pinned>,
     cancelled: Option<String>,
     /// What its caller gets.
     found: Option<TrialResult>,
@@ -60,8 +64,9 @@ impl World {
     }
 
     /// As for the real runner, that of a command depends on its machine.
-    fn fingerprint(life: Life, start: &Start) -> Fingerprint {
-        let mut fingerprint = start.inputs.hash(&start.spec);
+    fn fingerprint(life: Life, start: &Start, pinned: Option<&Pinned>) -> Fingerprint {
+        let module = Digest::of(&pinned.map(|pinned| pinned.module().code()));
+        let mut fingerprint = Digest::whole((module, Digest::of(&(start.inputs.hash(&start.spec), &start.spec.work))));
         fingerprint[31] ^= if start.spec.module().is_some() { 0 } else { u8::try_from(life.host).unwrap() };
         fingerprint
     }
@@ -83,10 +88,18 @@ impl World {
 
     /// Takes an attempt. Returns the call that enters it in the journal, unless it is not needed.
     pub(super) fn prepare(&mut self, life: Life, start: Start, is_delegated: bool) -> Option<Call> {
-        let (run, attempt, is_needed) =
-            (start.run, start.attempt, !start.kind.applies() || start.unless != Some(Self::fingerprint(life, &start)));
-        self.process(life)?.attempts.insert(run, Attempt { start, is_delegated, cancelled: None, found: None });
-        if !is_needed {
+        let (run, attempt) = (start.run, start.attempt);
+        self.process(life)?
+            .attempts
+            .insert(run, Attempt { start: start.clone(), is_delegated, pinned: None, cancelled: None, found: None });
+        if start.spec.module().is_some()
+            && let Err(outcome) = self.pin(life, &start)
+        {
+            self.end(life, run, outcome);
+            return None;
+        }
+        let Attempt { start, pinned, .. } = &self.process(life)?.attempts[&run];
+        if start.kind.applies() && start.unless == Some(Self::fingerprint(life, start, pinned.as_ref())) {
             self.stats.count("runs not needed");
             self.end(life, run, Outcome::Unchanged);
             return None;
@@ -96,6 +109,15 @@ impl World {
 
     /// The journal has the attempt.
     pub(super) fn spawn(&mut self, life: Life, run: RunId) {
+        let Attempt { start, pinned, .. } = &self.process(life).unwrap().attempts[&run];
+        match (start.clone(), pinned.clone()) {
+            (start, Some(pinned)) => self.settle_revision(life, start, pinned),
+            (_, None) => self.spawn_settled(life, run),
+        }
+    }
+
+    /// A majority has its revision too.
+    pub(super) fn spawn_settled(&mut self, life: Life, run: RunId) {
         let start = self.process(life).unwrap().attempts[&run].start.clone();
         if self.guards_state(&start) {
             self.spawn_over_current_state(life, &start);
@@ -201,7 +223,7 @@ impl World {
         }
         let is_done = child.apply.as_ref().map_or((now >= child.ends_at).then_some(true), Apply::result);
         // Only a first attempt fails by itself, so that each trigger leads to a success.
-        let may_fail = child.start.attempt == 0 && child.apply.is_none();
+        let may_fail = child.start.attempt == 0 && child.apply.is_none() && child.start.task != SITE;
         match is_done {
             Some(succeeded) => {
                 let succeeded = succeeded && !(may_fail && self.rng.percent(8));
@@ -223,7 +245,7 @@ impl World {
             _ if status != Some(0) => (Outcome::Failure("exit status 1".to_owned()), None),
             REVIEWED => (self.finish_reviewed(&start), None),
             GUARDED => (self.guarded.finish(&start), None),
-            LAB => self.finish_lab(&start),
+            LAB | SITE => self.finish_lab(&start),
             _ => (Outcome::Success, None),
         };
         let is_late = kill_at.is_some() && deadline.is_some();
@@ -250,7 +272,6 @@ impl World {
         };
         self.later(life, 300, move |world| match start.task.as_str() {
             REVIEWED => world.end_reviewed(life, &start, outcome),
-            LAB => world.end_lab(life, &start, outcome),
             _ if world.guards_state(&start) && status != Some(0) => world.secure_state(life, &start, outcome),
             _ => world.end(life, start.run, outcome),
         });
@@ -258,8 +279,10 @@ impl World {
 
     /// Reports the end of an attempt to its leader.
     pub(super) fn end(&mut self, life: Life, run: RunId, outcome: Outcome) {
-        let Attempt { start, is_delegated, found, .. } = self.process(life).unwrap().attempts.remove(&run).unwrap();
-        let (fingerprint, interrupted) = (Some(Self::fingerprint(life, &start)), start.must_be_repeated(&outcome));
+        let Attempt { start, is_delegated, found, pinned, .. } =
+            self.process(life).unwrap().attempts.remove(&run).unwrap();
+        let (fingerprint, interrupted) =
+            (Some(Self::fingerprint(life, &start, pinned.as_ref())), start.must_be_repeated(&outcome));
         let end = RunEnd {
             counts: outcome != Outcome::Unchanged,
             outcome: outcome.into(),

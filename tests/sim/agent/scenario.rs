@@ -37,6 +37,8 @@ pub(super) const MIN_INSTANCES: u16 = 2;
 pub(super) const LAB: &str = "lab";
 /// A task with another definition in each edition of the files.
 pub(super) const EDITED: &str = "report";
+/// A module with a variable, whose files differ between the agents.
+pub(super) const SITE: &str = "site";
 /// The names that clients create and delete.
 pub(super) const OF_API: [&str; 2] = ["t0", "t1"];
 
@@ -162,11 +164,16 @@ impl Scenario {
         faults: &[Fault::LoseMachine, Fault::LoseKey, Fault::KillLeader, Fault::Partition, Fault::Terminate],
         ..Self::DELEGATED
     };
-    pub(super) const BACKENDS: Self = Self { name: "agent-backends", ..Self::MIXED };
-    const RENAMES: Self = Self { name: "agent-renames", ..Self::MIXED };
+    pub(super) const REVISIONS: Self = Self { name: "agent-revisions", ..Self::MIXED };
+    const REVISIONS_DELEGATED: Self = Self { name: "agent-revisions-delegated", ..Self::DELEGATED };
+    const REVISIONS_REPLACED: Self = Self { name: "agent-revisions-replaced", ..Self::REPLACEMENTS };
+    /// It has only [`SITE`], and `stories` says what happens.
+    pub(super) const STORIES: Self = Self { name: "agent-revisions-stories", faults: &[], ..Self::MIXED };
+    pub(super) const RENAMES: Self = Self { name: "agent-renames", ..Self::MIXED };
     const UNSAVED: Self = Self { name: "agent-unsaved", ..Self::MIXED };
     const UNSAVED_DELEGATED: Self = Self { name: "agent-unsaved-delegated", ..Self::DELEGATED };
-    pub(super) const ALL: [Self; 30] = [
+    pub(super) const BACKENDS: Self = Self { name: "agent-backends", ..Self::MIXED };
+    pub(super) const ALL: &[Self] = &[
         Self::BACKENDS,
         Self::ONE_FAULT_SINGLE,
         Self::EDITIONS,
@@ -188,6 +195,9 @@ impl Scenario {
         Self::OPERATED,
         Self::OPERATED_DELEGATED,
         Self::RENAMES,
+        Self::REVISIONS,
+        Self::REVISIONS_DELEGATED,
+        Self::REVISIONS_REPLACED,
         Self::OUTAGES,
         Self::MIXED,
         Self::DELEGATED,
@@ -211,6 +221,11 @@ impl Scenario {
     /// Whether it has [`EDITED`].
     pub(super) fn has_editions(&self) -> bool {
         self.faults.contains(&Fault::Edit)
+    }
+
+    /// Whether it has [`SITE`].
+    pub(super) fn has_site(&self) -> bool {
+        self.name.starts_with(Self::REVISIONS.name)
     }
 
     pub(super) fn renames(&self) -> bool {
@@ -242,7 +257,9 @@ impl Scenario {
                 "destructions",
             ]
         } else if self.has_editions() {
-            &["timeouts", "outdated files"]
+            &["timeouts"]
+        } else if self.has_site() {
+            &["deployments", "revisions of files", "invalid modules"]
         } else if self.faults.contains(&Fault::LoseMachine) {
             &["machines lost", "leaders without the key"]
         } else if self.name == Self::BACKENDS.name {
@@ -319,13 +336,17 @@ pub(super) fn command(name: &str, condition: Condition) -> TaskSpec {
 }
 
 pub(super) fn module(name: &str, condition: Condition) -> TaskSpec {
-    let (module, version) = ("./module".to_owned(), String::new());
+    let (module, version) = ("/module".to_owned(), String::new());
     let work = Work::Terraform(TerraformWork { module, version, providers: Vec::new(), variables: BTreeMap::new() });
     TaskSpec { work, ..command(name, condition) }
 }
 
 /// The tasks of the configuration files. Reloads add and remove the last one.
 pub(super) fn files(scenario: &Scenario, module_name: &str, host: &Host) -> Vec<TaskSpec> {
+    let site = (scenario.has_site() && host.site.edition > 0).then(|| super::revisions::task(host.site.edition));
+    if scenario.name == Scenario::STORIES.name {
+        return site.into_iter().collect();
+    }
     let has_extra = host.has_extra_task;
     let mut files = vec![
         module(module_name, on_consul()),
@@ -341,6 +362,7 @@ pub(super) fn files(scenario: &Scenario, module_name: &str, host: &Host) -> Vec<
     }
     files.extend(scenario.has_editions().then(|| editions::task(host.edition)));
     files.extend((scenario.name == Scenario::BACKENDS.name).then(|| module(EXTERNAL, on_consul())));
+    files.extend(site);
     files.extend(has_extra.then(|| command("extra", on_consul())));
     files.iter_mut().for_each(scenario.weaken);
     files

@@ -19,6 +19,7 @@ use super::outages::Outages;
 use super::pause::Operator;
 use super::restores::Restores;
 use super::reviews::Reviews;
+use super::revisions::{Site, SiteFiles};
 use super::runs::{Child, Guardian};
 use super::scenario::{CALM_FROM, MODULE, MS, SECOND, Scenario};
 use super::successes::Success;
@@ -76,6 +77,7 @@ pub(super) struct World {
     pub(super) reviews: Reviews,
     pub(super) guarded: Guarded,
     pub(super) lab: Lab,
+    pub(super) site: Site,
     pub(super) unsaved: Unsaved,
     /// The name of the module in the files.
     pub(super) module: &'static str,
@@ -99,7 +101,7 @@ pub(super) fn run(scenario: &Scenario, rules: Rules, seed: u64, tracing: bool) -
 }
 
 impl World {
-    fn new(scenario: Scenario, rules: Rules, seed: u64, tracing: bool) -> Self {
+    pub(super) fn new(scenario: Scenario, rules: Rules, seed: u64, tracing: bool) -> Self {
         let mut rng = Rng::new(seed);
         Self {
             hosts: (0..scenario.agents).map(|host| Host::new(host, &mut rng)).collect(),
@@ -126,6 +128,7 @@ impl World {
             reviews: Reviews::default(),
             guarded: Guarded::default(),
             lab: Lab::default(),
+            site: Site::default(),
             unsaved: Unsaved::default(),
             module: MODULE,
             checks: Checks::default(),
@@ -153,6 +156,13 @@ impl World {
             for operator in [Self::review, Self::change_services, Self::operate_guarded, Self::operate_lab] {
                 self.after(SECOND, operator);
             }
+        }
+        if self.scenario.has_site() {
+            for host in 0..self.hosts.len() {
+                let files = SiteFiles::of(if self.rng.percent(80) { 1 } else { 2 });
+                self.give_files(host, files);
+            }
+            self.after(SECOND, Self::operate_site);
         }
         if self.scenario.renames() {
             self.soon(CALM_FROM, Self::rename);
@@ -240,7 +250,7 @@ impl World {
     }
 
     pub(super) fn is_calm(&self) -> bool {
-        self.now >= CALM_FROM
+        self.now >= CALM_FROM || self.scenario.name == Scenario::STORIES.name
     }
 
     pub(super) fn fail(&mut self, invariant: &'static str, text: String) {

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
+use crate::agent::driver::files::stored_tasks;
 use crate::peer::replica::Replica;
-use crate::records::TASK;
 use crate::report::health::{Dependency, Finding, Findings};
 use crate::roster::Roster;
 use crate::run::runner::Runner;
@@ -66,10 +66,10 @@ impl NeedsFinder {
         let mut known = None;
         while rosters.changed().await.is_ok() {
             let Some(mut roster) = rosters.borrow_and_update().clone() else { continue };
-            if let Ok(values) = self.replica.values(&[TASK.register]).await {
-                roster.set_records(TASK.all(&values));
+            if let Ok(stored) = stored_tasks(&self.replica).await {
+                roster = stored.roster(&roster);
             }
-            let tasks = roster.tasks();
+            let tasks = roster.expected_tasks();
             if known.as_ref() == Some(&tasks) {
                 continue;
             }

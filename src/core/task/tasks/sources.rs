@@ -45,7 +45,8 @@ impl Sources {
         if slot.definition.takes_members() && self.members.is_none() {
             return Some(ObstacleKind::NoInputs.by_itself("the task waits for the first view of the members"));
         }
-        let query = slot.inputs.queries.iter().find(|query| !self.data.contains_key(query))?;
+        let queries = slot.next_queries();
+        let query = queries.iter().find(|query| !self.data.contains_key(query))?;
         let why = self.faults.get(query).map(|why| format!(": {why}")).unwrap_or_default();
         Some(
             ObstacleKind::NoInputs
@@ -64,7 +65,8 @@ impl Sources {
 
     /// Why an answer that a task lacks may never come.
     pub(super) fn fault(&self, slot: &Slot) -> Option<String> {
-        let mut missing = slot.inputs.queries.iter().filter(|query| !self.data.contains_key(query));
+        let queries = slot.next_queries();
+        let mut missing = queries.iter().filter(|query| !self.data.contains_key(query));
         missing.find_map(|query| {
             Some(format!("unable to retrieve data from {}: {query}: {}", query.source(), self.faults.get(query)?))
         })

@@ -9,6 +9,7 @@ const TABLE: &str = "
                     apply  first  drift  inspect  prepare  terraform  destroy  request  force
     disabled        x      .      x      .        .        .          .        x        x
     unreadable      x      x      x      x        x        x          x        x        x
+    revision-unusable x    x      x      .        .        .          x        x        x
     held            x      x      x      .        .        .          x        x        x
     cluster-version x      .      x      .        .        .          .        x        x
     paused          x      x      x      .        .        .          x        x        .

@@ -1,0 +1,217 @@
+//! Tasks below cluster version 7. The cluster has the module and the variables of a task, and a hash of what it watches.
+//! The rest of a task of the files is what the leader's files say.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use quorate_proto::message::Entry;
+use serde::{Deserialize, Serialize};
+
+use crate::records::{Owner, REVISION_CONTENT, Record, Register, TASK, Undecodable, Values};
+use crate::revision::{Digest, Layer, Revision, RevisionId};
+use crate::roster::{
+    self, Differs, Files, Offers, Origin, OwnFiles, Secrets, Task, TaskId, TaskRevision, plain_variables,
+};
+use crate::task::spec::{Condition, TerraformWork, Work};
+use crate::task::{TaskName, TaskSpec};
+
+/// The module, providers and variables that the runs of a task use. Their content has the name of the task as its key.
+const MODULE: Record<Revision> = Record::json("revision/", 6).owned_by(Owner::Task);
+/// The present and the earlier conditions and module inputs of a task of the files.
+const WATCHED: Record<Watched> = Record::json("watched/", 6).owned_by(Owner::Task);
+pub(in crate::records) const REGISTERS: &[Register] = &[MODULE.register, WATCHED.register];
+
+/// Hashes of the condition and the module inputs of a task.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct Watched {
+    current: RevisionId,
+    /// The data directory of the leader that brought them.
+    instance: String,
+    /// Earlier ones, oldest first.
+    replaced: Vec<RevisionId>,
+}
+
+fn watched_by(spec: &TaskSpec) -> RevisionId {
+    let condition = Some(&spec.condition).filter(|it| !matches!(it, Condition::Schedule { .. }));
+    Digest::of(&(condition, &spec.inputs)).short()
+}
+
+/// The registers of one task in this form.
+#[derive(Debug, Clone, Default)]
+pub struct PartialTask {
+    pub(in crate::records) record: Option<roster::Record>,
+    module: Option<Revision>,
+    watched: Option<Watched>,
+    /// Those in the content of the module, if it was read.
+    variables: Option<BTreeMap<String, String>>,
+}
+
+impl PartialTask {
+    /// A task whose module is not stored.
+    pub(in crate::records) fn new(record: &roster::Record) -> Self {
+        let (id, offers, secrets) = (TaskId::default(), Offers::default(), Secrets::default());
+        Self { record: Some(roster::Record { id, current: 0, offers, secrets, ..record.clone() }), ..Self::default() }
+    }
+
+    /// The tasks with these records.
+    pub(in crate::records) fn read(
+        records: &BTreeMap<TaskName, roster::Record>,
+        values: &Values,
+        undecodable: &mut Undecodable,
+    ) -> BTreeMap<TaskName, Self> {
+        let (mut modules, mut watched) =
+            (MODULE.decode_all(values, undecodable), WATCHED.decode_all(values, undecodable));
+        let task = |(name, record): (&TaskName, _)| {
+            (name.clone(), Self { module: modules.remove(name), watched: watched.remove(name), ..Self::new(record) })
+        };
+        records.iter().map(task).collect()
+    }
+
+    /// The same task for an agent that runs its own files.
+    pub(in crate::records) fn forget_module(&mut self) {
+        (self.module, self.watched) = (None, None);
+    }
+
+    fn spec<'a>(&'a self, name: &str, own: &'a OwnFiles) -> Option<&'a TaskSpec> {
+        match &self.record.as_ref().filter(|record| !record.deleted)?.origin {
+            Origin::Files { .. } => own.spec(name),
+            Origin::Api { spec, .. } => Some(spec),
+        }
+    }
+
+    /// Whether the task runs with variables that only the content of its module has.
+    pub fn lacks_variables(&self, name: &str, own: &OwnFiles) -> bool {
+        let both = self.module.as_ref().zip(self.spec(name, own).filter(|spec| spec.module().is_some()));
+        self.variables.is_none()
+            && both.is_some_and(|(module, spec)| module.variables != Digest::of(&plain_variables(spec)))
+    }
+
+    /// Takes the variables from the value of that content.
+    pub fn set_content(&mut self, value: &[u8]) {
+        self.variables = REVISION_CONTENT.decode(value).map(|content| content.variables);
+    }
+
+    /// The task as it last ran, as far as the registers and this agent's files tell.
+    pub(in crate::records) fn complete(&self, name: &TaskName, own: &OwnFiles) -> Task {
+        let mut record = self.record.clone().unwrap_or_default();
+        let revision = |spec: &TaskSpec| {
+            let plain = TaskRevision {
+                by: "an earlier release".to_owned(),
+                ..TaskRevision::new(spec, &own.machine().providers)
+            };
+            let Some(module) = self.module.as_ref().filter(|_| spec.module().is_some()) else { return plain };
+            TaskRevision {
+                number: module.number.max(1),
+                at: module.origin.at,
+                cause: module.origin.cause,
+                module: Some(module.clone().into()),
+                layers: vec![Layer { key: name.to_string(), ..Layer::default() }],
+                ..plain.with_source_of(module, self.variables.as_ref())
+            }
+        };
+        let hidden = Some(own.digest(name).unwrap_or_default());
+        let (counted, revision) = match self.spec(name, own) {
+            None if record.deleted => (Files { definition: hidden, ..Files::default() }, None),
+            // Only the files of another agent have the task. Its pins wait for them.
+            None => {
+                let (module, version, variables) = (String::new(), String::new(), BTreeMap::new());
+                let work = Work::Terraform(TerraformWork { module, version, providers: Vec::new(), variables });
+                (Files::default(), self.module.is_some().then(|| revision(&TaskSpec::new(name, work))))
+            }
+            Some(spec) => {
+                let revision = revision(spec);
+                let mut counted = revision.files();
+                record.current = revision.number;
+                if let Origin::Api { shadow, .. } = &record.origin {
+                    (counted.definition, record.secrets) = (shadow.as_ref().and(hidden), Secrets::split(spec).1);
+                } else {
+                    record.follow_files(spec);
+                }
+                (counted, Some(revision))
+            }
+        };
+        record.offers = Offers::new(counted.clone(), counted);
+        Task { record, revisions: revision.into_iter().map(Arc::new).collect() }
+    }
+
+    /// Whether [`Self::complete`] may join a condition and a module that nobody wrote together. `instance`: this agent's.
+    pub fn is_doubtful(&self, name: &str, own: &OwnFiles, instance: &str) -> bool {
+        let spec = self.spec(name, own).filter(|spec| spec.module().is_some());
+        let Some((spec, watched)) = spec.zip(self.watched.as_ref()) else { return false };
+        let source = own.machine().providers.definition(spec).map(|definition| definition.digest());
+        let is_other = |it: &Revision| {
+            (Some(it.definition.digest()), it.variables) != (source, Digest::of(&plain_variables(spec)))
+        };
+        let is_replaced = watched.replaced.contains(&watched_by(spec)) && watched.instance != instance;
+        watched.current != watched_by(spec) && (is_replaced || self.module.as_ref().is_some_and(is_other))
+    }
+
+    /// Whether this agent has a module or variables that a later revision has replaced.
+    pub fn is_outdated(&self, name: &str, own: &OwnFiles, files: &Files) -> bool {
+        let Some((module, spec)) = self.module.as_ref().zip(self.spec(name, own)) else { return false };
+        let source = own.machine().providers.definition(spec).map(|definition| definition.digest());
+        let mut parts = files.parts.values().copied().chain(source).chain([Digest::of(&plain_variables(spec))]);
+        parts.any(|part| module.replaced.contains(&part.short()))
+    }
+
+    /// How this agent's definition of the task differs from that in the leader's files.
+    pub(in crate::records) fn differs(&self, own: Option<&TaskSpec>) -> Option<Differs> {
+        match (&self.record.as_ref()?.origin, own) {
+            (Origin::Files { hash, .. } | Origin::Api { shadow: Some(hash), .. }, Some(own))
+                if roster::is_hash_of(hash, own) =>
+            {
+                None
+            }
+            (_, Some(_)) => Some(Differs::Changed),
+            (Origin::Files { .. }, None) => Some(Differs::MissingHere),
+            (Origin::Api { .. }, None) => None,
+        }
+    }
+
+    /// The writes that store a task in this form, which has no candidate and no history. `instance`: the leader's, if
+    /// what the task watches is to be noted.
+    pub fn write(&mut self, name: &TaskName, task: &mut Task, instance: Option<&str>) -> Vec<Entry> {
+        let is_gone = task.record.deleted && task.record.offers.counted().definition.is_none();
+        let (record, mut entries) = (Self::new(&task.record).record.filter(|_| !is_gone), Vec::new());
+        if self.record != record {
+            entries.push(record.as_ref().map_or_else(|| TASK.delete(name), |record| TASK.put(name, record)));
+            self.record = record;
+        }
+        if task.record.deleted {
+            self.watched = None;
+            entries.extend(self.module.take().map(|_| REVISION_CONTENT.delete(name)));
+            task.revisions.iter_mut().map(Arc::make_mut).for_each(|last| last.layers.clear());
+        }
+        let Some(current) = task.current().cloned() else { return entries };
+        task.revisions.retain(|revision| revision.number >= current.number);
+        if let (Some(module), [Layer { unstored: Some(content), is_local: false, .. }]) =
+            (&current.module, &current.layers[..])
+            && self.module.as_ref() != Some(module)
+        {
+            let content = current.content([(**content).clone()]);
+            entries.extend([MODULE.put(name, module), REVISION_CONTENT.put(name, &content)]);
+            self.module = Some(Revision::clone(module));
+        }
+        let now = watched_by(&current.spec);
+        if let Some(instance) = instance.filter(|_| task.is_of_files() && current.spec.module().is_some())
+            && self.watched.as_ref().is_none_or(|known| known.current != now)
+        {
+            let earlier = self.watched.iter().flat_map(|known| known.replaced.iter().chain([&known.current]));
+            let replaced = earlier.copied().filter(|hash| *hash != now).collect();
+            let watched = self.watched.insert(Watched { current: now, instance: instance.to_owned(), replaced });
+            entries.push(WATCHED.put(name, watched));
+        }
+        entries
+    }
+
+    /// The deletions of what the task does not need any more when it is stored whole.
+    pub fn delete(self, name: &TaskName, task: &Task) -> Vec<Entry> {
+        let is_used = task.revisions.iter().flat_map(|it| &it.layers).any(|layer| *name == layer.key);
+        let content = self.module.as_ref().filter(|_| !is_used).map(|_| REVISION_CONTENT.delete(name));
+        let record = self.record.map(|_| TASK.delete(name));
+        [record, content, self.module.map(|_| MODULE.delete(name)), self.watched.map(|_| WATCHED.delete(name))]
+            .into_iter()
+            .flatten()
+            .collect()
+    }
+}

@@ -1,0 +1,123 @@
+//! The registers that define the tasks: one record for each task, and one for each of its revisions and layers.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use quorate_proto::message::Entry;
+
+use super::legacy;
+pub use super::legacy::tasks::PartialTask;
+use super::{REPORTERS, REVISION_CONTENT, Register, TASK, TASK_REVISION, Undecodable, Values, joined};
+use crate::revision::Digest;
+use crate::roster::{Differs, Offers, Record, Reporters, Roster, Task, TaskRevision, TasksByName};
+use crate::task::TaskName;
+
+/// What [`StoredTasks::read`] needs.
+pub const REGISTERS: &[Register] =
+    &joined::<5>(&[TASK.register, TASK_REVISION.register, REPORTERS.register], legacy::tasks::REGISTERS);
+
+/// The tasks in the registers.
+#[derive(Debug, Default)]
+pub struct StoredTasks {
+    whole: TasksByName,
+    /// Those from before cluster version 7, which an agent completes with its own files.
+    pub partial: BTreeMap<TaskName, PartialTask>,
+    /// The agents whose files the records describe.
+    pub reporters: Reporters,
+}
+
+impl StoredTasks {
+    /// Decodes the values of [`REGISTERS`].
+    pub fn read(values: &Values, undecodable: &mut Undecodable) -> Self {
+        let mut revisions = BTreeMap::<&str, Vec<_>>::new();
+        for (key, revision) in TASK_REVISION.each(values) {
+            revisions.entry(key.rsplit_once('/').map_or(key, |(task, _)| task)).or_default().push((key, revision));
+        }
+        let (mut whole, mut partial) = (TasksByName::new(), BTreeMap::new());
+        for (name, record) in TASK.decode_all(values, undecodable) {
+            let mut task = Task { record, revisions: Vec::new() };
+            for (key, revision) in revisions.remove(prefix(&name, &task.record).as_str()).unwrap_or_default() {
+                match revision {
+                    Some(revision) => task.revisions.push(revision.into()),
+                    None => drop(undecodable.insert(name.clone(), TASK_REVISION.register.key(key))),
+                }
+            }
+            task.revisions.sort_by_key(|revision| revision.number);
+            if !task.revisions.is_empty() || task.record.deleted && task.record.offers != Offers::default() {
+                whole.insert(name, task.into());
+            } else {
+                partial.insert(name, task.record);
+            }
+        }
+        let partial = PartialTask::read(&partial, values, undecodable);
+        Self { whole, partial, reporters: REPORTERS.get(values, "").unwrap_or_default() }
+    }
+
+    /// Leaves out the revisions, for an agent whose own files are the revision.
+    pub fn forget_revisions(&mut self) {
+        let matters = |task: &Task| !task.record.deleted || task.record.offers.counted().definition.is_some();
+        let whole = std::mem::take(&mut self.whole).into_iter().filter(|(_, task)| matters(task));
+        self.partial.extend(whole.map(|(name, task)| (name, PartialTask::new(&task.record))));
+        self.partial.values_mut().for_each(PartialTask::forget_module);
+        self.reporters = Reporters::default();
+    }
+
+    /// [`Record::due_since`] of each task.
+    pub fn due_since(&self) -> impl Iterator<Item = (TaskName, Option<i64>)> {
+        let partial = self.partial.iter().filter_map(|(name, task)| Some((name, task.record.as_ref()?)));
+        let whole = self.whole.iter().map(|(name, task)| (name, &task.record));
+        whole.chain(partial).map(|(name, record)| (name.clone(), record.due_since()))
+    }
+
+    /// The roster of an agent with these tasks.
+    pub fn roster(&self, of: &Roster) -> Roster {
+        let completed = self.partial.iter().map(|(name, it)| (name.clone(), Arc::new(it.complete(name, of.own()))));
+        of.with_tasks(completed.chain(self.whole.clone()).collect())
+    }
+
+    /// [`Roster::differences`] of a follower's [`Self::roster`].
+    pub fn differences(&self, roster: &Roster) -> BTreeMap<TaskName, Differs> {
+        let whole = roster.differences().into_iter().filter(|(name, _)| !self.partial.contains_key(name));
+        let partial =
+            self.partial.iter().filter_map(|(name, it)| Some((name.clone(), it.differs(roster.own().spec(name))?)));
+        whole.chain(partial).collect()
+    }
+}
+
+/// Revisions and layers belong to the identity of a task, not to its name.
+fn prefix(name: &str, record: &Record) -> String {
+    format!("{name}/{}", record.id)
+}
+
+fn revisions<'a>(name: &str, task: &'a Task) -> BTreeMap<String, &'a Arc<TaskRevision>> {
+    task.revisions.iter().map(|it| (format!("{}/{}", prefix(name, &task.record), it.number), it)).collect()
+}
+
+fn layers(task: &Task) -> impl Iterator<Item = &String> {
+    task.revisions.iter().flat_map(|it| &it.layers).map(|layer| &layer.key)
+}
+
+/// The writes that take the registers from `before` to `task`, whose new layers get their keys. `all`: the other tasks,
+/// which may have got its pins.
+pub fn write(name: &TaskName, before: &Task, task: &mut Task, all: &TasksByName) -> Vec<Entry> {
+    let (mut entries, prefix) = (Vec::new(), prefix(name, &task.record));
+    let mut stored: BTreeSet<String> = layers(before).cloned().collect();
+    let new = task.revisions.iter_mut().filter(|it| it.layers.iter().any(|layer| layer.unstored.is_some()));
+    for layer in new.flat_map(|revision| &mut Arc::make_mut(revision).layers) {
+        let Some(bytes) = layer.unstored.take().and_then(|content| REVISION_CONTENT.put("", &content).value) else {
+            continue;
+        };
+        layer.key = format!("{prefix}/{}", String::from(Digest::halves(*blake3::hash(&bytes).as_bytes()).0));
+        if stored.insert(layer.key.clone()) {
+            entries.push(Entry::new(REVISION_CONTENT.register.key(&layer.key), Some(bytes)));
+        }
+    }
+    let others = || all.iter().filter(|(other, _)| *other != name).flat_map(|(_, other)| layers(other));
+    let unused = stored.iter().filter(|key| !layers(task).chain(others()).any(|used| used == *key));
+    entries.extend(unused.map(|key| REVISION_CONTENT.delete(key)));
+    let (was, is) = (revisions(name, before), revisions(name, task));
+    entries.extend(was.keys().filter(|key| !is.contains_key(*key)).map(|key| TASK_REVISION.delete(key)));
+    entries.extend(is.iter().filter(|(key, it)| was.get(*key) != Some(it)).map(|(key, it)| TASK_REVISION.put(key, it)));
+    entries.push(if task.is_empty() { TASK.delete(name) } else { TASK.put(name, &task.record) });
+    entries
+}

@@ -1,0 +1,69 @@
+//! The bytes of a module, in layers. A validated revision has one. A draft adds the edited files to those of its base, so
+//! that the leader stores it without reading the base.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::{Content, Revision};
+use crate::ids::TaskName;
+
+/// See the module.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Layer {
+    /// The name of its register. Empty until it is stored.
+    pub key: String,
+    /// Its content, until it is stored.
+    #[serde(skip)]
+    pub unstored: Option<Arc<Content>>,
+    /// It has only the local packages of a draft.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_local: bool,
+    /// It has the pins of the task of this name, whose state was moved.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub moved_from: Option<TaskName>,
+}
+
+impl Layer {
+    /// A layer that is not stored yet. It has no variables, so revisions that differ only in those share it.
+    pub fn new(content: Content) -> Self {
+        let Content { manifest, lock, packages, .. } = content;
+        Self { unstored: Some(Arc::new(Content { manifest, lock, packages, ..Content::default() })), ..Self::default() }
+    }
+
+    /// The content of a task's module. Later layers replace what earlier ones have.
+    pub fn stack<'a>(layers: impl Iterator<Item = (&'a Self, Content)>, task: &str, module: &Revision) -> Content {
+        let mut all = Content::default();
+        for (layer, mut content) in layers {
+            if let Some(former) = &layer.moved_from {
+                let renamed =
+                    content.packages.into_iter().map(|(key, it)| (key.replacen(former.as_str(), task, 1), it));
+                content.packages = renamed.filter(|(key, _)| module.is_fetched(key, task)).collect();
+                content.manifest = content.manifest.and_then(|manifest| rename_modules(&manifest, former, task));
+            }
+            all.packages.extend(content.packages);
+            all.lock = content.lock.or(all.lock);
+            // With a lock file of its own, a revision takes nothing from the task's directory.
+            all.manifest = content.manifest.or(all.manifest).or(all.lock.as_ref().map(|_| Vec::new()));
+        }
+        all.packages.retain(|key, _| module.packages.get(key).is_some_and(|package| package.is_stored));
+        all
+    }
+}
+
+/// In Terraform's list of the installed modules, each key and each directory begins with the name of the task.
+fn rename_modules(manifest: &[u8], former: &str, task: &str) -> Option<Vec<u8>> {
+    let mut manifest: Value = serde_json::from_slice(manifest).ok()?;
+    for module in manifest.get_mut("Modules")?.as_array_mut()? {
+        for (field, prefix) in [("Key", ""), ("Dir", ".terraform/modules/")] {
+            if let Some(Value::String(text)) = module.get_mut(field)
+                && let Some(rest) = text.strip_prefix(&format!("{prefix}{former}"))
+            {
+                *text = format!("{prefix}{task}{rest}");
+            }
+        }
+    }
+    serde_json::to_vec(&manifest).ok()
+}

@@ -1,0 +1,205 @@
+//! Decides when the files of an agent count for one task. They count by changing, never by differing.
+//!
+//! 1. When an agent that was up to date gets other files, it *offers* them.
+//! 2. The leader's offer counts at once, unless its files still hold something that newer files have replaced.
+//! 3. Another offer counts when all agents that can lead have these files. Those that were already down are not waited for.
+//! 4. Each new revision ends all offers.
+//!
+//! An agent is *up to date* if it has the files that last counted, or those that all agents last agreed on.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::extensible::{UnknownFields, is_default};
+use crate::revision::Digest;
+
+/// The hashes of what one agent has for one task. The default: its configuration does not have the task.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Files {
+    /// The task's block and its variable files, without paths and secrets.
+    #[serde(skip_serializing_if = "is_default")]
+    pub definition: Option<Digest>,
+    /// What the task may share with others: each local package that the agent can read, and the settings of its providers.
+    #[serde(skip_serializing_if = "is_default")]
+    pub parts: BTreeMap<String, Digest>,
+}
+
+/// The agents that can lead, by name.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Agents {
+    /// The one that leads.
+    pub leader: String,
+    /// All of them.
+    pub all: BTreeSet<String>,
+    /// Those that are down or stopped.
+    pub down: BTreeSet<String>,
+}
+
+/// What an agent was when it got its files.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Standing {
+    /// It leads, or it led when it was stopped.
+    Leader,
+    /// It follows.
+    Follower,
+    /// It reports for the first time. Its files may come from an old image.
+    NewMachine,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct Offer {
+    by: Standing,
+    /// The agents that were down already.
+    #[serde(default, skip_serializing_if = "is_default")]
+    down: BTreeSet<String>,
+}
+
+/// See the module.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Offers {
+    counted: Files,
+    agreed: Files,
+    /// The files of the agents that have others than the agreed ones.
+    #[serde(skip_serializing_if = "is_default")]
+    differing: BTreeMap<String, Files>,
+    #[serde(skip_serializing_if = "is_default")]
+    open: BTreeMap<String, Offer>,
+    #[serde(flatten)]
+    unknown: UnknownFields,
+}
+
+impl Offers {
+    /// These files have counted, and each agent is taken to have the `agreed` ones.
+    pub(crate) fn new(counted: Files, agreed: Files) -> Self {
+        Self { counted, agreed, ..Self::default() }
+    }
+
+    /// The files that last counted.
+    pub fn counted(&self) -> &Files {
+        &self.counted
+    }
+
+    /// The files that an agent has last reported.
+    pub(super) fn files_of(&self, agent: &str) -> &Files {
+        self.differing.get(agent).unwrap_or(&self.agreed)
+    }
+
+    /// Whether these files are those that last counted.
+    pub fn is_counted(&self, files: &Files) -> bool {
+        self.are_equal(files, &self.counted)
+    }
+
+    /// Whether no report and no change of the members can make anything count.
+    pub fn is_settled(&self) -> bool {
+        self.differing.is_empty() && self.open.is_empty()
+    }
+
+    /// A part that an agent lacks is no change: it stands for the part that last counted.
+    fn are_equal(&self, one: &Files, other: &Files) -> bool {
+        let part = |files: &Files, key: &str| files.parts.get(key).or(self.counted.parts.get(key)).copied();
+        let is_equal = |key: &String| part(one, key).zip(part(other, key)).is_none_or(|(one, other)| one == other);
+        one.definition == other.definition && one.parts.keys().chain(other.parts.keys()).all(is_equal)
+    }
+
+    /// An agent has these files now. `has_caught_up`: it was behind, and has changed everything in which it was.
+    pub(super) fn note(&mut self, agent: &str, files: Files, standing: Standing, has_caught_up: bool, agents: &Agents) {
+        if standing == Standing::NewMachine {
+            self.differing.remove(agent);
+            self.open.remove(agent);
+        }
+        let before = self.files_of(agent);
+        // Module files that appear on a machine may be of any age.
+        let is_edit = |(key, part): (&String, &Digest)| {
+            before.parts.contains_key(key) || self.counted.parts.get(key).is_none_or(|counted| counted == part)
+        };
+        let was_current = has_caught_up || self.is_counted(before) && files.parts.iter().all(is_edit);
+        let was_up_to_date = self.is_counted(before) || self.are_equal(before, &self.agreed);
+        if self.is_counted(&files) {
+            self.open.remove(agent);
+        } else if !self.are_equal(&files, before) && (was_current || was_up_to_date || self.open.contains_key(agent)) {
+            let by = if standing == Standing::Leader && !was_current { Standing::Follower } else { standing };
+            let down = if by == Standing::NewMachine { BTreeSet::new() } else { agents.down.clone() };
+            self.open.insert(agent.to_owned(), Offer { by, down });
+        }
+        self.set_files(agent, files);
+    }
+
+    fn set_files(&mut self, agent: &str, files: Files) {
+        if files == self.agreed {
+            self.differing.remove(agent);
+        } else {
+            self.differing.insert(agent.to_owned(), files);
+        }
+    }
+
+    /// The agents for which an offer waits. The leader makes the revision, so it needs the files in any case.
+    fn lacking<'a>(&'a self, agent: &'a str, offer: &'a Offer, agents: &'a Agents) -> impl Iterator<Item = &'a String> {
+        let is_asked = move |other: &&String| match offer.by {
+            Standing::Leader => **other == agents.leader,
+            Standing::Follower | Standing::NewMachine => !(offer.down.contains(*other) && agents.down.contains(*other)),
+        };
+        agents.all.iter().filter(is_asked).filter(|other| !self.are_equal(self.files_of(other), self.files_of(agent)))
+    }
+
+    /// Whether the files of the leader count now.
+    pub(super) fn is_due(&self, agents: &Agents) -> bool {
+        let mut open = self.open.iter().filter(|(agent, _)| agents.all.contains(*agent));
+        open.any(|(agent, offer)| self.lacking(agent, offer, agents).next().is_none())
+    }
+
+    /// An agent whose changed files wait, and the agents that lack them.
+    pub fn waiting(&self, agents: &Agents) -> Option<(&str, Vec<String>)> {
+        let changed = self.open.iter().filter(|(_, offer)| offer.by != Standing::NewMachine);
+        let (agent, offer) = changed.max_by_key(|(agent, _)| **agent == agents.leader)?;
+        let lacking: Vec<String> = self.lacking(agent, offer, agents).cloned().collect();
+        (!lacking.is_empty()).then_some((agent, lacking))
+    }
+
+    /// These files have counted.
+    pub(super) fn count(&mut self, files: Files) {
+        self.counted = files;
+        self.end();
+    }
+
+    /// The task has a new revision.
+    pub(super) fn end(&mut self) {
+        self.open.clear();
+    }
+
+    /// Forgets the agents that are gone, and notes the files on which all live agents agree.
+    pub(super) fn settle(&mut self, agents: &Agents) {
+        self.differing.retain(|agent, _| agents.all.contains(agent));
+        self.open.retain(|agent, _| agents.all.contains(agent));
+        let files = self.files_of(&agents.leader).clone();
+        let mut live = agents.all.difference(&agents.down);
+        if files != self.agreed && self.open.is_empty() && live.all(|it| self.are_equal(self.files_of(it), &files)) {
+            let each: Vec<_> = agents.all.iter().map(|agent| (agent, self.files_of(agent).clone())).collect();
+            self.agreed = files;
+            for (agent, files) in each {
+                self.set_files(agent, files);
+            }
+        }
+    }
+
+    /// A run has found that the files which last counted have these parts too, such as a nested module.
+    pub(super) fn add_parts(&mut self, parts: BTreeMap<String, Digest>) {
+        let before = self.counted.clone();
+        self.counted.parts = parts.into_iter().chain(before.parts.clone()).collect();
+        for files in self.differing.values_mut().chain([&mut self.agreed]).filter(|files| **files == before) {
+            files.clone_from(&self.counted);
+        }
+    }
+
+    /// A request has given the task these parts, or has deleted it. What agents had for its former parts says nothing.
+    pub(super) fn reset_parts(&mut self, parts: &BTreeMap<String, Digest>) {
+        for files in self.differing.values_mut().chain([&mut self.agreed, &mut self.counted]) {
+            files.parts.clone_from(parts);
+        }
+        self.differing.retain(|_, files| *files != self.agreed);
+        self.end();
+    }
+}

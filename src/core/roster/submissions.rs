@@ -1,0 +1,374 @@
+//! What people and runs do to the roster: they submit, validate and reject revisions, and switch and delete tasks.
+
+use std::sync::Arc;
+
+use quorate_proto::message::VALUE_MAX;
+
+use super::{
+    Changed, Files, Leader, ModuleCopy, Offers, Origin, Record, Rejection, Roster, RosterError, Secrets, Standing,
+    Task, TaskId, TaskRevision, ToRead, hash,
+};
+use crate::revision::{Cause, Content, Digest, Packed, Revision, RevisionId};
+use crate::rules::Rule;
+use crate::task::{TaskName, TaskSpec};
+
+/// The most bytes of a stored revision. The rest of a register is for what its first run adds.
+const REVISION_SIZE_MAX: usize = VALUE_MAX - (1 << 20);
+/// A download may have failed. So a rejected candidate is tried again when it has each of these ages, in seconds.
+const RETRY_AGES: [i64; 3] = [120, 900, 3600];
+
+/// Where the revision comes from that a person submits.
+#[derive(Debug, Clone)]
+pub enum Source {
+    /// The request has it.
+    Sent {
+        /// The definition.
+        spec: Box<TaskSpec>,
+        /// Its local module. `None`: the leader reads it from its own disk.
+        module: Option<Arc<Packed>>,
+    },
+    /// The files of the leader.
+    Files,
+    /// The earlier revision with this number, or the one before the newest.
+    Earlier(Option<u64>),
+    /// The newest modules and providers that the constraints allow, and those files of the leader that no revision had.
+    Upgrade,
+}
+
+/// A revision that is planned, and not stored yet.
+#[derive(Debug, Clone)]
+pub struct Submission {
+    /// The revision.
+    pub revision: Arc<TaskRevision>,
+    /// Its definition as this agent runs it.
+    pub spec: TaskSpec,
+    source: Source,
+    /// The files of the leader, if it is made of them.
+    files: Option<Files>,
+    /// The local module that the leader has read for it, if it has taken that.
+    copy: Option<ModuleCopy>,
+    /// The task and the number of its newest revision when this one was planned.
+    base: Option<(TaskId, u64)>,
+}
+
+impl Submission {
+    /// Its name, with which a person confirms it.
+    pub fn id(&self) -> RevisionId {
+        Digest::of(&(self.base, self.revision.digest(), self.revision.cause, &self.revision.by)).short()
+    }
+
+    /// Whether a person confirms it with this name. An upgrade is also known by the name of its module.
+    pub fn has_id(&self, id: RevisionId) -> bool {
+        self.id() == id || matches!(self.source, Source::Upgrade) && self.revision.id() == Some(id)
+    }
+
+    /// The local module that the leader must read for it.
+    pub fn to_read(&self, roster: &Roster) -> Option<ToRead> {
+        let is_own = self.files.is_some() || matches!(self.source, Source::Sent { module: None, .. });
+        ToRead::new(&self.spec, roster.entry(&self.spec.name)).filter(|_| is_own)
+    }
+
+    /// Takes what the leader has read.
+    pub fn take_copy(&mut self, copy: &ModuleCopy, roster: &Roster) {
+        let task = roster.entry(&self.spec.name);
+        let had = |it: &Arc<TaskRevision>| copy.digests.iter().all(|(key, own)| it.files().parts.get(key) == Some(own));
+        let is_outdated = matches!(self.source, Source::Upgrade) && task.revisions.iter().any(had);
+        self.copy = (!is_outdated).then(|| copy.clone());
+        if let Some(packed) = copy.packed.as_deref().filter(|_| !is_outdated && self.revision.module.is_some()) {
+            self.revision = TaskRevision::clone(&self.revision).with_module(Some(&self.revision), Some(packed)).into();
+        }
+    }
+}
+
+impl Roster {
+    /// The next revision of a task with this definition and these local packages. It keeps the pins that still apply.
+    pub(super) fn draft(&self, spec: &TaskSpec, local: Option<&Packed>, leader: &Leader) -> TaskRevision {
+        let (task, revision) = (self.entry(&spec.name), TaskRevision::new(spec, &self.own.machine().providers));
+        let left = task.revisions.last().filter(|_| task.record.deleted);
+        match left {
+            _ if !leader.stores_modules => revision,
+            Some(former) if former.spec.name != spec.name => {
+                let revision = revision.with_module(None, local);
+                revision.with_pins_of(former).unwrap_or(revision)
+            }
+            Some(former) if !self.rules.keep(Rule::NewTaskIsNew) => TaskRevision::clone(former),
+            _ => revision
+                .with_module(task.wanted().or(task.revisions.last().filter(|_| left.is_none())).map(|it| &**it), local),
+        }
+    }
+
+    /// Gives a revision the next number of its task, and the time.
+    fn stamp(&self, revision: &mut TaskRevision, leader: &Leader) {
+        revision.number = self.base(&revision.spec.name).map_or(1, |(_, newest)| newest + 1);
+        revision.at = leader.origin.at;
+        if revision.number == 1 {
+            revision.cause = Cause::First;
+        }
+        revision.set_origin(&leader.origin);
+    }
+
+    fn base(&self, name: &str) -> Option<(TaskId, u64)> {
+        let task = self.tasks.get(name)?;
+        Some((task.record.id, task.newest()?.number))
+    }
+
+    /// Every new revision comes through here. It creates its task if there is none.
+    pub(super) fn add(&mut self, mut revision: TaskRevision, leader: &Leader) {
+        self.stamp(&mut revision, leader);
+        if !serde_json::to_vec(&revision).is_ok_and(|bytes| bytes.len() <= REVISION_SIZE_MAX) {
+            if let crate::task::spec::Work::Terraform(work) = &mut revision.spec.work {
+                work.variables.clear();
+            }
+            let why = format!("its variables have more than {} MiB, the limit of a revision", REVISION_SIZE_MAX >> 20);
+            (revision.module, revision.rejection) = (None, Some(Rejection { why, retry_at: None }));
+        }
+        let id = TaskId(leader.origin.epoch, self.version);
+        self.edit(&revision.spec.name.clone(), leader.origin.at, |task| {
+            if task.record.deleted {
+                let offers = std::mem::take(&mut task.record.offers);
+                *task =
+                    Task { record: Record { id, offers, deleted: false, ..Record::default() }, revisions: Vec::new() };
+            }
+            match task.newest().filter(|it| it.rejection.is_none() && it.digest() == revision.digest()) {
+                Some(_) => task.record.offers.end(),
+                None => task.push(revision),
+            }
+        });
+    }
+
+    /// Checks that no task has this name, in any case of its letters.
+    pub fn check_free(&self, name: &TaskName) -> Result<(), RosterError> {
+        let is_taken = self.tasks.iter().any(|(other, it)| other.eq_ignore_ascii_case(name) && it.wanted().is_some());
+        if is_taken { Err(RosterError::Exists(name.clone())) } else { Ok(()) }
+    }
+
+    /// Drafts the revision that a person asks for. Nothing changes before [`Self::submit`].
+    pub fn plan(
+        &self,
+        name: &TaskName,
+        source: Source,
+        by: String,
+        leader: &Leader,
+    ) -> Result<Submission, RosterError> {
+        let (task, unknown) = (self.entry(name), || RosterError::Unknown(name.clone()));
+        let (mut record, mut files) = (task.record.clone(), None);
+        let own = Files { definition: self.own.digest(name), ..Files::default() };
+        let (mut revision, cause) = match &source {
+            Source::Sent { spec, module } => {
+                self.note_sent(spec, record.deleted || !self.has(name), &mut record);
+                (self.draft(spec, module.as_deref(), leader), Cause::Deploy)
+            }
+            Source::Files => {
+                let of_api = task.newest().filter(|it| !task.is_of_files() && !it.has_sent_module()).map(|it| &it.spec);
+                let spec = self.own.spec(name).or(of_api).ok_or_else(|| RosterError::NotInFiles(name.clone()))?;
+                if own.definition.is_some() {
+                    record.follow_files(spec);
+                    record.secrets = Secrets::default();
+                }
+                files = Some(own);
+                (self.draft(spec, None, leader), Cause::Edit)
+            }
+            Source::Earlier(number) => {
+                task.wanted().ok_or_else(unknown)?;
+                let earlier = number.map_or_else(|| task.previous(), |number| task.numbered(number));
+                let earlier =
+                    earlier.filter(|it| it.rejection.is_none()).ok_or(RosterError::NoRevision(name.clone()))?;
+                (TaskRevision::clone(earlier), Cause::Rollback)
+            }
+            Source::Upgrade => {
+                let wanted = task.wanted().ok_or_else(unknown)?;
+                let had = |it: &Arc<TaskRevision>| it.files().definition == own.definition;
+                let is_new = self.own.redefines(name, &task) && !task.revisions.iter().any(had);
+                let spec = if task.is_of_files() {
+                    self.own.spec(name).filter(|_| is_new || had(wanted))
+                } else {
+                    Some(&wanted.spec)
+                };
+                let spec = spec.filter(|_| !wanted.has_sent_module());
+                let mut revision = spec.map_or_else(|| TaskRevision::clone(wanted), |it| self.draft(it, None, leader));
+                revision.reopen_pins();
+                files = spec.map(|_| own);
+                (revision, Cause::Upgrade)
+            }
+        };
+        if let Some(wanted) = task.wanted().filter(|_| files.is_none()) {
+            keep_confinement(&mut revision.spec, &wanted.spec);
+        }
+        (revision.by, revision.cause) = (by, cause);
+        self.stamp(&mut revision, leader);
+        match self.supply(&revision, &record) {
+            (_, Some(missing)) => Err(RosterError::Lacks(name.clone(), missing)),
+            (spec, None) => {
+                Ok(Submission { revision: revision.into(), spec, source, files, copy: None, base: self.base(name) })
+            }
+        }
+    }
+
+    /// Notes the secrets of a definition that a request has, and that the API has created a new task.
+    fn note_sent(&self, sent: &TaskSpec, is_new: bool, record: &mut Record) {
+        record.secrets.0.extend(Secrets::split(sent).1.0);
+        if is_new {
+            let order = self.tasks.values().filter_map(|it| it.record.order()).max().map_or(0, |newest| newest + 1);
+            record.origin =
+                Origin::Api { order, spec: sent.clone().into(), shadow: self.own.spec(&sent.name).map(hash) };
+            (record.enabled, record.enabled_at) = (None, None);
+        } else if let Origin::Api { spec, .. } = &mut record.origin {
+            **spec = TaskSpec { enabled: spec.enabled, ..sent.clone() };
+        }
+    }
+
+    /// Stores a planned revision, unless its task has got another one since.
+    pub fn submit(&mut self, submission: &Submission, leader: &Leader) -> Result<(), RosterError> {
+        let (Submission { revision, source, files, base, .. }, name) = (submission, &submission.spec.name);
+        if self.base(name) != *base && self.rules.keep(Rule::OneDeploymentWins) {
+            return Err(RosterError::Overtaken(name.clone()));
+        }
+        if base.is_none() {
+            self.check_free(name)?;
+        }
+        self.add(TaskRevision::clone(revision), leader);
+        let (task, at) = (self.entry(name), leader.origin.at);
+        if let Some(files) = files {
+            self.set_copies(submission.copy.iter().map(|copy| (name.clone(), copy.clone())).collect());
+            self.follow_files(name, files.clone(), task.is_of_files() || matches!(source, Source::Files), leader);
+            if self.entry(name).record.offers.is_counted(&self.own.files(name, &self.entry(name))) {
+                self.note_own(name, Standing::Leader, leader);
+            }
+            return Ok(());
+        }
+        let mut record = task.record.clone();
+        if let Source::Sent { spec, .. } = source {
+            self.note_sent(spec, base.is_none(), &mut record);
+            if matches!(record.origin, Origin::Api { .. }) {
+                record.offers.reset_parts(&revision.files().parts);
+            }
+        }
+        if base.is_none() {
+            record.changed = Some(Changed { what: "created".to_owned(), by: revision.by.clone(), at });
+        }
+        self.edit(name, at, |task| task.record = record);
+        Ok(())
+    }
+
+    /// The first run of a task that is not created yet is about to write a state. Its revision stays with that state.
+    pub fn keep_uncreated(&mut self, revision: &Arc<TaskRevision>) {
+        self.edit(&revision.spec.name, revision.at, |task| {
+            if task.record.deleted {
+                task.revisions = vec![revision.clone()];
+            }
+        });
+    }
+
+    /// A run has fetched and validated the module of this revision. A candidate becomes the current revision.
+    pub fn validate(&mut self, revision: TaskRevision, at: i64) {
+        self.edit(&revision.spec.name.clone(), at, |task| {
+            if task.newest().is_some_and(|newest| newest.number == revision.number) {
+                task.record.offers.add_parts(revision.files().parts);
+            }
+            task.replace(revision);
+        });
+    }
+
+    /// A run has failed before it could validate this revision. If it is the candidate, the current one goes on serving.
+    pub fn reject(&mut self, name: &TaskName, number: u64, why: String, at: i64) {
+        self.edit(name, at, |task| {
+            if let Some(candidate) = task.numbered(number).filter(|_| number > task.record.current) {
+                let retry_at = RETRY_AGES.iter().map(|age| candidate.at + age).find(|then| *then > at);
+                task.replace(TaskRevision {
+                    rejection: Some(Rejection { why, retry_at }),
+                    ..TaskRevision::clone(candidate)
+                });
+            }
+        });
+    }
+
+    /// The next run tries a rejected candidate again.
+    pub fn retry(&mut self, name: &TaskName, leader: &Leader) {
+        if let Some(rejected) = self.entry(name).newest().filter(|it| it.rejection.is_some() && it.is_draft()) {
+            let candidate = TaskRevision { rejection: None, ..TaskRevision::clone(rejected) };
+            self.edit(name, leader.origin.at, |task| task.replace(candidate));
+        }
+    }
+
+    /// The same for those whose time has come.
+    pub fn retry_due(&mut self, leader: &Leader) {
+        let retry_at = |task: &Task| task.newest()?.rejection.as_ref()?.retry_at;
+        for (name, _) in
+            self.tasks.clone().iter().filter(|(_, it)| retry_at(it).is_some_and(|at| at <= leader.origin.at))
+        {
+            self.retry(name, leader);
+        }
+    }
+
+    /// A task has run before the cluster stored modules. It gets the module and the variables that it last ran with.
+    pub fn adopt(&mut self, name: &TaskName, module: Revision, content: Content, leader: &Leader) {
+        let Some(wanted) = self.revision(name).filter(|wanted| wanted.module.is_none()) else { return };
+        let revision = TaskRevision::clone(wanted).with_source_of(&module, Some(&content.variables));
+        let revision = revision.completed(module, content);
+        self.edit(name, leader.origin.at, |task| {
+            let mut files = revision.files();
+            if !task.is_of_files() {
+                files.definition = task.record.offers.counted().definition;
+            }
+            task.record.offers = Offers::new(files.clone(), files);
+            task.replace(revision);
+        });
+        self.note_own(name, Standing::NewMachine, leader);
+    }
+
+    /// The state of a task is deleted, or moved to the name `to`, which then gets its pins.
+    pub fn note_state_gone(&mut self, name: &TaskName, to: Option<&TaskName>, leader: &Leader) {
+        let (task, at) = (self.entry(name), leader.origin.at);
+        let former = task.current().or(task.revisions.last()).filter(|_| self.rules.keep(Rule::PinsFollowState));
+        match former.zip(to) {
+            Some((former, to)) if !self.is_known(to) => self.edit(to, at, |it| it.revisions = vec![former.clone()]),
+            Some((former, to)) => {
+                if let Some(revision) = self.revision(to).and_then(|wanted| wanted.with_pins_of(former)) {
+                    self.add(
+                        TaskRevision { by: format!("state move from {name}"), cause: Cause::Edit, ..revision },
+                        leader,
+                    );
+                    // A revision with other pins must not serve in its place.
+                    self.edit(to, at, |it| it.record.current = it.newest().map_or(0, |newest| newest.number));
+                }
+            }
+            None => {}
+        }
+        if task.record.deleted {
+            self.edit(name, at, |task| task.revisions.clear());
+        } else if to.is_some() && !self.has(name) {
+            self.edit(name, at, |task| *task = Task::default());
+        }
+    }
+
+    /// Deletes a task at run time. `at`: seconds since 1970.
+    pub fn delete(&mut self, name: &TaskName, by: String, at: i64) -> Result<(), RosterError> {
+        self.revision(name).ok_or_else(|| RosterError::Unknown(name.clone()))?;
+        let own = self.own.spec(name).cloned();
+        self.edit(name, at, |task| {
+            task.delete();
+            if let Some(own) = own {
+                task.record.follow_files(&own);
+                task.record.changed = Some(Changed { what: "deleted".to_owned(), by, at });
+            }
+        });
+        Ok(())
+    }
+
+    /// Sets the enabled flag at run time.
+    pub fn set_enabled(&mut self, name: &TaskName, enabled: bool, by: String, at: i64) {
+        let what = if enabled { "enabled" } else { "disabled" }.to_owned();
+        self.edit(name, at, |Task { record, .. }| {
+            (record.enabled, record.enabled_at, record.changed) =
+                (Some(enabled), Some(at), Some(Changed { what, by, at }));
+        });
+    }
+}
+
+/// Only the files can set what confines a run, so a deployment or a roll-back keeps it. Neither switches a task on or off.
+fn keep_confinement(spec: &mut TaskSpec, of: &TaskSpec) {
+    let (run, kept) = (&mut spec.run, of.run.clone());
+    (run.run_as, run.limits, run.no_new_privs, run.env) = (kept.run_as, kept.limits, kept.no_new_privs, kept.env);
+    run.review.policy = kept.review.policy;
+    (spec.enabled, spec.working_dir) = (of.enabled, of.working_dir.clone());
+}

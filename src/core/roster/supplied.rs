@@ -1,0 +1,169 @@
+//! What each agent supplies to a task by itself: paths, secrets and provider blocks. A revision only names them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+use crate::extensible::is_default;
+use crate::revision::{Content, Definition, Revision};
+use crate::task::TaskSpec;
+use crate::task::spec::Work;
+
+/// The settings of an agent that complete the definitions of its tasks.
+#[derive(Debug, Clone, Default)]
+pub struct Machine {
+    /// The directory that has a directory for each task.
+    pub working_dir: PathBuf,
+    /// All its providers.
+    pub providers: Providers,
+}
+
+/// What a configuration says about providers, without their arguments.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Providers {
+    /// The source and the version constraint of each, by name.
+    #[serde(skip_serializing_if = "is_default")]
+    pub required: BTreeMap<String, (Option<String>, Option<String>)>,
+    /// The ids of those that have a `terraform_provider` block.
+    #[serde(skip_serializing_if = "is_default")]
+    pub blocks: BTreeSet<String>,
+}
+
+impl Providers {
+    /// Those that this task names.
+    #[must_use]
+    pub fn of(&self, spec: &TaskSpec) -> Self {
+        let Work::Terraform(work) = &spec.work else { return Self::default() };
+        let names = work.providers.iter().filter_map(|id| id.split('.').next());
+        Self {
+            required: names.map(|it| (it.to_owned(), self.required.get(it).cloned().unwrap_or_default())).collect(),
+            blocks: work.providers.iter().filter(|id| self.blocks.contains(*id)).cloned().collect(),
+        }
+    }
+
+    /// Where the module and the providers of this task come from. `None`: it runs a command.
+    pub fn definition(&self, spec: &TaskSpec) -> Option<Definition> {
+        let Work::Terraform(work) = &spec.work else { return None };
+        let (module, version) = (work.module.clone(), work.version.clone());
+        Some(Definition { module, version, providers: self.of(spec).required })
+    }
+}
+
+/// The values of a task's sensitive variables, and of the variables that it sets in the environment of its runs.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Secrets(pub(super) BTreeMap<String, String>);
+
+impl fmt::Debug for Secrets {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(self.0.keys()).finish()
+    }
+}
+
+impl Secrets {
+    /// The definition with empty values in the place of its secrets, and the secrets.
+    pub(crate) fn split(spec: &TaskSpec) -> (TaskSpec, Self) {
+        let mut spec = spec.clone();
+        let secrets = places(&mut spec).map(|(name, value)| (name, std::mem::take(value))).collect();
+        (spec, Self(secrets))
+    }
+
+    /// Puts the values back. Returns the name of one that is missing.
+    pub(super) fn fill(&self, spec: &mut TaskSpec) -> Option<String> {
+        let mut missing = None;
+        for (name, value) in places(spec) {
+            match self.0.get(&name) {
+                Some(secret) => value.clone_from(secret),
+                None => missing = Some(name),
+            }
+        }
+        missing
+    }
+}
+
+fn places(spec: &mut TaskSpec) -> impl Iterator<Item = (String, &mut String)> {
+    let variables = if let Work::Terraform(work) = &mut spec.work { Some(&mut work.variables) } else { None };
+    let sensitive = variables.into_iter().flatten().filter(|(name, _)| spec.run.sensitive.contains(*name));
+    let set = spec.run.env.iter_mut().flat_map(|env| &mut env.set).map(|(name, it)| (format!("run_env.{name}"), it));
+    sensitive.map(|(name, value)| (format!("variables.{name}"), value)).chain(set)
+}
+
+/// The variables that are not sensitive.
+pub fn plain_variables(spec: &TaskSpec) -> BTreeMap<String, String> {
+    let Work::Terraform(work) = &spec.work else { return BTreeMap::new() };
+    let plain = work.variables.iter().filter(|(name, _)| !spec.run.sensitive.contains(*name));
+    plain.map(|(name, value)| (name.clone(), value.clone())).collect()
+}
+
+/// The definition with which a run calls this module, and its source at the place where the task has it. A leader of release
+/// 0.2 starts a run with the variables of its files, and has those of the revision in the `content`.
+pub fn pin(spec: &TaskSpec, module: &Revision, content: Option<&Content>) -> (TaskSpec, Definition) {
+    let (mut spec, mut pinned) = (spec.clone(), module.definition.clone());
+    if let Some((there, here)) = module.definition.directory().zip(module_directory(&spec)) {
+        pinned.module = pinned.module.replacen(there, &here, 1);
+    }
+    set_source(&mut spec, &pinned, content.map(|content| &content.variables));
+    (spec, pinned)
+}
+
+/// Replaces the source of the module, and the variables that are not sensitive.
+pub(super) fn set_source(spec: &mut TaskSpec, source: &Definition, variables: Option<&BTreeMap<String, String>>) {
+    let Work::Terraform(work) = &mut spec.work else { return };
+    (work.module, work.version) = (source.module.clone(), source.version.clone());
+    if let Some(variables) = variables {
+        let secrets =
+            std::mem::take(&mut work.variables).into_iter().filter(|(name, _)| spec.run.sensitive.contains(name));
+        work.variables = variables.clone().into_iter().chain(secrets).collect();
+    }
+}
+
+/// The directory of a local module.
+pub(super) fn module_directory(spec: &TaskSpec) -> Option<String> {
+    Providers::default().definition(spec)?.directory().map(str::to_owned)
+}
+
+/// A definition without its secrets and directories. It is the same on all agents that have the same files.
+pub(super) fn portable(spec: &TaskSpec) -> TaskSpec {
+    let (mut portable, _) = Secrets::split(spec);
+    portable.working_dir = PathBuf::new();
+    for program in programs(&mut portable).into_iter().flatten() {
+        *program = file_name(program).to_owned();
+    }
+    if let (Work::Terraform(work), Some(directory)) = (&mut portable.work, module_directory(spec)) {
+        work.module = work.module.replacen(&directory, "", 1);
+    }
+    portable
+}
+
+/// Gives a stored definition the directories of this agent. `own`: the task in this agent's files.
+pub(super) fn place(spec: &mut TaskSpec, own: Option<&TaskSpec>, working_dir: &Path) {
+    let Some(own) = own else {
+        if spec.working_dir.ends_with(spec.name.as_str()) {
+            spec.working_dir = working_dir.join(spec.name.as_str());
+        }
+        return;
+    };
+    spec.working_dir.clone_from(&own.working_dir);
+    let directories = module_directory(spec).zip(module_directory(own));
+    if let (Work::Terraform(work), Some((there, here))) = (&mut spec.work, directories) {
+        work.module = work.module.replacen(&there, &here, 1);
+    }
+    for (program, own) in programs(spec).into_iter().zip(programs(&mut own.clone())) {
+        if let Some((program, own)) = program.zip(own).filter(|(program, own)| file_name(program) == file_name(own)) {
+            program.clone_from(own);
+        }
+    }
+}
+
+/// The programs of the command and of the policy.
+fn programs(spec: &mut TaskSpec) -> [Option<&mut String>; 2] {
+    let command = if let Work::Command { argv } = &mut spec.work { argv.first_mut() } else { None };
+    [command, spec.run.review.policy.first_mut()]
+}
+
+fn file_name(path: &str) -> &str {
+    path.rsplit('/').next().unwrap_or(path)
+}

@@ -1,0 +1,108 @@
+//! Everything that defines one task: its record and its last revisions.
+
+use std::sync::Arc;
+
+use super::record::{Origin, Record};
+use super::supplied::plain_variables;
+use super::task_revision::TaskRevision;
+
+/// The number of revisions that a task keeps.
+pub const REVISIONS_MAX: usize = 10;
+
+/// See the module. A name also has one while its task is deleted or only offered, as long as there is something to remember.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Task {
+    /// Its record.
+    pub record: Record,
+    /// Oldest first. The newest is the *candidate* if it is not the current one. A removed module keeps its last one.
+    pub revisions: Vec<Arc<TaskRevision>>,
+}
+
+impl Task {
+    /// The revision that has been validated last, or the only one that can run. `None`: the task does not exist.
+    pub fn current(&self) -> Option<&Arc<TaskRevision>> {
+        self.numbered(self.record.current)
+    }
+
+    /// The revision that was submitted last.
+    pub fn newest(&self) -> Option<&Arc<TaskRevision>> {
+        self.revisions.last().filter(|_| self.record.current > 0)
+    }
+
+    /// The revision of the next run: the candidate unless it is rejected, otherwise the current one.
+    pub fn wanted(&self) -> Option<&Arc<TaskRevision>> {
+        self.newest().filter(|newest| newest.rejection.is_none()).or_else(|| self.current())
+    }
+
+    /// The revision with this number.
+    pub fn numbered(&self, number: u64) -> Option<&Arc<TaskRevision>> {
+        self.revisions.iter().find(|revision| revision.number == number && !self.record.deleted)
+    }
+
+    /// The newest valid revision before the one that was submitted last.
+    pub fn previous(&self) -> Option<&Arc<TaskRevision>> {
+        let newest = self.newest()?.number;
+        self.revisions.iter().rfind(|it| it.number < newest && !it.is_draft() && it.rejection.is_none())
+    }
+
+    /// Whether the configuration files have created it.
+    pub fn is_of_files(&self) -> bool {
+        matches!(self.record.origin, Origin::Files { .. })
+    }
+
+    /// Whether a change from `before` settles the choice between the files of the leader and the revision.
+    pub fn decides_after(&self, before: &Self, leader: &str) -> bool {
+        let [was, is] = [before, self].map(|it| it.record.offers.is_counted(it.record.offers.files_of(leader)));
+        is && !was || self.newest().map(|it| it.number) > before.newest().map(|it| it.number)
+    }
+
+    /// Adds the next revision. It is a candidate if it needs validation and the current one works.
+    pub(super) fn push(&mut self, revision: TaskRevision) {
+        let is_valid = |it: &TaskRevision| !it.is_draft() && it.rejection.is_none();
+        if self.record.current == 0 {
+            self.revisions.clear();
+        }
+        if is_valid(&revision) || !self.current().is_some_and(|current| is_valid(current)) {
+            self.record.current = revision.number;
+        }
+        self.revisions.push(revision.into());
+        self.record.offers.end();
+        self.prune();
+    }
+
+    /// Replaces the revision with the same number. A valid candidate becomes the current revision.
+    pub(super) fn replace(&mut self, revision: TaskRevision) {
+        let Some(place) = self.revisions.iter_mut().find(|it| it.number == revision.number) else { return };
+        if !revision.is_draft() && revision.rejection.is_none() {
+            self.record.current = self.record.current.max(revision.number);
+        }
+        *place = revision.into();
+        self.prune();
+    }
+
+    /// Drops the oldest revisions, and those with the value of a variable that is sensitive now.
+    fn prune(&mut self) {
+        let Some(current) = self.current().cloned() else { return };
+        let (sensitive, mut excess) = (&current.spec.run.sensitive, self.revisions.len().saturating_sub(REVISIONS_MAX));
+        self.revisions.retain(|it| {
+            let reveals = || plain_variables(&it.spec).keys().any(|name| sensitive.contains(name));
+            let goes = it.number != current.number && excess > 0 || it.number < current.number && reveals();
+            excess = excess.saturating_sub(goes.into());
+            !goes
+        });
+    }
+
+    /// Deletes the task. The last revision of a module stays with its state: a renamed task is recognised by it, and gets
+    /// its pins.
+    pub(super) fn delete(&mut self) {
+        let last = self.current().filter(|current| current.spec.module().is_some()).cloned();
+        let Record { id, offers, .. } = std::mem::take(&mut self.record);
+        *self = Self { record: Record { id, offers, ..Record::default() }, revisions: last.into_iter().collect() };
+        self.record.offers.reset_parts(&[].into());
+    }
+
+    /// Whether there is nothing to remember about this name.
+    pub fn is_empty(&self) -> bool {
+        self.record.deleted && self.revisions.is_empty() && self.record.offers == super::Offers::default()
+    }
+}

@@ -1,0 +1,274 @@
+//! One revision of a task: its whole definition, with the files of its module and the versions of its providers.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::offers::Files;
+use super::supplied::{Providers, Secrets, plain_variables, portable, set_source};
+use crate::extensible::{UnknownFields, is_default};
+use crate::revision::{Cause, Content, Digest, Layer, Listing, Origin, Packed, Revision, RevisionId};
+use crate::task::TaskSpec;
+use crate::task::spec::Condition;
+
+/// The key of the settings of the providers among [`Files::parts`]. No package has it.
+pub(super) const PROVIDERS_PART: &str = "/providers";
+/// A revision names the files of a module that has at most so many.
+const LISTING_MAX: usize = 200;
+/// The objects in the JSON of a definition whose keys are keys of the task in the configuration.
+const GROUPS: [&str; 6] = ["work", "terraform", "command", "run", "guards", "review"];
+/// The keys that have another name in the configuration.
+const RENAMED: [(&str, &str); 6] = [
+    ("argv", "command"),
+    ("env", "run_env"),
+    ("inputs", "module_input"),
+    ("buffer", "buffer_period"),
+    ("sensitive", "sensitive_variables"),
+    ("holds_lost_apply", "lost_apply"),
+];
+
+/// The hash of each key, variable and file in which one revision differs from another. `None`: it has none, or none is known.
+pub(super) type Differences = BTreeMap<String, Option<Digest>>;
+
+/// See the module. Only its first run changes it, by adding what `terraform init` has fetched.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TaskRevision {
+    /// 1 for the first revision of its task.
+    pub number: u64,
+    /// Who submitted it: a caller of the API, or the files of an agent.
+    pub by: String,
+    /// When, in seconds since 1970.
+    pub at: i64,
+    /// Why.
+    pub cause: Cause,
+    /// The definition, with empty values in the place of secrets.
+    pub spec: TaskSpec,
+    /// Its providers.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub providers: Providers,
+    /// The packages of its module and the pins. `None`: it runs a command, or the cluster has not stored its module.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub module: Option<Arc<Revision>>,
+    /// The bytes of the module.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub layers: Vec<Layer>,
+    /// The files of a local module, if they are known.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub listing: Listing,
+    /// Why it has not become the current revision.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub rejection: Option<Rejection>,
+    /// The fields of later releases.
+    #[serde(flatten)]
+    pub unknown: UnknownFields,
+}
+
+/// The failed validation of a candidate.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Rejection {
+    /// The error, for people.
+    pub why: String,
+    /// When the candidate is tried again by itself, in seconds since 1970.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub retry_at: Option<i64>,
+}
+
+impl TaskRevision {
+    /// A first revision with this definition, without an author and without the files of its module.
+    pub fn new(spec: &TaskSpec, providers: &Providers) -> Self {
+        Self {
+            number: 1,
+            by: String::new(),
+            at: 0,
+            cause: Cause::First,
+            spec: Secrets::split(spec).0,
+            providers: providers.of(spec),
+            module: None,
+            layers: Vec::new(),
+            listing: Listing::new(),
+            rejection: None,
+            unknown: UnknownFields::default(),
+        }
+    }
+
+    /// Adds the module: these `local` packages, and each package and pin of `base` whose source is unchanged.
+    #[must_use]
+    pub fn with_module(mut self, base: Option<&Self>, local: Option<&Packed>) -> Self {
+        let Some(definition) = self.providers.definition(&self.spec) else { return self };
+        let base = base.and_then(|base| Some((base, base.module.as_deref()?)));
+        let mut module = base.map(|(_, module)| module.clone()).unwrap_or_default();
+        (self.layers, self.listing) = base.map(|(it, _)| (it.layers.clone(), it.listing.clone())).unwrap_or_default();
+        let (before, now) = (&module.definition, &definition);
+        if !(before.is_local() && now.is_local()) && (&before.module, &before.version) != (&now.module, &now.version) {
+            module.packages.clear();
+            self.listing.clear();
+            module.module_hash = (!now.is_local()).then(|| Digest::halves(*blake3::hash(&[]).as_bytes()));
+        }
+        (module.definition, module.variables) = (definition, Digest::of(&plain_variables(&self.spec)));
+        if let Some(local) = local {
+            if module.local_packages().all(|(key, _)| local.packages.contains_key(key)) {
+                self.layers.retain(|layer| !layer.is_local);
+            }
+            if local.packages.contains_key(self.spec.name.as_str()) {
+                module.module_hash = local.module_hash;
+                self.listing = if local.listing.len() <= LISTING_MAX { local.listing.clone() } else { Listing::new() };
+            }
+            module.packages.extend(local.packages.clone());
+            self.layers.push(Layer { is_local: true, ..Layer::new(local.content.clone()) });
+        }
+        module.is_validated &= base.is_some_and(|(base, it)| it.id() == module.id() && base.call() == self.call());
+        Self { module: Some(module.into()), ..self }
+    }
+
+    /// This definition with the source, the constraints and the variables that an earlier release has stored apart from it.
+    #[must_use]
+    pub fn with_source_of(mut self, module: &Revision, variables: Option<&BTreeMap<String, String>>) -> Self {
+        set_source(&mut self.spec, &module.definition, variables);
+        self.providers.required.clone_from(&module.definition.providers);
+        Self { spec: Secrets::split(&self.spec).0, ..self }
+    }
+
+    /// Notes in its module which leader has made it.
+    pub(super) fn set_origin(&mut self, origin: &Origin) {
+        if let Some(module) = self.module.as_mut().map(Arc::make_mut) {
+            (module.number, module.origin) = (self.number, Origin { cause: self.cause, ..origin.clone() });
+        }
+    }
+
+    /// A hash of what decides, besides its variables, with which arguments the module is called.
+    fn call(&self) -> Digest {
+        let condition = Some(&self.spec.condition).filter(|it| !matches!(it, Condition::Schedule { .. }));
+        Digest::of(&(condition, &self.spec.inputs, &self.spec.run.sensitive, &self.providers))
+    }
+
+    /// Drops the pins, so that the next run fetches the newest modules and providers that the constraints allow.
+    pub(super) fn reopen_pins(&mut self) {
+        let Some(module) = self.module.as_mut().map(Arc::make_mut) else { return };
+        let (task, is_local) = (&self.spec.name, module.definition.is_local());
+        module.packages.retain(|key, package| package.path.is_some() || is_local && task == key);
+        (module.providers, module.is_validated) = (BTreeMap::new(), false);
+        self.layers.push(Layer::new(Content { lock: Some(String::new()), ..Content::default() }));
+    }
+
+    /// Takes the pins of a task that had another name. `None`: there are none.
+    pub(super) fn with_pins_of(&self, former: &Self) -> Option<Self> {
+        let (mut module, pinned) = (self.module.as_deref()?.clone(), former.module.as_deref()?);
+        let (from, to) = (&former.spec.name, &self.spec.name);
+        let (before, now) = (&pinned.definition, &module.definition);
+        let is_local = before.is_local() && now.is_local();
+        let is_same = is_local || (&before.module, &before.version) == (&now.module, &now.version);
+        let fetched =
+            pinned.packages.iter().filter(|(key, it)| is_same && it.path.is_none() && !(is_local && from == *key));
+        let fetched: Vec<_> = fetched.map(|(key, it)| (key.replacen(from.as_str(), to, 1), it.clone())).collect();
+        if former.layers.is_empty() || fetched.is_empty() && pinned.providers.is_empty() {
+            return None;
+        }
+        if !is_same {
+            module.packages.retain(|_, package| package.path.is_some());
+        }
+        module.packages.extend(fetched);
+        (module.providers, module.is_validated) = (pinned.providers.clone(), false);
+        let moved = former.layers.iter().filter(|layer| !layer.is_local);
+        let moved = moved.map(|it| Layer { moved_from: it.moved_from.clone().or(Some(from.clone())), ..it.clone() });
+        let layers = self.layers.iter().cloned().chain(moved).collect();
+        Some(Self { module: Some(module.into()), layers, ..self.clone() })
+    }
+
+    /// This revision with the module that a run has fetched and validated.
+    #[must_use]
+    pub fn completed(&self, module: Revision, content: Content) -> Self {
+        let origin = self.module.as_ref().map_or(&module.origin, |draft| &draft.origin).clone();
+        let module = Some(Arc::new(Revision { number: self.number, origin, ..module }));
+        Self { module, layers: vec![Layer::new(content)], rejection: None, ..self.clone() }
+    }
+
+    /// The files of its module, from the contents of its [`Self::layers`].
+    pub fn content(&self, contents: impl IntoIterator<Item = Content>) -> Content {
+        let Some(module) = &self.module else { return Content::default() };
+        let content = Layer::stack(self.layers.iter().zip(contents), &self.spec.name, module);
+        Content { id: module.id(), variables: plain_variables(&self.spec), ..content }
+    }
+
+    /// Whether a run must still fetch and validate its module.
+    pub fn is_draft(&self) -> bool {
+        self.module.as_ref().is_some_and(|module| !module.is_validated)
+    }
+
+    /// Whether its local module came with a request, so that the files of no agent belong to it.
+    pub(super) fn has_sent_module(&self) -> bool {
+        let local = self.module.as_ref().filter(|module| module.definition.is_local());
+        local.and_then(|module| module.packages.get(self.spec.name.as_str())).is_some_and(|it| it.path.is_none())
+    }
+
+    /// The name of its module, providers and variables, which runs show.
+    pub fn id(&self) -> Option<RevisionId> {
+        self.module.as_ref().map(|module| module.id())
+    }
+
+    /// The hash of everything that it defines.
+    pub fn digest(&self) -> Digest {
+        Digest::of(&(TaskSpec { enabled: true, ..portable(&self.spec) }, &self.providers, self.id()))
+    }
+
+    /// What an agent reports whose files are this revision.
+    pub fn files(&self) -> Files {
+        let local = self.module.iter().flat_map(|module| module.local_packages());
+        let providers = self.spec.module().map(|_| (PROVIDERS_PART.to_owned(), Digest::of(&self.providers)));
+        let parts = local.map(|(key, package)| (key.clone(), package.digest)).chain(providers).collect();
+        Files { definition: Some(Digest::of(&portable(&self.spec))), parts }
+    }
+
+    /// The names of the keys, variables, files and providers in which it differs from an earlier revision.
+    pub fn changes_from(&self, before: &Self) -> Vec<String> {
+        let mut names: Vec<String> = Self::differences(Some(self), Some(before)).into_keys().collect();
+        if let Some((now, before)) = self.module.as_ref().zip(before.module.as_ref()) {
+            let fetched = now.packages.iter().filter(|(key, _)| now.is_fetched(key, &self.spec.name));
+            let moved =
+                fetched.filter(|(key, it)| before.packages.get(*key).is_some_and(|was| was.digest != it.digest));
+            names.extend(moved.map(|(key, _)| format!("module {key}")));
+            let providers = now.providers.iter().filter(|(name, version)| before.providers.get(*name) != Some(version));
+            names.extend(providers.map(|(name, _)| format!("provider {name}")));
+        }
+        names
+    }
+
+    /// What `own` has wherever it differs from `other`, without pins.
+    pub(super) fn differences(own: Option<&Self>, other: Option<&Self>) -> Differences {
+        let lists_files = [own, other].into_iter().flatten().all(|it| !it.listing.is_empty());
+        let [own, other] = [own, other].map(|it| it.map(|it| it.items(lists_files)).unwrap_or_default());
+        let names = own.keys().chain(other.keys()).filter(|name| own.get(*name) != other.get(*name));
+        // The hash of a whole package does not tell which of its files an edit has touched.
+        names.map(|name| (name.clone(), own.get(name).copied().filter(|_| !name.starts_with("module ")))).collect()
+    }
+
+    fn items(&self, lists_files: bool) -> Listing {
+        let mut items = Listing::from([("required_providers".to_owned(), Digest::of(&self.providers))]);
+        add_items(&serde_json::to_value(portable(&self.spec)).unwrap_or_default(), &mut items);
+        let Some(module) = &self.module else { return items };
+        for (key, package) in module.packages.iter().filter(|(key, _)| !module.is_fetched(key, &self.spec.name)) {
+            if lists_files && self.spec.name == *key {
+                items.extend(self.listing.iter().map(|(file, digest)| (format!("module/{file}"), *digest)));
+            } else {
+                items.insert(format!("module {key}"), package.digest);
+            }
+        }
+        items
+    }
+}
+
+fn add_items(object: &Value, items: &mut Listing) {
+    for (key, value) in object.as_object().into_iter().flatten() {
+        match value {
+            Value::Object(_) if GROUPS.contains(&key.as_str()) => add_items(value, items),
+            Value::Object(all) if key == "variables" => {
+                items.extend(all.iter().map(|(name, value)| (format!("variables.{name}"), Digest::of(value))));
+            }
+            _ => {
+                let name = RENAMED.iter().find(|(stored, _)| stored == key).map_or(key.as_str(), |(_, name)| name);
+                items.insert(name.to_owned(), Digest::of(value));
+            }
+        }
+    }
+}

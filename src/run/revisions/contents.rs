@@ -1,0 +1,98 @@
+//! Gets the files of a revision: from the registers, or from the agent that ran a task before the cluster stored them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_proto::MemberId;
+use tracing::debug;
+
+use super::copies::Copies;
+use crate::cluster::member::MemberState;
+use crate::delegation::calls::{Call, Reply};
+use crate::peer::at_rest::Unreadable;
+use crate::peer::replica::Replica;
+use crate::records::REVISION_CONTENT;
+use crate::revision::{Content, Layer, Revision};
+use crate::roster::TaskRevision;
+use crate::run::delegation::Transport;
+use crate::task::TaskSpec;
+
+/// Timeout for a member to send what a task last ran with.
+const LAST_USED_TIMEOUT: Duration = Duration::from_secs(8);
+/// How often, and after which pause, a layer is read again while its write is on the way.
+const READ_ATTEMPTS: u32 = 100;
+const READ_PAUSE: Duration = Duration::from_millis(50);
+
+/// Why the files of a revision are not available.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ContentError {
+    #[error("{0}")]
+    Unreadable(Unreadable),
+    #[error("the stored files of the revision ({0}) cannot be read")]
+    Missing(String),
+    #[error("{0}, which last ran the task, does not answer")]
+    Silent(MemberId),
+}
+
+/// See the module.
+#[derive(Debug)]
+pub(crate) struct Contents {
+    pub(crate) copies: Arc<Copies>,
+    replica: Replica,
+    transport: Transport,
+}
+
+impl Contents {
+    pub(crate) fn new(copies: Arc<Copies>, replica: Replica, transport: Transport) -> Self {
+        Self { copies, replica, transport }
+    }
+
+    /// The files of this revision's module.
+    pub(crate) async fn of(&self, revision: &TaskRevision) -> Result<Content, ContentError> {
+        let mut contents = Vec::new();
+        for layer in &revision.layers {
+            contents.push(self.layer(layer).await?);
+        }
+        Ok(revision.content(contents))
+    }
+
+    async fn layer(&self, layer: &Layer) -> Result<Content, ContentError> {
+        if let Some(content) = &layer.unstored {
+            return Ok(Content::clone(content));
+        }
+        let key = REVISION_CONTENT.register.key(&layer.key);
+        for _ in 0..READ_ATTEMPTS {
+            let bytes = self.replica.get(&key).await.map_err(ContentError::Unreadable)?;
+            if let Ok(Some(content)) = tokio::task::spawn_blocking(move || REVISION_CONTENT.decode(&bytes?)).await {
+                return Ok(content);
+            }
+            tokio::time::sleep(READ_PAUSE).await;
+        }
+        Err(ContentError::Missing(key))
+    }
+
+    /// What is in the task's directory on that agent, or here if it has nothing or has left the cluster.
+    pub(crate) async fn last_used(
+        &self,
+        spec: TaskSpec,
+        agent: &MemberId,
+    ) -> Result<Option<(Revision, Content)>, ContentError> {
+        let view = self.transport.views.borrow().clone();
+        let member = view.members.iter().find(|it| it.id == *agent && it.id != view.observer);
+        if let Some(member) = member.filter(|it| it.voter || it.state != MemberState::Left) {
+            let call = Call::LastUsed { task: spec.name.clone() };
+            let is_alive = member.state == MemberState::Alive;
+            let reply = if is_alive { self.transport.send(agent, &call, LAST_USED_TIMEOUT).await } else { None };
+            let Some(Reply::Revision(revision, content)) = reply else {
+                return Err(ContentError::Silent(agent.clone()));
+            };
+            let revision = revision.and_then(|bytes| serde_json::from_slice(&bytes).ok());
+            if let found @ Some(_) = revision.zip(content.and_then(|bytes| REVISION_CONTENT.decode(&bytes))) {
+                return Ok(found);
+            }
+            debug!(task = spec.name.as_str(), %agent, "the agent that last ran the task has nothing in its directory");
+        }
+        let copies = self.copies.clone();
+        Ok(tokio::task::spawn_blocking(move || copies.last_used(&spec, &view)).await.unwrap_or_default())
+    }
+}

@@ -1,0 +1,193 @@
+//! The drivers that read an agent's files and give a run its revision. A local module is one number on the disk, and it
+//! calls a remote module whose number grows with the time.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use quorate_core::coordinator::{Answer, ChangeError, Request, own_process};
+use quorate_core::delegation::calls::{Call, Reply};
+use quorate_core::records::tasks::{self, StoredTasks};
+use quorate_core::records::{REVISION_CONTENT, Register, Values};
+use quorate_core::revision::{Content, Digest, Layer, Order, Package, Packed, Revision};
+use quorate_core::roster::{self, ModuleCopies, ModuleCopy, Report, TaskRevision, ToRead};
+use quorate_core::task::manual::ManualRun;
+use quorate_core::task::{Outcome, RunId, RunKind, Start};
+
+use super::scenario::{self, MS, SECOND};
+use super::world::{Life, World};
+
+/// The revision of one attempt.
+#[derive(Debug, Clone)]
+pub(super) struct Pinned {
+    pub(super) order: Order,
+    pub(super) revision: Arc<TaskRevision>,
+}
+
+impl Pinned {
+    pub(super) fn module(&self) -> &Revision {
+        self.order.draft.as_ref().or(self.order.stored.as_ref()).unwrap()
+    }
+}
+
+/// Whether `terraform validate` accepts the local module with this number.
+pub(super) fn is_valid(module: u64) -> bool {
+    module % 10 != 9
+}
+
+/// A local module. `path`: its directory on an agent.
+pub(super) fn pack(task: &str, path: Option<String>, module: u64) -> Packed {
+    let digest = Digest::of(&module);
+    Packed {
+        packages: [(task.to_owned(), Package { digest, is_stored: true, path, ..Package::default() })].into(),
+        content: Content { packages: [(task.to_owned(), module.to_le_bytes().into())].into(), ..Content::default() },
+        listing: [("main.tf".to_owned(), digest)].into(),
+        module_hash: Some((digest, digest)),
+    }
+}
+
+fn number_in(content: &Content, key: &str) -> Option<u64> {
+    Some(u64::from_le_bytes(content.packages.get(key)?[..].try_into().unwrap()))
+}
+
+impl World {
+    /// As `Copies::read`.
+    pub(super) fn read_modules(&self, host: usize, wanted: Vec<ToRead>) -> ModuleCopies {
+        let copy = |ToRead { spec, paths, task, .. }| {
+            let module = if spec.name == scenario::SITE { self.hosts[host].site.module } else { 0 };
+            let packed = pack(&spec.name, paths.get(spec.name.as_str()).cloned(), module);
+            let copy =
+                ModuleCopy { paths, digests: [(spec.name.to_string(), Digest::of(&module))].into(), packed: None };
+            (spec.name, ModuleCopy { packed: copy.differs_from(&task).then(|| packed.into()), ..copy })
+        };
+        wanted.into_iter().map(copy).collect()
+    }
+
+    /// The values of these registers on the disk of an agent.
+    fn own_values(&self, life: Life, kinds: &[Register]) -> Values {
+        let all = self.hosts[life.host].process.iter().flat_map(|process| process.cluster.registers());
+        let wanted = all.filter(|(key, _)| kinds.iter().any(|kind| kind.has(key)));
+        wanted.filter_map(|(key, (_, value))| Some((key.clone(), self.load(life, value.clone()?)?))).collect()
+    }
+
+    /// The tasks on the disk of an agent, with its files.
+    pub(super) fn stored_roster(&mut self, life: Life) -> roster::Roster {
+        let stored = StoredTasks::read(&self.own_values(life, tasks::REGISTERS), &mut BTreeMap::new());
+        stored.roster(self.process(life).unwrap().coordinator.roster())
+    }
+
+    /// An agent reads its files again.
+    pub(super) fn reload(&mut self, host: usize) {
+        let Some(life) = self.life_of(host) else { return };
+        self.later(life, 0, move |world| {
+            let files = scenario::files(&world.scenario, world.module, &world.hosts[host]);
+            let mut roster = world.process(life).unwrap().coordinator.roster().clone();
+            roster.set_files(files.clone());
+            let request = Request::Reload(files, world.read_modules(host, roster.to_read()));
+            let asked = world.now;
+            let then = move |world: &mut Self, result: Result<Answer, ChangeError>| match result {
+                Ok(Answer::Reloaded(difference)) => world.note_reloaded(&difference, asked),
+                _ => world.later(life, 0, move |world| world.report_files(life)),
+            };
+            world.request(life, request, Box::new(then));
+        });
+    }
+
+    pub(super) fn keep_reporting(&mut self, life: Life) {
+        self.report_files(life);
+        self.later(life, 900 * MS, move |world| world.keep_reporting(life));
+    }
+
+    /// As `agent::driver::files`.
+    fn report_files(&mut self, life: Life) {
+        let leader = self.known_leader(life).filter(|leader| *leader != life);
+        if leader.is_none()
+            || self.hosts[life.host].lacks_key
+            || self.process(life).unwrap().coordinator.tenure().is_stopping()
+        {
+            return;
+        }
+        let (mut roster, agent) = (self.stored_roster(life), self.hosts[life.host].id.to_string());
+        roster.set_copies(self.read_modules(life.host, roster.to_read()));
+        let (instance, generation) = own_process(self.process(life).unwrap().cluster.view());
+        let report = Report { agent, instance, sequence: (generation, self.number()), tasks: roster.report() };
+        self.call_leader(
+            life,
+            leader,
+            Call::Files { report: serde_json::to_vec(&report).unwrap() },
+            Box::new(|_, _| {}),
+        );
+    }
+
+    /// As `RunRevisions::pin`: gives an attempt its revision. `Err`: it ends so.
+    pub(super) fn pin(&mut self, life: Life, start: &Start) -> Result<(), Outcome> {
+        let (from, run, silence) = (self.me(life), start.run, || Outcome::Interrupted("no leader answers".to_owned()));
+        let leader =
+            self.leader_of(life, run).filter(|it| self.is_connected(life.host, it.host)).ok_or_else(silence)?;
+        let takes_edits = start.manual.as_ref().is_none_or(ManualRun::takes_edits) && start.kind != RunKind::DriftCheck;
+        let process = self.process(leader).filter(|process| process.stopped.is_none());
+        let reads = process.and_then(|it| it.coordinator.reads_for(&from, run, takes_edits)).ok_or_else(silence)?;
+        let copy = self.read_modules(leader.host, reads.module.into_iter().collect()).into_values().next();
+        let mut ordered = Err(Reply::NotLeading);
+        self.with_coordinator(leader, |coordinator, time| ordered = coordinator.order(&from, run, copy, time));
+        let (order, revision) = match ordered {
+            Ok(ordered) => ordered,
+            Err(Reply::Done) => return Ok(()),
+            Err(other) => return Err(Outcome::Failure(format!("{other:?}"))),
+        };
+        let (attempt, pinned) =
+            (self.process(life).unwrap().attempts.get_mut(&run).unwrap(), Pinned { order, revision });
+        attempt.start.spec = roster::pin(&start.spec, pinned.module(), None).0.into();
+        attempt.pinned = Some(pinned);
+        Ok(())
+    }
+
+    /// As `init`, `validate` and `RunRevision::settle`. The process of the attempt follows.
+    pub(super) fn settle_revision(&mut self, life: Life, start: Start, Pinned { order, revision }: Pinned) {
+        let (run, remote) = (start.run, format!("{}.remote", start.task));
+        let Some(mut content) = self.content(life, run, &revision) else {
+            return self.end(life, run, Outcome::Interrupted("the files of the revision are missing".to_owned()));
+        };
+        let Some(local) = number_in(&content, &start.task) else {
+            return self.fail("whole revision", format!("{run} has no module: {revision:?}"));
+        };
+        let pin = number_in(&content, &remote).unwrap_or(self.now / SECOND);
+        let Some(mut draft) = order.draft else {
+            self.check_revision(&start, &revision, (local, pin), true);
+            return self.spawn_settled(life, run);
+        };
+        if !is_valid(local) {
+            self.stats.count("invalid modules");
+            return self.end(life, run, Outcome::Failure("the module is not valid".to_owned()));
+        }
+        draft
+            .packages
+            .insert(remote.clone(), Package { digest: Digest::of(&pin), is_stored: true, ..Package::default() });
+        content.packages.insert(remote, pin.to_le_bytes().into());
+        let module = Revision { is_validated: true, ..draft.after(order.stored.as_ref()) };
+        let call = Call::KeepRevision {
+            from: self.me(life),
+            run,
+            base: None,
+            revision: serde_json::to_vec(&module).unwrap(),
+            content: REVISION_CONTENT.put("", &content).value.unwrap(),
+        };
+        let then = move |world: &mut Self, reply| {
+            if reply != Some(Reply::Done) {
+                return world.end(life, run, Outcome::Interrupted(format!("the revision is not stored: {reply:?}")));
+            }
+            world.check_revision(&start, &revision, (local, pin), order.is_kept);
+            let pinned = world.process(life).unwrap().attempts.get_mut(&run).unwrap().pinned.as_mut().unwrap();
+            (pinned.order.stored, pinned.order.draft) = (Some(module), None);
+            world.spawn_settled(life, run);
+        };
+        if order.is_kept { self.call_for_run(life, run, call, Box::new(then)) } else { then(self, Some(Reply::Done)) }
+    }
+
+    /// The files of a revision, from the registers of the leader.
+    fn content(&mut self, life: Life, run: RunId, revision: &TaskRevision) -> Option<Content> {
+        let leader = self.leader_of(life, run)?;
+        let values = self.own_values(leader, &[REVISION_CONTENT.register]);
+        let layer = |it: &Layer| it.unstored.as_deref().cloned().or_else(|| REVISION_CONTENT.get(&values, &it.key));
+        Some(revision.content(revision.layers.iter().map(layer).collect::<Option<Vec<_>>>()?))
+    }
+}

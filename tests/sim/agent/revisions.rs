@@ -1,0 +1,253 @@
+//! A module with a variable, whose files differ from agent to agent. People edit, deploy, roll back and delete it.
+//!
+//! The promises:
+//!
+//! - *whole revision*: a run applies one revision, which is what one person or the files of one agent submitted.
+//! - *stored revision*: whatever writes the state has a stored revision.
+//! - *new revision*: the files make a revision only after somebody has changed them, and two deployments cannot both win.
+//! - *lost revision*: an acknowledged revision stays until a later one replaces it.
+//! - *new task*: a new task has nothing of a former task with its name.
+//! - *pins*: a remote module moves only when a person asks for that.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_core::coordinator::{Answer, ChangeError, Deployment, Request};
+use quorate_core::revision::{Cause, Digest};
+use quorate_core::roster::{Difference, Source, TaskRevision, plain_variables};
+use quorate_core::task::manual::{ManualRun, TerraformCommand};
+use quorate_core::task::spec::Work;
+use quorate_core::task::{RunKind, Start, TaskSpec};
+
+use super::checks::Broken;
+use super::files::{is_valid, pack};
+use super::scenario::{self, MODULE, MS, RENAMED, SITE};
+use super::world::{Life, World};
+use crate::leadership::clock::Real;
+
+/// The editions from here on are sent through the API.
+pub(super) const SENT: u64 = 1_000;
+
+/// The files of the task on one machine. Edition 0 does not have the task.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct SiteFiles {
+    pub(super) edition: u64,
+    pub(super) module: u64,
+}
+
+impl SiteFiles {
+    pub(super) fn of(edition: u64) -> Self {
+        Self { edition, module: edition }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Site {
+    /// All that an agent has had, or a person has sent.
+    submitted: BTreeSet<SiteFiles>,
+    /// The changes of files that have not made a revision.
+    changes: Vec<SiteFiles>,
+    /// The identity and the number of each revision that a leader has shown.
+    shown: BTreeSet<(String, u64)>,
+    /// The newest acknowledged revision, and the last request after which the task may be another one.
+    acknowledged: u64,
+    reset_at: Real,
+    pub(super) applied: Option<SiteFiles>,
+    /// The remote module with which each workspace was applied.
+    pins: BTreeMap<&'static str, u64>,
+}
+
+impl Site {
+    /// The files of a new machine are new to the cluster.
+    pub(super) fn note_new_machine(&mut self, files: SiteFiles) {
+        self.changes.push(files);
+    }
+
+    /// The task may be deleted, or taken back to a snapshot.
+    pub(super) fn reset(&mut self, now: Real) {
+        (self.acknowledged, self.reset_at) = (0, now);
+        self.pins.clear();
+    }
+}
+
+/// Its condition, its variable and its description each tell the edition.
+pub(super) fn task(edition: u64) -> TaskSpec {
+    let mut spec = scenario::module(SITE, scenario::on_schedule(&format!("{} 0 1 1 * 2090", edition % 60)));
+    let Work::Terraform(work) = &mut spec.work else { unreachable!() };
+    work.variables.insert("edition".to_owned(), edition.to_string());
+    TaskSpec { description: edition.to_string(), ..spec }
+}
+
+fn is_of(revision: &TaskRevision, files: SiteFiles) -> bool {
+    let has_module = revision.module.as_ref().is_none_or(|it| it.packages[SITE].digest == Digest::of(&files.module));
+    has_module && revision.spec.description == files.edition.to_string()
+}
+
+impl World {
+    /// Puts files on a machine. Its agent sees the module at once, and the configuration when it reads that.
+    pub(super) fn give_files(&mut self, host: usize, files: SiteFiles) {
+        self.trace(|| format!("n{} gets {files:?}", host + 1));
+        self.hosts[host].site = files;
+        let loaded = self.hosts[host].process.as_ref().and_then(|it| it.coordinator.roster().own().spec(SITE));
+        let seen = loaded.map(|spec| SiteFiles { edition: spec.description.parse().unwrap(), ..files });
+        self.site.changes.extend(seen.filter(|seen| *seen != files).into_iter().chain([files]));
+        self.site.submitted.extend(seen.into_iter().chain([files]));
+    }
+
+    pub(super) fn operate_site(&mut self) {
+        if self.is_calm() {
+            return;
+        }
+        self.soon(900 * MS, Self::operate_site);
+        let Some(life) = self.leader() else { return };
+        let (by, task, any) = (self.caller(life), SITE.into(), self.rng.index(self.hosts.len()));
+        let files = SiteFiles::of([0, 1, 2, 2, 3, 3, 4, 9][self.rng.index(8)]);
+        match self.rng.index(14) {
+            n @ 0..=3 => {
+                let host = if n < 2 { life.host } else { any };
+                self.give_files(host, files);
+                if n == 3 { self.kill(host, false) } else { self.reload(host) }
+            }
+            4..=5 => {
+                for host in 0..self.hosts.len() {
+                    self.soon(400 * MS, move |world| {
+                        world.give_files(host, files);
+                        world.reload(host);
+                    });
+                }
+            }
+            n @ 6..=7 => {
+                self.give_files(life.host, SiteFiles { module: 10 + files.module, ..self.hosts[life.host].site });
+                let run =
+                    ManualRun::Terraform(TerraformCommand::parse(&["import", "a.b", "c"].map(str::to_owned)).unwrap());
+                self.send_request(
+                    life,
+                    if n == 6 { Request::Run { by, task } } else { Request::Manual { by, task, run } },
+                );
+            }
+            8..=9 => {
+                let edition = SENT + self.number();
+                self.deploy(life, edition);
+            }
+            10 => self.submit(life, Source::Earlier(None)),
+            11 => self.submit(life, Source::Files),
+            12 => self.send_request(life, Request::Delete { by, task }),
+            _ => self.send_request(life, Request::Run { by, task }),
+        }
+    }
+
+    pub(super) fn deploy(&mut self, life: Life, edition: u64) {
+        self.site.submitted.insert(SiteFiles::of(edition));
+        self.submit(life, Source::Sent { spec: task(edition).into(), module: Some(pack(SITE, None, edition).into()) });
+    }
+
+    /// Plans a revision, reads the plan for a while, and confirms it.
+    pub(super) fn submit(&mut self, life: Life, source: Source) {
+        let sent = if let Source::Sent { spec, .. } = &source { Some(plain_variables(spec)) } else { None };
+        let then = move |world: &mut Self, result: Result<Answer, ChangeError>| {
+            let Ok(Answer::Deployment(planned)) = result else { return };
+            if sent.is_some_and(|sent| sent != plain_variables(&planned.to.spec)) {
+                world.fail("new task", format!("the plan is for other variables than those sent: {:?}", planned.to));
+            }
+            let delay = world.rng.range(0, 900 * MS);
+            world.later(life, delay, move |world| world.confirm(life, planned));
+        };
+        let request = Request::PlanRevision { by: self.caller(life), task: SITE.into(), source };
+        self.later(life, 0, move |world| world.request(life, request, Box::new(then)));
+    }
+
+    fn confirm(&mut self, life: Life, planned: Deployment) {
+        let (request, asked) =
+            (Request::SubmitRevision { by: self.caller(life), task: SITE.into(), planned: planned.id }, self.now);
+        let then = move |world: &mut Self, result: Result<Answer, ChangeError>| {
+            let Ok(Answer::Deployment(done)) = result else { return };
+            world.stats.count("deployments");
+            let [seen, replaced] = [&planned, &done].map(|it| it.from.as_ref().map(|from| from.number));
+            if seen != replaced || done.to.digest() != planned.to.digest() {
+                world.fail("new revision", format!("a revision that was planned on {seen:?} replaces {replaced:?}"));
+            }
+            world.acknowledge(done.to.number, asked);
+        };
+        self.request(life, request, Box::new(then));
+    }
+
+    pub(super) fn note_reloaded(&mut self, difference: &Difference, asked: Real) {
+        self.acknowledge(difference.revisions.get(SITE).copied().unwrap_or_default(), asked);
+    }
+
+    fn acknowledge(&mut self, number: u64, asked: Real) {
+        if asked > self.site.reset_at {
+            self.site.acknowledged = self.site.acknowledged.max(number);
+        }
+    }
+
+    /// The coordinator of this process has handled an input.
+    pub(super) fn check_site(&mut self, life: Life) {
+        let (is_current, now) = (self.leader() == Some(life), self.now);
+        let coordinator = &self.process(life).unwrap().coordinator;
+        let Some(shown) = coordinator.snapshot() else { return };
+        let (task, is_gone) = (shown.revisions.get(SITE).cloned().unwrap_or_default(), !coordinator.roster().has(SITE));
+        if is_gone {
+            (self.site.acknowledged, self.site.reset_at) = (0, now);
+        }
+        let Some(newest) = task.newest().filter(|_| is_current) else { return };
+        if newest.number < self.site.acknowledged {
+            self.fail("lost revision", format!("revision {} follows {}", newest.number, self.site.acknowledged));
+        }
+        if !self.site.shown.insert((task.record.id.to_string(), newest.number)) || !newest.by.starts_with("files") {
+            return;
+        }
+        self.stats.count("revisions of files");
+        match self.site.changes.iter().position(|files| is_of(newest, *files)) {
+            Some(place) => drop(self.site.changes.remove(place)),
+            // A restore creates the tasks that its snapshot lacks.
+            None if newest.cause == Cause::First && self.scenario.restores() => {}
+            None => self.fail("new revision", format!("nobody has changed the files that make {newest:?}")),
+        }
+    }
+
+    /// An attempt has a valid module, with these numbers of its local and its remote part.
+    pub(super) fn check_revision(
+        &mut self,
+        start: &Start,
+        revision: &TaskRevision,
+        (module, pin): (u64, u64),
+        is_stored: bool,
+    ) {
+        if start.writes_state() && !is_stored {
+            self.fail("stored revision", format!("{} writes the state with a revision that is not stored", start.run));
+        }
+        let keeps_pins = [MODULE, RENAMED].contains(&start.task.as_str()) && !self.scenario.restores();
+        if keeps_pins && start.kind.applies() && *self.site.pins.entry(MODULE).or_insert(pin) != pin {
+            self.fail("pins", format!("{} applies a remote module that nobody has confirmed", start.run));
+        }
+        if start.task == scenario::LAB {
+            self.check_lab_revision(start, revision);
+        }
+        if start.task != SITE {
+            return;
+        }
+        let files = SiteFiles { edition: start.spec.description.parse().unwrap(), module };
+        let whole = task(files.edition);
+        if (&whole.condition, &whole.work) != (&start.spec.condition, &start.spec.work)
+            || !self.site.submitted.contains(&files)
+        {
+            self.fail("whole revision", format!("nobody has submitted {files:?} with {:?}", start.spec));
+        }
+        if start.kind == RunKind::Apply {
+            self.site.applied = Some(files);
+        }
+    }
+
+    /// In the end the task has applied its current revision, unless none is valid.
+    pub(super) fn check_site_outcome(&mut self, leader: Life) -> Result<(), Broken> {
+        let task = self.stored_roster(leader).entry(SITE);
+        let Some(wanted) = task.wanted() else { return Ok(()) };
+        let is_invalid = self.site.submitted.iter().any(|files| is_of(wanted, *files) && !is_valid(files.module));
+        if is_invalid && task.revisions.iter().all(|it| it.is_draft())
+            || self.site.applied.is_some_and(|it| is_of(wanted, it))
+        {
+            return Ok(());
+        }
+        Err(("newest revision", format!("{:?} is applied, and the task wants {wanted:?}", self.site.applied)))
+    }
+}

@@ -1,0 +1,134 @@
+//! What operators do to roll files out, each with the revision that they expect. Files are numbers.
+
+use quorate_core::roster::Source;
+use quorate_core::rules::Rules;
+
+use super::host::Host;
+use super::revisions::{SENT, SiteFiles};
+use super::scenario::{MS, SECOND, SITE, Scenario};
+use super::world::World;
+use crate::leadership::clock::Real;
+use crate::leadership::facts::Violation;
+
+use self::Step::{Deploys, Dies, Gets, IsRemoved, RollsBack, Stops};
+
+/// The orders in which an operator goes through three agents.
+pub(super) const ORDERS: [[usize; 3]; 6] = [[1, 2, 3], [3, 2, 1], [2, 1, 3], [1, 3, 2], [2, 3, 1], [3, 1, 2]];
+/// A stopped agent does not start by itself before this time.
+const NEVER: Real = 1_000_000 * SECOND;
+
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Step {
+    /// An agent gets files, and is reloaded or started.
+    Gets(usize, u64),
+    Stops(usize),
+    Dies(usize),
+    /// Its machine is gone, and it loses its vote.
+    IsRemoved(usize),
+    Deploys,
+    RollsBack,
+}
+
+/// The name of each story, its steps, and the files that the task must have applied. 0: it must not exist.
+pub(super) fn all(order: [usize; 3]) -> Vec<(&'static str, Vec<Step>, u64)> {
+    let each = |steps: fn(usize) -> Vec<Step>| order.into_iter().flat_map(steps).collect::<Vec<_>>();
+    let restart =
+        |agents: &[usize], files| agents.iter().flat_map(|it| [Stops(*it), Gets(*it, files)]).collect::<Vec<_>>();
+    let roll = |files| restart(&order, files);
+    let long_dead = [2, 3, 4].into_iter().flat_map(|files| [Gets(2, files), Gets(3, files)]).collect();
+    let returns = each(|it| vec![Gets(it, if it == 1 { 3 } else { 4 })]);
+    vec![
+        ("rolling restart", roll(2), 2),
+        ("back", [roll(2), roll(1)].concat(), 1),
+        ("back and forth", [roll(2), roll(1), roll(2)].concat(), 2),
+        ("the leader alone restarts", restart(&[1], 2), 2),
+        ("the leader reloads and dies", vec![Gets(1, 2), Dies(1)], 2),
+        ("followers first, then the leader dies", vec![Gets(2, 2), Gets(3, 2), Dies(1)], 1),
+        ("newer files after that", vec![Gets(1, 2), Dies(1), Gets(2, 3), Gets(3, 3)], 3),
+        ("one agent is down", [vec![Dies(order[0])], restart(&order[1..], 2)].concat(), 2),
+        ("a deployment, then restarts", [vec![Deploys], roll(1)].concat(), SENT),
+        ("a roll-back during a roll-out", [vec![Gets(1, 2), Gets(1, 3), RollsBack], roll(3)].concat(), 2),
+        ("an old image", [roll(2), vec![IsRemoved(1), Gets(1, 1)]].concat(), 2),
+        ("the edited leader is replaced", vec![Gets(1, 2), IsRemoved(1), Gets(1, 1)], 2),
+        ("all at once", [each(|it| vec![Dies(it)]), each(|it| vec![Gets(it, 2)])].concat(), 2),
+        ("new machines first", each(|it| vec![Gets(it + 3, 2), IsRemoved(it)]), 2),
+        ("old machines first", each(|it| vec![IsRemoved(it), Gets(it + 3, 2)]), 2),
+        ("a long dead agent returns", [vec![Dies(1)], long_dead, vec![Dies(2), Dies(3)], returns].concat(), 4),
+        ("the leader removes the task and dies", vec![Gets(1, 0), Dies(1)], 0),
+        ("an invalid module", vec![Gets(1, 2), Gets(1, 9), Dies(1)], 2),
+    ]
+}
+
+/// Plays one story in a cluster whose agents all have the files 1.
+pub(super) fn play(steps: &[Step], expected: u64, rules: Rules, seed: u64, tracing: bool) -> Result<(), Violation> {
+    let mut world = World::new(Scenario::STORIES, rules, seed, tracing);
+    (1..=3).for_each(|agent| world.take_step(Gets(agent, 1)));
+    world.come_to_rest()?;
+    for step in steps {
+        world.take_step(*step);
+        world.come_to_rest()?;
+    }
+    world.run_until(world.now + 8 * SECOND)?;
+    let exists = world.leader().map(|leader| world.stored_roster(leader).has(SITE));
+    let found = exists.and_then(|exists| if exists { world.site.applied } else { Some(SiteFiles::of(0)) });
+    if found == Some(SiteFiles::of(expected)) {
+        return Ok(());
+    }
+    Err(Violation { invariant: "story", text: format!("{found:?} is applied, not {expected}"), at: world.now })
+}
+
+impl World {
+    fn take_step(&mut self, step: Step) {
+        self.trace(|| format!("the operator: {step:?}"));
+        if let Stops(agent) | Dies(agent) | IsRemoved(agent) = step {
+            self.hosts[agent - 1].away_until = NEVER;
+        }
+        match step {
+            Gets(agent, files) => {
+                while self.hosts.len() < agent {
+                    self.hosts.push(Host::new(self.hosts.len(), &mut self.rng));
+                }
+                self.give_files(agent - 1, SiteFiles::of(files));
+                self.reload(agent - 1);
+                self.hosts[agent - 1].away_until = 0;
+                self.start(agent - 1);
+            }
+            Stops(agent) => self.with_coordinator(self.life_of(agent - 1).unwrap(), |it, time| it.stop(time)),
+            Dies(agent) => self.kill(agent - 1, false),
+            IsRemoved(agent) => {
+                self.kill(agent - 1, true);
+                self.hosts[agent - 1].is_replaced = true;
+                self.force_leave(agent - 1, self.hosts[agent - 1].disk.durable.instance);
+            }
+            Deploys => self.deploy(self.leader().unwrap(), SENT),
+            RollsBack => self.submit(self.leader().unwrap(), Source::Earlier(None)),
+        }
+    }
+
+    /// Waits until the lowest voter leads and knows who is down, if a majority runs, and then for the reports and runs.
+    fn come_to_rest(&mut self) -> Result<(), Violation> {
+        for _ in 0..200 {
+            self.run_until(self.now + 200 * MS)?;
+            let is_stopping = self.hosts.iter().any(|host| host.process.is_some() && host.away_until == NEVER);
+            if !is_stopping && (self.hosts.iter().filter(|it| it.process.is_some()).count() < 2 || self.is_at_rest()) {
+                return self.run_until(self.now + 2 * SECOND);
+            }
+        }
+        Err(Violation { invariant: "healing", text: "the cluster does not come to rest".to_owned(), at: self.now })
+    }
+
+    fn is_at_rest(&self) -> bool {
+        use quorate_core::cluster::member::MemberState::{Alive, Down, Left};
+        let Some(process) = self.leader().and_then(|leader| self.hosts[leader.host].process.as_ref()) else {
+            return false;
+        };
+        let view = process.cluster.view();
+        let is_known = |host: &Host| match (view.members.iter().find(|it| it.id == host.id), &host.process) {
+            (member, Some(_)) => member.is_some_and(|it| it.state == Alive && (!it.voter || it.id >= view.observer)),
+            (member, None) => {
+                member.is_none_or(|it| matches!(it.state, Down | Left) && !(it.voter && host.is_replaced))
+            }
+        };
+        self.children.is_empty() && self.hosts.iter().all(is_known)
+    }
+}
