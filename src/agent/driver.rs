@@ -1,6 +1,5 @@
 //! Starts the parts of an agent in order and connects them. Then [`event_loop`] drives the coordinator.
 
-mod consul;
 mod event_loop;
 mod execution;
 pub mod files;
@@ -12,6 +11,7 @@ mod readiness;
 mod requests;
 mod revisions;
 mod services;
+mod sources;
 mod start;
 mod states_read;
 
@@ -22,14 +22,13 @@ use quorate_proto::identity::AgentRole;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-use self::consul::ConsulWatches;
 use self::event_loop::{EventLoop, Queues};
 use self::execution::Execution;
 use self::peer_handle::PeerHandle;
 use self::probes::Probes;
 use self::publish::Published;
 use self::services::Services;
-use self::start::watches;
+use self::sources::Sources;
 pub use self::start::{Seeds, StartError};
 use super::handle::Handle;
 use super::notices;
@@ -81,7 +80,7 @@ impl Agent {
         let services = Services::start(&settings, &peer, &published, requests.clone());
         let (execution, from_execution) =
             Execution::start(&settings, &seed, &peer, &published, &services, channels.runs)?;
-        let (consul, consul_queue) = watches(settings.tasks.consul.as_ref(), &seed).await?;
+        let (sources, updates) = Sources::start(&settings, &seed, execution.runner.clone()).await?;
         let (reload, hang_up) = mpsc::channel(1);
         let shutdown = CancellationToken::new();
         let watchdog = Watchdog { replica: peer.replica.clone(), requests: requests.clone() };
@@ -89,8 +88,8 @@ impl Agent {
         let authorizer = services.authorizer.clone();
         let handle = services.handle(&settings, &peer, &published, from_execution.log_reader, requests, senders);
         let may_take_over = settings.network.is_some() && settings.cluster.role == AgentRole::Agent;
-        let (client, members) = (consul.as_ref().map(ConsulWatches::client), handle.member_health.clone());
-        let probes = Probes::start(&settings, &peer, &execution, client, members.filter(|_| may_take_over));
+        let (registry, members) = (&sources.registry, handle.member_health.clone());
+        let probes = Probes::start(&settings, &peer, &execution, registry, members.filter(|_| may_take_over));
         let queues = Queues {
             notices: channels.notices,
             requests: request_queue,
@@ -101,7 +100,7 @@ impl Agent {
             guardian: from_execution.guardian,
             successes: from_execution.successes,
             death_notice: channels.death_notice,
-            consul: consul_queue,
+            updates,
             probes,
         };
         if settings.mode == Mode::Daemon {
@@ -109,7 +108,7 @@ impl Agent {
             let working_dir = settings.runs.working_dir.clone();
             tokio::spawn(async move { runner.report_unsaved_states(tasks, working_dir).await });
         }
-        let event_loop = EventLoop::new(settings, &seed, peer, authorizer, execution, consul, published);
+        let event_loop = EventLoop::new(settings, &seed, peer, authorizer, execution, sources, published);
         Ok(Self {
             handle,
             forwarded: channels.forwarded,
@@ -133,7 +132,6 @@ fn coordinator_settings(settings: &Settings, is_shared: bool) -> coordinator::Se
         mode: settings.mode.clone(),
         clustered: settings.network.is_some(),
         is_witness: settings.cluster.role == AgentRole::Witness,
-        has_consul: settings.tasks.consul.is_some(),
         keeps_states: execution::keeps_states(settings) && settings.runs.terraform.backend.is_none(),
         tasks: task::Settings {
             max_parallel: settings.tasks.max_parallel,

@@ -28,7 +28,7 @@ pub use crate::peer::api_request::{ApiRequest, ApiResponse, ForwardError, Forwar
 pub use crate::peer::forward::Forward;
 pub use crate::report::health::{Check, Health};
 pub use crate::report::metrics::text::MetricsText;
-pub use crate::report::tasks_snapshot::{ConsulFault, ConsulReport, ExecutorView, TasksSnapshot};
+pub use crate::report::tasks_snapshot::{ExecutorView, SourceFault, SourceReport, TasksSnapshot};
 
 /// Timeout of a request to the agent. A hand-over waits for the grace of runs.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_mins(1);

@@ -326,7 +326,10 @@ pub struct ClusterTasksBody {
     pub pause: Option<PauseBody>,
     /// The state of Consul; absent if no task uses it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub consul: Option<ConsulBody>,
+    pub consul: Option<SourceBody>,
+    /// The state of each source that a task uses, including Consul.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub sources: Vec<SourceBody>,
     /// The members that execute runs, where members execute runs.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub executors: Vec<ExecutorBody>,
@@ -341,24 +344,33 @@ pub struct ClusterTasksBody {
     pub request_id: String,
 }
 
-/// The state of Consul.
+/// The state of a source.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema), schemars(inline))]
-pub struct ConsulBody {
-    /// As configured.
+pub struct SourceBody {
+    /// `consul` or `inventory`.
+    #[serde(default)]
+    pub kind: String,
+    /// The name of an inventory.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub name: String,
+    /// What an operator should know, although the tasks go on.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
+    /// The configured address or program.
     pub address: String,
     /// Distinct queries that are watched.
     pub watched: usize,
     /// Queries without a first answer.
     pub waiting: usize,
     /// Queries that fail now; tasks keep their last data.
-    pub faults: Vec<ConsulFaultBody>,
+    pub faults: Vec<SourceFaultBody>,
 }
 
 /// Queries that cannot be read for the same reason.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema), schemars(inline))]
-pub struct ConsulFaultBody {
+pub struct SourceFaultBody {
     /// The reason as text.
     pub error: String,
     /// The queries as text.

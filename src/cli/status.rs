@@ -28,7 +28,7 @@ use super::stale;
 use super::table::{Cell, Table, WIDTH, cell, plain, wrap, yes};
 use super::time;
 use super::watch::{RenderedReport, watch};
-use crate::api::bodies::{AccessBody, Cluster, ClusterTasksBody, ConsulBody, ExecutorBody, States, WitnessBody};
+use crate::api::bodies::{AccessBody, Cluster, ClusterTasksBody, ExecutorBody, SourceBody, States, WitnessBody};
 use crate::api::endpoints::{GET_CLUSTER, GET_CLUSTER_TASKS, GET_STATES};
 use crate::clock;
 use crate::state::SetAsideSummary;
@@ -166,8 +166,12 @@ fn render(
         let text = format!("the configuration files of {agent} differ from the leader's: {}", list.join(", "));
         screen.line("Files", Style::Warn, &text);
     }
-    if let Some(consul) = tasks.as_ref().ok().and_then(|tasks| tasks.consul.as_ref()) {
-        consul_lines(&mut screen, consul, now);
+    if let Ok(tasks) = &tasks {
+        // A leader of an older release sends only `consul`.
+        let sources = if tasks.sources.is_empty() { tasks.consul.as_slice() } else { &tasks.sources };
+        for source in sources {
+            source_lines(&mut screen, source, now);
+        }
     }
     match tasks {
         Err(why) => {
@@ -201,23 +205,27 @@ fn deleted(tasks: &[String]) -> String {
 }
 
 /// Shows only queries that fail or wait. The last data of a failed query remains valid.
-fn consul_lines(screen: &mut StatusOutput, consul: &ConsulBody, now: DateTime<FixedOffset>) {
-    for fault in &consul.faults {
+fn source_lines(screen: &mut StatusOutput, source: &SourceBody, now: DateTime<FixedOffset>) {
+    let (label, place) = match source.name.as_str() {
+        "" => ("Consul", format!("at {}", source.address)),
+        name => ("Inventory", name.to_owned()),
+    };
+    for warning in &source.warnings {
+        screen.line(label, Style::Warn, &format!("{place}: {warning}"));
+    }
+    for fault in &source.faults {
         let since = time::parse(&fault.since, &now);
         let since = since.map_or_else(String::new, |since| format!(" for {}", time::span(now - since)));
         let what = match &fault.queries[..] {
             [one] => one.clone(),
-            all => format!("{} of {} queries", all.len(), consul.watched),
+            all => format!("{} of {} queries", all.len(), source.watched),
         };
-        let text = format!("at {}: {what} not read{since}, trying again: {}", consul.address, fault.error);
-        screen.line("Consul", Style::Warn, &text);
+        let text = format!("{place}: {what} not read{since}, trying again: {}", fault.error);
+        screen.line(label, Style::Warn, &text);
     }
-    if consul.faults.is_empty() && consul.waiting > 0 {
-        let text = format!(
-            "at {}: {} of {} queries wait for their first answer",
-            consul.address, consul.waiting, consul.watched
-        );
-        screen.line("Consul", Style::Plain, &text);
+    if source.faults.is_empty() && source.waiting > 0 {
+        let text = format!("{place}: {} of {} queries wait for their first answer", source.waiting, source.watched);
+        screen.line(label, Style::Plain, &text);
     }
 }
 

@@ -70,7 +70,7 @@ use self::context::Context;
 pub use self::definitions::own_process;
 use self::delegator::Delegator;
 pub use self::events::{Happened, Recap, TaskEvent};
-pub use self::last_seen::LastSeen;
+pub use self::last_seen::{LastSeen, NewQueries};
 pub use self::messages::{
     Answer, CallId, CancelledReport, ChangeError, ClusterCommand, InputsView, Load, LogEnd, Mode, Output, Plan,
     Request, RunMode, RunReport, Settings, Time, TrialResult,
@@ -239,7 +239,14 @@ impl Coordinator {
         }
     }
 
-    // Consul.
+    // Sources.
+
+    /// Those of the queries of [`Output::Watch`] for which no task has made anything.
+    pub fn new_queries(&self) -> NewQueries {
+        let tasks = &self.state.tasks;
+        let has_run = |task: &str| tasks.kept(task).is_some_and(|history| history.count > 0);
+        self.state.last_seen.new_queries(tasks.all_specs().map(|spec| (spec, has_run(&spec.name))))
+    }
 
     /// A complete new answer to a query of [`Output::Watch`].
     pub fn handle_data(&mut self, query: &Query, data: &Arc<Data>, time: Time) {
@@ -248,7 +255,7 @@ impl Coordinator {
     }
 
     /// The queries that fail at the moment, and why, for people.
-    pub fn handle_faults(&mut self, faults: BTreeMap<Query, String>) {
+    pub fn handle_faults(&mut self, faults: BTreeMap<Query, task::Fault>) {
         self.state.tasks.handle_faults(faults);
     }
 

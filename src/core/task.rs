@@ -62,7 +62,7 @@ pub use log_bounds::LogBounds;
 pub use members::MemberInput;
 pub use obstacle::{Ends, Obstacle, ObstacleKind};
 pub use output::{Inputs, Level, Log, Outcome, Output, Start, Trigger, TriggerTimes};
-pub use query::{InventoryQuery, Query, Selector, SourceId};
+pub use query::{Fault, InventoryQuery, Query, Selector, SourceId};
 pub use report::TaskReport;
 pub use run_kind::RunKind;
 pub use seen::Seen;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::coordinator::Ability;
+use crate::task::SourceId;
 
 /// Health of this process.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -38,6 +39,8 @@ impl Health {
 pub enum Dependency {
     /// Consul, with the rights for the data of the tasks.
     Consul,
+    /// The inventories of the tasks.
+    Inventory,
     /// Vault, with the rights for their secrets.
     Vault,
     /// The program of Terraform or OpenTofu.
@@ -45,10 +48,22 @@ pub enum Dependency {
 }
 
 impl Dependency {
+    /// Those that a leader needs even if other members execute the runs.
+    pub const SOURCES: [Self; 2] = [Self::Consul, Self::Inventory];
+
+    /// The check that covers this source.
+    pub fn of(source: &SourceId) -> Self {
+        match source {
+            SourceId::Consul => Self::Consul,
+            SourceId::Inventory(_) => Self::Inventory,
+        }
+    }
+
     /// The word in the API, the log and the metrics.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Consul => "consul",
+            Self::Inventory => "inventory",
             Self::Vault => "vault",
             Self::Terraform => "terraform",
         }
@@ -58,6 +73,7 @@ impl Dependency {
     pub fn name(self) -> &'static str {
         match self {
             Self::Consul => "Consul",
+            Self::Inventory => "the inventories",
             Self::Vault => "Vault",
             Self::Terraform => "Terraform",
         }
@@ -82,7 +98,7 @@ pub struct Findings {
     pub all: BTreeMap<Dependency, Finding>,
     /// `all` is complete.
     pub knows_tasks: bool,
-    /// Members execute runs, so that a leader needs only Consul.
+    /// Members execute runs, so that a leader needs only its sources.
     pub delegates: bool,
 }
 
@@ -98,7 +114,7 @@ impl Findings {
 
     /// Whether this agent could lead.
     pub fn ability(&self) -> Ability {
-        let of_leader = || self.all.iter().filter(|(of, _)| !self.delegates || **of == Dependency::Consul);
+        let of_leader = || self.all.iter().filter(|(of, _)| !self.delegates || Dependency::SOURCES.contains(of));
         if of_leader().any(|(_, finding)| matches!(finding, Finding::Failed(_))) {
             Ability::Unable
         } else if !self.knows_tasks || of_leader().any(|(_, finding)| *finding == Finding::Pending) {

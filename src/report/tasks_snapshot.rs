@@ -11,7 +11,7 @@ use crate::records::Pause;
 use crate::records::plans::PlanView;
 use crate::roster::{self, Differs};
 use crate::task::report::TaskReport;
-use crate::task::{RunId, TaskName, TaskSpec};
+use crate::task::{RunId, SourceId, TaskName, TaskSpec};
 
 /// The tasks as the leader sees them (empty on a follower).
 #[derive(Debug, Clone, Default)]
@@ -24,8 +24,8 @@ pub struct TasksSnapshot {
     pub specs: Arc<[Arc<TaskSpec>]>,
     /// Agents whose files define tasks differently from the leader's.
     pub differences: BTreeMap<MemberId, BTreeMap<TaskName, Differs>>,
-    /// The state of Consul; `None`: no task uses it.
-    pub consul: Option<ConsulReport>,
+    /// The state of each source that a task uses.
+    pub sources: BTreeMap<SourceId, SourceReport>,
     /// Trial runs: inspections, and the first run of a task that is being created. No task's report has them.
     pub trials: BTreeSet<RunId>,
     /// The last change of each task at run time.
@@ -42,22 +42,24 @@ pub struct TasksSnapshot {
     pub executors: Vec<ExecutorView>,
 }
 
-/// The state of Consul, as the leader sees it.
+/// The state of a source, as the leader sees it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct ConsulReport {
-    /// The configured address.
+pub struct SourceReport {
+    /// The configured address or program.
     pub address: String,
     /// The number of different queries that are watched.
     pub watched: usize,
     /// The number of queries without a first answer.
     pub waiting: usize,
     /// Current errors of queries.
-    pub faults: Vec<ConsulFault>,
+    pub faults: Vec<SourceFault>,
+    /// What an operator should know, although the tasks go on.
+    pub warnings: Vec<String>,
 }
 
 /// Queries that fail for the same reason.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ConsulFault {
+pub struct SourceFault {
     /// The error, for people.
     pub error: String,
     /// The queries, for people.

@@ -41,10 +41,10 @@ impl WatchedConsul {
         Self::with(&json!({"limits": {"http_max_conns_per_client": connections}}))
     }
 
-    /// Allows nothing by default.
-    pub(crate) fn with_acls() -> Self {
+    /// Allows nothing by default, and refuses the endpoints with these prefixes.
+    pub(crate) fn with_acls(blocked: &[&str]) -> Self {
         let acl = json!({"enabled": true, "default_policy": "deny", "tokens": {"master": ROOT, "agent": ROOT}});
-        Self::with(&json!({"primary_datacenter": "dc1", "acl": acl}))
+        Self::with(&json!({"primary_datacenter": "dc1", "acl": acl, "http_config": {"block_endpoints": blocked}}))
     }
 
     fn with(more: &Value) -> Self {

@@ -2,12 +2,14 @@
 //!
 //! - Blocking queries for a service come from the streaming backend: they know no leader, never say that they are
 //!   filtered, and write some empty values in another way.
-//! - Other answers say so if ACLs have filtered them, unless the request had no token.
+//! - Other answers say so if ACLs have filtered them, unless the request had no token. That includes a prefix whose
+//!   only keys are denied on purpose.
+//! - A stream without a token can keep older rights: Consul finds the streams of a changed token by its secret.
 
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use serde_json::Value;
 
@@ -16,19 +18,27 @@ use super::agent::ROOT;
 /// It runs until the test program ends.
 pub(crate) struct Newer {
     pub(crate) port: u16,
-    streamed: Arc<AtomicUsize>,
+    streams: Arc<Streams>,
+}
+
+#[derive(Default)]
+struct Streams {
+    /// The answers that had instances.
+    answers: AtomicUsize,
+    /// A token with the rights that the anonymous one had when the streams began.
+    old_rights: OnceLock<&'static str>,
 }
 
 impl Newer {
     /// Each connection gets one of its own to the Consul at this port.
     pub(crate) fn before(consul: u16) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let newer = Self { port: listener.local_addr().unwrap().port(), streamed: Arc::default() };
-        let streamed = Arc::clone(&newer.streamed);
+        let newer = Self { port: listener.local_addr().unwrap().port(), streams: Arc::default() };
+        let streams = Arc::clone(&newer.streams);
         std::thread::spawn(move || {
             for client in listener.incoming().flatten() {
-                let streamed = Arc::clone(&streamed);
-                std::thread::spawn(move || forward(client, consul, &streamed));
+                let streams = Arc::clone(&streams);
+                std::thread::spawn(move || forward(client, consul, &streams));
             }
         });
         newer
@@ -36,24 +46,33 @@ impl Newer {
 
     /// How many answers of the streaming backend had instances.
     pub(crate) fn streamed(&self) -> usize {
-        self.streamed.load(Ordering::Relaxed)
+        self.streams.answers.load(Ordering::Relaxed)
+    }
+
+    /// Streams without a token have the rights of this one, whatever the anonymous token may read now.
+    pub(crate) fn keep_rights_of_streams(&self, token: &'static str) {
+        self.streams.old_rights.set(token).unwrap();
     }
 }
 
-fn forward(client: TcpStream, consul: u16, streamed: &AtomicUsize) -> io::Result<()> {
+fn forward(client: TcpStream, consul: u16, streams: &Streams) -> io::Result<()> {
     let (mut client, mut server) = (BufReader::new(client), BufReader::new(TcpStream::connect(("127.0.0.1", consul))?));
     loop {
-        let request = Message::read(&mut client)?;
+        let mut request = Message::read(&mut client)?;
+        let is_stream = request.first.starts_with("GET /v1/health/service/") && request.first.contains("index=");
+        if let (true, None, Some(token)) = (is_stream, request.header("x-consul-token"), streams.old_rights.get()) {
+            request.set("x-consul-token", token);
+        }
         request.write(server.get_mut())?;
         let mut answer = Message::read(&mut server)?;
         let target = request.first.split(' ').nth(1).unwrap_or_default();
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
         if answer.header("x-consul-index").is_some() {
-            if path.starts_with("/v1/health/service/") && query.contains("index=") {
+            if is_stream {
                 answer.set("x-consul-knownleader", "false");
                 answer.set("x-consul-query-backend", "streaming");
                 answer.body = String::from_utf8_lossy(&answer.body).replace("\"Meta\":null", "\"Meta\":{}").into();
-                streamed.fetch_add(usize::from(answer.entries() > 0), Ordering::Relaxed);
+                streams.answers.fetch_add(usize::from(answer.entries() > 0), Ordering::Relaxed);
             } else {
                 answer.set("x-consul-query-backend", "blocking-query");
                 if request.header("x-consul-token").is_some() {

@@ -41,9 +41,14 @@ async fn a_consul_that_came_back_without_data_is_followed_again() {
         consul.put_key("k", &n.to_string());
     }
     consul.register_node("a", "web", "passing");
-    let (web, k) = (service("web"), key("k", false));
+    for n in 0..40 {
+        consul.register_node("a", &format!("api{n}"), "passing");
+    }
+    let (web, k, many) = (service("web"), key("k", false), regexp("^api"));
     let mut watcher = TestWatcher::start(&consul.settings(), &[web.clone(), k.clone()]).await;
     watcher.until("first answers", |it| it.last.len() == 2).await;
+    let mut of_many = TestWatcher::start(&consul.settings(), std::slice::from_ref(&many)).await;
+    of_many.until("the first answer", |it| it.last.len() == 1).await;
     consul.stop();
     consul.lose_data();
     consul.start_again();
@@ -52,4 +57,6 @@ async fn a_consul_that_came_back_without_data_is_followed_again() {
     watcher.until_pairs(&k, &[]).await;
     consul.put_key("k", "new");
     watcher.until_pairs(&k, &[("k", "new")]).await;
+    of_many.until_instances(&many, &[]).await;
+    assert_eq!(of_many.told.iter().map(|(_, data)| data.len()).collect::<Vec<_>>(), [40, 0]);
 }

@@ -84,7 +84,7 @@ async fn the_catalog_and_keys_are_followed() {
     );
     let expected = Data::Catalog([("web".to_owned(), vec!["a".to_owned(), "b".to_owned()])].into());
     watcher.until("the service", |it| *it.last[&catalog] == expected).await;
-    assert_eq!(watcher.inner.fetch_once(&catalog).await, Ok(expected));
+    watcher.until("the names", |it| it.last.get(&catalog).is_some_and(|data| **data == expected)).await;
     assert_eq!(watcher.inner.kv_get("/a/c").await, Ok(Some("${x}\"".to_owned())));
     assert_eq!(watcher.inner.kv_get("absent").await, Ok(None));
 }
@@ -107,8 +107,25 @@ async fn questions_that_cannot_be_answered_are_refused_in_consuls_words() {
     for (query, text) in &cases {
         let (_, told) = watcher.failures.iter().find(|(failed, _)| failed == query).unwrap();
         assert!(told.to_string().contains(text), "{told}");
-        let once = watcher.inner.fetch_once(query).await.unwrap_err();
-        assert!(once.to_string().contains(text), "{once}");
         watcher.until_known_as_fault(query).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_regexp_goes_on_without_a_service_whose_name_consul_refuses() {
+    let consul = WatchedConsul::start();
+    for name in ["web", "web\u{a0}shop", "web\tshop", "web shop?"] {
+        consul.register_node("a", name, "passing");
+    }
+    let all = super::regexp("^web");
+    for watch_connections in [0, 32] {
+        let settings = quorate::source::consul::Settings { watch_connections, ..consul.settings() };
+        consul.register_node("b", "web", "passing");
+        let mut watcher = TestWatcher::start(&settings, std::slice::from_ref(&all)).await;
+        watcher.until_instances(&all, &["a/web", "a/web shop?", "b/web"]).await;
+        consul.deregister_node("b");
+        watcher.until_instances(&all, &["a/web", "a/web shop?"]).await;
+        assert_eq!(Vec::from_iter(watcher.inner.health().left_out), ["web\tshop", "web\u{a0}shop"]);
+        assert_eq!(watcher.failures, []);
     }
 }

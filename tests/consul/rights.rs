@@ -1,11 +1,11 @@
 //! What a token may not read is never taken for absent.
 
 use quorate::source::consul::{ConsulError, Settings};
-use quorate::task::Data;
 use quorate::task::consul_query::{CatalogQuery, ConsulQuery};
+use quorate::task::{Data, Seen};
 use serde_json::json;
 
-use super::agent::WatchedConsul;
+use super::agent::{ROOT, WatchedConsul};
 use super::watcher::TestWatcher;
 use super::{key, regexp, service};
 
@@ -34,6 +34,14 @@ fn grant(consul: &WatchedConsul, read: &[&str], deny: &[&str]) {
     consul.put(&format!("acl/policy/{id}"), &json!({"Name": "tasks", "Rules": rules}));
 }
 
+/// A Consul that blocks these endpoints. Its token [`TOKEN`] has no rights yet.
+fn start(blocked: &[&str]) -> WatchedConsul {
+    let consul = WatchedConsul::with_acls(blocked);
+    consul.put("acl/policy", &json!({"Name": "tasks", "Rules": ""}));
+    consul.put("acl/token", &json!({"SecretID": TOKEN, "Policies": [{"Name": "tasks"}]}));
+    consul
+}
+
 fn with_token(consul: &WatchedConsul) -> Settings {
     Settings { token: TOKEN.into(), ..consul.settings() }
 }
@@ -55,9 +63,7 @@ async fn until_hidden(watcher: &mut TestWatcher, query: &ConsulQuery, missing: &
 
 #[tokio::test(flavor = "multi_thread")]
 async fn hidden_data_is_a_fault_with_an_old_consul_and_with_a_newer_one() {
-    let mut consul = WatchedConsul::with_acls();
-    consul.put("acl/policy", &json!({"Name": "tasks", "Rules": ""}));
-    consul.put("acl/token", &json!({"SecretID": TOKEN, "Policies": [{"Name": "tasks"}]}));
+    let mut consul = start(&[]);
     for _ in 0..2 {
         fill(&consul);
         a_first_answer_without_rights_does_not_count(&consul).await;
@@ -87,8 +93,6 @@ async fn a_first_answer_without_rights_does_not_count(consul: &WatchedConsul) {
         let mut watcher = TestWatcher::start(&settings, &queries).await;
         for (query, missing) in cases {
             until_hidden(&mut watcher, query, missing).await;
-            let once = watcher.inner.fetch_once(query).await.unwrap_err().to_string();
-            assert!(once.contains(missing), "{once}");
         }
         assert_eq!(watcher.told, []);
     }
@@ -130,12 +134,7 @@ async fn withdrawn_rights_keep_the_last_data(consul: &WatchedConsul) {
     watcher.until("the new port", |it| it.instances(&web).unwrap()[0].port == 2).await;
     watcher.until_healthy().await;
     for (query, data) in &watcher.told {
-        let entries = match &**data {
-            Data::Services(all) => all.len(),
-            Data::Catalog(all) => all.len(),
-            Data::Kv(all) => all.len(),
-        };
-        assert_eq!(entries, if *query == api { 1 } else { 2 }, "{query}: {data:?}");
+        assert_eq!(data.len(), if *query == api { 1 } else { 2 }, "{query}: {data:?}");
     }
 }
 
@@ -154,4 +153,82 @@ async fn a_limited_token_follows_what_it_sees(consul: &WatchedConsul) {
     watcher.until_pairs(&keys, &[]).await;
     watcher.until("no names", |it| *it.last[&names] == Data::Catalog([].into())).await;
     assert_eq!(watcher.failures, []);
+}
+
+/// A new leader, whose last run had `web` on these nodes.
+async fn taking_over(settings: &Settings, nodes: &[&str]) -> TestWatcher {
+    let nodes = nodes.iter().map(|node| (*node).to_owned()).collect();
+    TestWatcher::expecting(settings, &service("web"), Seen { nodes, ..Seen::default() }).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn other_evidence_counts_where_the_question_for_rights_is_refused() {
+    let (mut consul, web) = (start(&["/v1/internal"]), service("web"));
+    fill(&consul);
+    grant(&consul, &LIMITED, &["key \"app/y\""]);
+    let (limited, root) = (with_token(&consul), Settings { token: ROOT.into(), ..consul.settings() });
+
+    // A partial loss needs no proof, unless the option asks for one.
+    consul.deregister_node("b");
+    taking_over(&limited, &["a", "b"]).await.until_instances(&web, &["a/web"]).await;
+    let strict = Settings { require_acl_check: true, ..root.clone() };
+    until_hidden(&mut taking_over(&strict, &["a", "b"]).await, &web, "is refused").await;
+
+    // A total loss is proven by the catalog, or by the token's policies.
+    consul.register_node("a", "web", "critical");
+    taking_over(&limited, &["a"]).await.until_instances(&web, &[]).await;
+    taking_over(&root, &["a", "b"]).await.until_instances(&web, &[]).await;
+    let mut watcher = taking_over(&limited, &["a", "b"]).await;
+    until_hidden(&mut watcher, &web, "nothing proves node:read for \"b\"").await;
+    watcher.inner.expect([(web.clone(), Seen::default())].into());
+    watcher.until_instances(&web, &[]).await;
+    consul.put("acl/policy", &json!({"Name": "acls", "Rules": "acl = \"read\""}));
+    consul.put("acl/role", &json!({"Name": "team", "Policies": [{"Name": "tasks"}]}));
+    let token = consul.put("acl/token", &json!({"Policies": [{"Name": "acls"}], "Roles": [{"Name": "team"}]}));
+    let reads_rules = Settings { token: token["SecretID"].as_str().unwrap().into(), ..consul.settings() };
+    taking_over(&reads_rules, &["a", "b"]).await.until_instances(&web, &[]).await;
+    until_hidden(&mut taking_over(&reads_rules, &["c"]).await, &web, "lacks node:read for \"c\"").await;
+
+    // Consul answers for each single key.
+    let (keys, had) = (key("app/", true), |key: &str| Seen { keys: [key.to_owned()].into(), ..Seen::default() });
+    TestWatcher::expecting(&limited, &keys, had("app/gone")).await.until_pairs(&keys, &[("app/x", "1")]).await;
+    until_hidden(&mut TestWatcher::expecting(&limited, &keys, had("app/y")).await, &keys, "lacks key:read").await;
+
+    // The header of a newer Consul speaks against a partial loss.
+    consul.as_newer();
+    consul.register_node("a", "web", "passing");
+    consul.register_node("c", "web", "passing");
+    until_hidden(&mut taking_over(&with_token(&consul), &["a", "c"]).await, &web, "node:read for \"c\"").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_key_that_is_denied_on_purpose_holds_nothing_back() {
+    let (mut consul, keys) = (start(&[]), key("app/", true));
+    consul.as_newer();
+    consul.put_key("app/secret", "1");
+    grant(&consul, &LIMITED, &["key \"app/secret\""]);
+    for seen in [Seen::default(), Seen { keys: ["app/gone".to_owned()].into(), ..Seen::default() }] {
+        let mut watcher = TestWatcher::expecting(&with_token(&consul), &keys, seen).await;
+        watcher.until_pairs(&keys, &[]).await;
+        assert_eq!(watcher.failures, []);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stream_with_older_rights_removes_nothing() {
+    let (mut consul, web) = (start(&[]), service("web"));
+    fill(&consul);
+    grant(&consul, &LIMITED, &["node \"b\""]);
+    consul.as_newer().keep_rights_of_streams(TOKEN);
+    let anonymous = "acl/token/00000000-0000-0000-0000-000000000002";
+    consul.put(anonymous, &json!({"Policies": [{"Name": "global-management"}]}));
+    let mut watcher = TestWatcher::start(&consul.settings(), std::slice::from_ref(&web)).await;
+    watcher.until_instances(&web, &["a/web", "b/web"]).await;
+    consul.put(
+        "catalog/register",
+        &json!({"Node": "a", "Address": "10.0.0.1", "Service": {"Service": "web", "Port": 2}}),
+    );
+    watcher.until("the new port", |it| it.instances(&web).unwrap()[0].port == 2).await;
+    assert!(consul.as_newer().streamed() > 0);
+    assert!(watcher.told.iter().all(|(_, data)| data.len() == 2), "{:?}", watcher.told);
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorate::source::consul::{ConsulError, Settings, Update, Watcher};
 use quorate::task::consul_query::ConsulQuery;
-use quorate::task::{Data, Instance};
+use quorate::task::{Data, Instance, Seen};
 use tokio::sync::mpsc::UnboundedReceiver;
 
 /// Long, because the machine may be busy. Updates normally arrive within milliseconds.
@@ -26,6 +26,14 @@ impl TestWatcher {
         let (inner, updates) = Watcher::new(settings, 1).await.unwrap();
         inner.set_queries(queries.iter().cloned().collect());
         Self { inner, updates, last: BTreeMap::new(), told: Vec::new(), failures: Vec::new() }
+    }
+
+    /// As a new leader, whose last run had these names.
+    pub(crate) async fn expecting(settings: &Settings, query: &ConsulQuery, seen: Seen) -> Self {
+        let watcher = Self::start(settings, &[]).await;
+        watcher.inner.expect([(query.clone(), seen)].into());
+        watcher.inner.set_queries([query.clone()].into());
+        watcher
     }
 
     /// Takes updates in until the condition holds.

@@ -86,6 +86,32 @@ fn rights_that_are_gone_after_a_restart_count_only_when_an_operator_accepts_that
 }
 
 #[test]
+fn an_empty_answer_for_a_limited_token_holds_only_a_task_that_has_a_state() {
+    let consul = consul();
+    let mut sandbox = CtsSandbox::new(&consul);
+    sandbox.more = format!("token = \"{LIMITED}\"");
+    sandbox.driver = "driver \"terraform\" {\n backend \"local\" {}\n}\n".to_owned();
+    fs::create_dir_all(sandbox.of("moved", "terraform.tfstate.d/moved")).unwrap();
+    let module =
+        |name| crate::harness::task(name, "addresses", &format!("condition \"services\" {{ regexp = \"-{name}$\" }}"));
+    let tasks = module("new") + &module("moved");
+    let agent = sandbox.serve(&tasks);
+    until("the new task runs", || agent.status("new") == "successful");
+    until("the other is held", || agent.get("cluster/tasks")["consul"]["faults"].to_string().contains("-moved$"));
+    assert_eq!(agent.status("moved"), "unknown");
+    assert!((200..300).contains(&agent.call("POST", "tasks/moved/accept-hidden", None).0));
+    until("it runs", || agent.status("moved") == "successful");
+    assert!(agent.interrupt().success());
+    drop(agent);
+
+    let agent = sandbox.serve(&tasks);
+    until("both have their answers after a restart", || {
+        let consul = &agent.get("cluster/tasks")["consul"];
+        consul["watched"] == 2 && consul["waiting"] == 0 && consul["faults"] == json!([])
+    });
+}
+
+#[test]
 fn a_failed_task_runs_again_by_itself() {
     let consul = Consul::start();
     let sandbox = CtsSandbox::new(&consul);

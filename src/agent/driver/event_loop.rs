@@ -12,13 +12,13 @@ use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info};
 
-use super::consul::ConsulWatches;
 use super::execution::Execution;
 use super::files::{Files, ReloadReply};
 use super::peer_handle::PeerHandle;
 use super::probes::Probes;
 use super::publish::Published;
 use super::requests::{self, Callers};
+use super::sources::Sources;
 use super::{Seeds, coordinator_settings, last_known};
 use crate::agent::access::Authorizer;
 use crate::agent::event_log;
@@ -41,14 +41,13 @@ use crate::peer::traffic_keys;
 use crate::roster::{Differs, ModuleCopies};
 use crate::run::delegation::LeaderCall;
 use crate::run::runner::RunOutcome;
-use crate::source::consul::Update;
-use crate::source::members;
-use crate::task::{MemberInput, Query, RunId};
+use crate::source::{Update, members};
+use crate::task::{MemberInput, RunId};
 
 /// Interval at which a follower compares its files with the leader's.
 const FILES_PERIOD: Duration = Duration::from_secs(5);
-/// Interval of the check whether Consul can be read again. Answers and errors are handled at once.
-const CONSUL_PERIOD: Duration = Duration::from_secs(1);
+/// Interval of the check whether a source can be read again. Answers and errors are handled at once.
+const SOURCES_PERIOD: Duration = Duration::from_secs(1);
 /// Interval at which the progress of current runs is published.
 const PROGRESS_PERIOD: Duration = Duration::from_millis(500);
 /// Longest sleep of the loop.
@@ -68,7 +67,7 @@ pub(super) struct Queues {
     /// The successes that the guardians of earlier agents have left.
     pub(super) successes: mpsc::UnboundedReceiver<Success>,
     pub(super) death_notice: watch::Receiver<DeathNotice>,
-    pub(super) consul: mpsc::UnboundedReceiver<Update>,
+    pub(super) updates: mpsc::UnboundedReceiver<Update>,
     pub(super) probes: Probes,
 }
 
@@ -102,8 +101,7 @@ pub(super) struct EventLoop {
     peer: PeerHandle,
     authorizer: Arc<Authorizer>,
     execution: Execution,
-    /// `None`: no Consul is configured.
-    consul: Option<ConsulWatches>,
+    sources: Sources,
     files: Files,
     /// The epoch of the leader that gets the reports about these files.
     reports_to: Option<Epoch>,
@@ -134,7 +132,7 @@ impl EventLoop {
         peer: PeerHandle,
         authorizer: Arc<Authorizer>,
         execution: Execution,
-        consul: Option<ConsulWatches>,
+        sources: Sources,
         published: Published,
     ) -> Self {
         let settings = coordinator_settings(&all, execution.is_shared);
@@ -150,7 +148,7 @@ impl EventLoop {
             peer,
             authorizer,
             execution,
-            consul,
+            sources,
             published,
             callers: Callers::default(),
             calls: BTreeMap::new(),
@@ -167,7 +165,8 @@ impl EventLoop {
     pub(super) async fn run(mut self, mut queues: Queues) -> Result<(), String> {
         let mut address_book = tokio::time::interval(ADDRESS_BOOK_PERIOD);
         let mut files = tokio::time::interval(FILES_PERIOD);
-        let mut consul = tokio::time::interval(CONSUL_PERIOD);
+        let mut sources = tokio::time::interval(SOURCES_PERIOD);
+        sources.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut progress = tokio::time::interval(PROGRESS_PERIOD);
         progress.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut unstored = self.execution.runner.processes.unstored.subscribe();
@@ -195,7 +194,7 @@ impl EventLoop {
                 Some(found) = self.execution.revisions.found.recv() => {
                     self.execution.revisions.handle_found(found, &mut self.coordinator, time());
                 }
-                Some(update) = queues.consul.recv() => self.handle_consul(Some(update)),
+                Some(update) = queues.updates.recv() => self.handle_update(update),
                 Some(()) = queues.hang_up.recv() => self.begin_reload(None),
                 Ok(()) = queues.death_notice.changed() => {
                     let notice = queues.death_notice.borrow_and_update().clone();
@@ -218,7 +217,7 @@ impl EventLoop {
                     self.publish();
                 }
                 Some(reports) = queues.probes.abilities.recv() => self.coordinator.handle_abilities(&reports, time()),
-                _ = consul.tick(), if self.consul.is_some() => self.handle_consul(None),
+                _ = sources.tick(), if self.sources.is_watching() => self.handle_update(Update::Health),
                 _ = progress.tick(), if self.coordinator.has_runs() => {
                     if self.published.lacks_progress(&self.execution.runner.progress) {
                         self.publish();
@@ -383,18 +382,16 @@ impl EventLoop {
         self.coordinator.handle_call(id, call, time());
     }
 
-    /// Passes on an answer of Consul. Without one, or after an error, it passes on what fails.
-    fn handle_consul(&mut self, update: Option<Update>) {
-        let Some(consul) = &mut self.consul else { return };
+    fn handle_update(&mut self, update: Update) {
         match update {
             // This is from a watch that has ended. A new watch asks again.
-            Some(update) if !consul.watches(&Query::Consul(update.query.clone())) => {}
-            Some(Update { query, data: Ok(data), answered, .. }) => {
-                tracing::debug!(%query, took = ?answered.elapsed(), "the tasks have new data from Consul");
-                self.coordinator.handle_data(&Query::Consul(query), &data, time());
+            Update::Data { query, .. } if !self.sources.watches(&query) => {}
+            Update::Data { query, data, answered } => {
+                tracing::debug!(%query, took = ?answered.elapsed(), "the tasks have new data from {}", query.source());
+                self.coordinator.handle_data(&query, &data, time());
             }
-            Some(_) | None => {
-                if let Some(faults) = consul.changed_faults() {
+            Update::Health => {
+                if let Some(faults) = self.sources.changed_faults() {
                     self.coordinator.handle_faults(faults);
                     self.publish();
                 }
@@ -466,16 +463,8 @@ impl EventLoop {
                 self.published.events.add(ClusterEvent::Task(event), clock::utc());
             }
             Output::MemberEvent(change) => self.published.events.add(ClusterEvent::Member(change), clock::utc()),
-            Output::Expect(expected) => {
-                if let Some(consul) = &self.consul {
-                    consul.expect(expected);
-                }
-            }
-            Output::Watch(queries) => {
-                if let Some(consul) = &mut self.consul {
-                    consul.watch(queries);
-                }
-            }
+            Output::Expect(expected) => self.sources.expect(expected),
+            Output::Watch(queries) => self.sources.watch(queries, self.coordinator.new_queries()),
             Output::Answer(id, result) => self.callers.answer(id, result),
             Output::Reply(id, reply) => drop(self.calls.remove(&id).map(|caller| caller.send(reply))),
             Output::Run(start) => {
@@ -527,8 +516,8 @@ impl EventLoop {
     }
 
     fn publish(&mut self) {
-        let (view, consul) = (self.peer.views.borrow().clone(), self.consul.as_ref().and_then(ConsulWatches::report));
-        self.published.publish(&view, &self.coordinator, consul, &self.execution.runner.progress);
+        let (view, sources) = (self.peer.views.borrow().clone(), self.sources.reports());
+        self.published.publish(&view, &self.coordinator, sources, &self.execution.runner.progress);
     }
 
     fn prepare_death_notice(&self, notice: DeathNotice) {

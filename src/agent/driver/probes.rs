@@ -1,4 +1,4 @@
-//! Checks at a low rate whether this agent could do the work: Consul, Vault and Terraform, as far as its tasks need them.
+//! Checks at a low rate whether this agent could do the work: sources, Vault and Terraform, as far as its tasks need them.
 //!
 //! Leader and followers make the same checks, so that their results can be compared. The leader collects them for the
 //! coordinator, which decides who leads.
@@ -19,6 +19,7 @@ use tracing::{info, warn};
 use self::needs::{Needs, NeedsFinder};
 use super::execution::Execution;
 use super::peer_handle::PeerHandle;
+use super::sources::by_source;
 use crate::agent::member_health::MemberHealthService;
 use crate::agent::settings::Settings;
 use crate::cluster::Lease;
@@ -28,16 +29,13 @@ use crate::records::SEEN;
 use crate::report::health::{Dependency, Finding, Findings};
 use crate::roster::Roster;
 use crate::run::runner::Runner;
-use crate::source::consul::probe::{self, NeededRights};
-use crate::source::{consul, vault};
+use crate::source::{Registry, vault};
 
 /// The interval of the checks, and their timeout. `coordinator::ability` relies on it: all agents notice an outage
 /// within this time of each other.
 const PERIOD: Duration = Duration::from_secs(5);
 /// The interval at which the leader asks for the results.
 const REPORT_PERIOD: Duration = Duration::from_secs(2);
-/// Many rights take many requests. They are checked less often: once in this time for each request.
-const PAUSE_PER_REQUEST: Duration = Duration::from_secs(1);
 /// The interval of attempts to download Terraform.
 const DOWNLOAD_PERIOD: Duration = Duration::from_mins(5);
 
@@ -55,7 +53,7 @@ impl Probes {
         settings: &Settings,
         peer: &PeerHandle,
         execution: &Execution,
-        client: Option<consul::Client>,
+        registry: &Arc<Registry>,
         members: Option<Arc<MemberHealthService>>,
     ) -> Self {
         let (roster, rosters) = watch::channel(None);
@@ -67,8 +65,10 @@ impl Probes {
             let (sender, needs) = watch::channel(Arc::default());
             let finder = NeedsFinder { runner: runner.clone(), replica: replica.clone(), executor };
             tokio::spawn(finder.run(rosters, sender, found.clone()));
-            let of_consul = ConsulProbe { client, replica, rights: None };
-            tokio::spawn(repeat(of_consul, needs.clone(), found.clone()));
+            for of in Dependency::SOURCES {
+                let probe = SourceProbe { of, registry: registry.clone(), replica: replica.clone() };
+                tokio::spawn(repeat(probe, needs.clone(), found.clone()));
+            }
             let of_vault = VaultProbe { runner: runner.clone(), probe: vault::Probe::default() };
             tokio::spawn(repeat(of_vault, needs.clone(), found.clone()));
             tokio::spawn(repeat(TerraformProbe { runner, working: None, downloaded: None }, needs, found));
@@ -87,23 +87,24 @@ impl Probes {
 
 /// The check of one dependency.
 trait Probe {
-    const OF: Dependency;
+    fn of(&self) -> Dependency;
 
     /// The error is for people.
     fn check(&mut self, needs: &Arc<Needs>) -> impl Future<Output = Result<(), String>> + Send;
 }
 
 async fn repeat<P: Probe>(mut probe: P, mut needs: watch::Receiver<Arc<Needs>>, found: watch::Sender<Findings>) {
-    while needs.wait_for(|needs| needs.has(P::OF)).await.is_ok() {
+    let of = probe.of();
+    while needs.wait_for(|needs| needs.has(of)).await.is_ok() {
         let (next, present) = (Instant::now() + PERIOD, needs.borrow_and_update().clone());
         let finding = probe.check(&present).await.map_or_else(Finding::Failed, |()| Finding::Passed);
         found.send_if_modified(|findings| {
-            let Some(known) = findings.all.get_mut(&P::OF).filter(|known| **known != finding) else { return false };
-            let check = P::OF.as_str();
+            let Some(known) = findings.all.get_mut(&of).filter(|known| **known != finding) else { return false };
+            let check = of.as_str();
             match (&*known, &finding) {
                 (Finding::Failed(_), Finding::Failed(_)) => {}
                 (_, Finding::Failed(why)) => warn!(check, "this agent could not do the work of its tasks: {why}"),
-                (Finding::Failed(_), _) => info!(check, "this agent can use {} again", P::OF.name()),
+                (Finding::Failed(_), _) => info!(check, "this agent can use {} again", of.name()),
                 _ => {}
             }
             *known = finding;
@@ -144,36 +145,30 @@ async fn within<T, E: ToString>(
     }
 }
 
-struct ConsulProbe {
-    client: Option<consul::Client>,
+/// Checks all sources of one kind.
+struct SourceProbe {
+    of: Dependency,
+    registry: Arc<Registry>,
     replica: Replica,
-    rights: Option<CheckedRights>,
 }
 
-/// The last check of the token's rights.
-struct CheckedRights {
-    needs: Arc<Needs>,
-    valid_until: Instant,
-    result: Result<(), String>,
-}
-
-impl Probe for ConsulProbe {
-    const OF: Dependency = Dependency::Consul;
+impl Probe for SourceProbe {
+    fn of(&self) -> Dependency {
+        self.of
+    }
 
     async fn check(&mut self, needs: &Arc<Needs>) -> Result<(), String> {
-        let client = self.client.as_ref().ok_or("tasks need Consul, and this agent has no `consul` block")?;
-        let known = self.rights.take().filter(|known| known.needs == *needs && Instant::now() < known.valid_until);
-        within(PERIOD, Self::OF, probe::reach(client, &needs.queries)).await?;
-        if let Some(known) = known {
-            return self.rights.insert(known).result.clone();
+        for (id, queries) in by_source(needs.queries.clone()) {
+            if Dependency::of(&id) == self.of {
+                let seen = Box::pin(async {
+                    let stored = self.replica.values(&[SEEN.register]).await.unwrap_or_default();
+                    LastSeen::new(SEEN.all(&stored)).by_query()
+                });
+                let source = self.registry.get(&id).map_err(|fault| fault.text)?;
+                source.probe(&queries, seen).await.map_err(|fault| fault.text)?;
+            }
         }
-        let stored = self.replica.values(&[SEEN.register]).await.unwrap_or_default();
-        let rights = NeededRights::new(&needs.queries, &LastSeen::new(SEEN.all(&stored)).by_query());
-        let pause = |requests: usize| PAUSE_PER_REQUEST * u32::try_from(requests).unwrap_or(u32::MAX);
-        let (began, limit) = (Instant::now(), PERIOD + pause(rights.requests() + needs.queries.len()) / 20);
-        let reads = within(limit, Self::OF, rights.check(client)).await;
-        let valid_until = began + pause(rights.requests() + reads.clone().unwrap_or_default());
-        self.rights.insert(CheckedRights { needs: needs.clone(), valid_until, result: reads.map(drop) }).result.clone()
+        Ok(())
     }
 }
 
@@ -183,11 +178,13 @@ struct VaultProbe {
 }
 
 impl Probe for VaultProbe {
-    const OF: Dependency = Dependency::Vault;
+    fn of(&self) -> Dependency {
+        Dependency::Vault
+    }
 
     async fn check(&mut self, needs: &Arc<Needs>) -> Result<(), String> {
         let client = self.runner.environment.fill_in.vault()?;
-        within(PERIOD, Self::OF, self.probe.check(&client, &needs.secrets)).await
+        within(PERIOD, self.of(), self.probe.check(&client, &needs.secrets)).await
     }
 }
 
@@ -208,7 +205,9 @@ async fn stamp(path: &Path) -> Option<FileStamp> {
 }
 
 impl Probe for TerraformProbe {
-    const OF: Dependency = Dependency::Terraform;
+    fn of(&self) -> Dependency {
+        Dependency::Terraform
+    }
 
     async fn check(&mut self, _: &Arc<Needs>) -> Result<(), String> {
         if let Some((path, known)) = &self.working

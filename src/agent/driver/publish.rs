@@ -20,7 +20,7 @@ use crate::cluster::{Event, Feature, View};
 use crate::coordinator::{Coordinator, Snapshot, Tenure};
 use crate::report::health::{Findings, Health};
 use crate::report::metrics::Metrics;
-use crate::report::tasks_snapshot::{ConsulReport, TasksSnapshot};
+use crate::report::tasks_snapshot::{SourceReport, TasksSnapshot};
 use crate::roster::Differs;
 use crate::run::runner::ProgressTable;
 use crate::task::TaskName;
@@ -72,7 +72,7 @@ impl Published {
         &mut self,
         view: &Arc<View>,
         coordinator: &Coordinator,
-        consul: Option<ConsulReport>,
+        sources: BTreeMap<crate::task::SourceId, SourceReport>,
         progress: &ProgressTable,
     ) {
         let (mut view, shown) = (Self::shown_view(view, coordinator.tenure()), coordinator.snapshot());
@@ -100,7 +100,7 @@ impl Published {
                 tasks,
                 specs,
                 differences,
-                consul,
+                sources,
                 trials,
                 changed,
                 deleted,

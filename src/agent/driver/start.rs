@@ -4,11 +4,9 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use quorate_proto::{BootNonce, Instance};
-use tokio::sync::mpsc;
 
-use super::consul::ConsulWatches;
 use crate::peer::address;
-use crate::source::consul::{ConsulError, Update, Watcher};
+use crate::source::consul::ConsulError;
 use crate::store::OpenError;
 
 /// Why an agent did not start. None of its parts runs.
@@ -82,17 +80,6 @@ pub struct Seeds {
     pub core: [u8; 32],
     /// For the module `task`.
     pub tasks: [u8; 32],
-}
-
-/// The watches of Consul, if it is configured. Nothing is requested yet.
-pub(super) async fn watches(
-    settings: Option<&crate::source::consul::Settings>,
-    seed: &Seeds,
-) -> Result<(Option<ConsulWatches>, mpsc::UnboundedReceiver<Update>), StartError> {
-    let Some(settings) = settings else { return Ok((None, mpsc::unbounded_channel().1)) };
-    let (watcher, updates) =
-        Watcher::new(settings, u64::from_le_bytes(seed.session)).await.map_err(StartError::Consul)?;
-    Ok((Some(ConsulWatches::new(watcher, crate::secret::without_credentials(&settings.address))), updates))
 }
 
 /// The version of this program.

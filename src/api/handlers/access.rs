@@ -101,8 +101,8 @@ pub(crate) fn visible<'a>(tasks: &'a TasksSnapshot, roles: &ScopedRoles) -> Cow<
         differences: differences
             .filter(|(_, differs): &(_, std::collections::BTreeMap<_, _>)| !differs.is_empty())
             .collect(),
-        // The state of Consul names the queries of all tasks.
-        consul: tasks.consul.clone().filter(|_| roles.allow(&Need::new(Role::Read, Scope::Whole))),
+        // The state of a source names the queries of all tasks.
+        sources: if roles.allow(&Need::new(Role::Read, Scope::Whole)) { tasks.sources.clone() } else { [].into() },
         trials: tasks.trials.clone(),
         // It is read only for the tasks above.
         revisions: tasks.revisions.clone(),

@@ -9,11 +9,12 @@ use super::error::{ApiError, ApiResult, json};
 use super::executors;
 use super::query::form_pairs;
 use super::time::{nanos, rfc3339};
-use crate::agent::handle::{ApiResponse, ConsulFault, ConsulReport};
+use crate::agent::handle::{ApiResponse, SourceFault, SourceReport};
 use crate::api::bodies::{
-    ClusterTasksBody, ConsulBody, ConsulFaultBody, EnabledCounts, Event, EventConfig, Message, Overall, StatusCounts,
+    ClusterTasksBody, EnabledCounts, Event, EventConfig, Message, Overall, SourceBody, SourceFaultBody, StatusCounts,
     TaskStatus, TaskStatuses, TaskSummary,
 };
+use crate::task::SourceId;
 use crate::task::report::{RunEvent, Status, TaskReport};
 
 /// `GET /v1/cluster/tasks`.
@@ -35,7 +36,8 @@ pub(crate) fn cluster_tasks(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
         stale_since: stale.map(rfc3339),
         tasks: shown.collect(),
         differences: tasks.differences.iter().map(|(agent, how)| (agent.to_string(), by_text(how))).collect(),
-        consul: tasks.consul.as_ref().map(consul_body),
+        consul: tasks.sources.get_key_value(&SourceId::Consul).map(source_body),
+        sources: tasks.sources.iter().map(source_body).collect(),
         executors: tasks.executors.iter().map(executors::shown).collect(),
         pause: tasks.pause.as_deref().map(super::pause::shown),
         deleted: texts(&tasks.deleted),
@@ -45,13 +47,16 @@ pub(crate) fn cluster_tasks(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
     json(StatusCode::OK, &body)
 }
 
-fn consul_body(report: &ConsulReport) -> ConsulBody {
-    let fault = |fault: &ConsulFault| ConsulFaultBody {
+fn source_body((id, report): (&SourceId, &SourceReport)) -> SourceBody {
+    let fault = |fault: &SourceFault| SourceFaultBody {
         error: fault.error.clone(),
         queries: fault.queries.clone(),
         since: rfc3339(fault.since),
     };
-    ConsulBody {
+    SourceBody {
+        kind: id.kind().to_owned(),
+        name: id.name().to_owned(),
+        warnings: report.warnings.clone(),
         address: report.address.clone(),
         watched: report.watched,
         waiting: report.waiting,

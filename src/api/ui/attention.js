@@ -78,9 +78,9 @@ export function ofTask(task) {
 }
 
 /** The problems in `/v1/cluster/tasks` that affect many tasks. */
-export function ofAllTasks({ consul, differences = {} }) {
-  const faults = (consul?.faults || []).map(({ since, error, queries }) =>
-    bad("Consul", consul.address, `${queries.length === 1 ? queries[0] : `${queries.length} queries`} cannot be read since ${moment(since)}. Tasks keep their last data.`, { quote: error }));
+export function ofAllTasks({ consul, sources = consul ? [consul] : [], differences = {} }) {
+  const faults = sources.flatMap((source) => source.faults.map((fault) => ({ ...source, ...fault }))).map(({ name, address, since, error, queries }) =>
+    bad(name ? "inventory" : "Consul", name || address, `${queries.length === 1 ? queries[0] : `${queries.length} queries`} cannot be read since ${moment(since)}. Tasks keep their last data.`, { quote: error }));
   const files = Object.entries(differences).map(([agent, tasks]) =>
     busy("files differ", agent, `Its files define these tasks differently from the leader's: ${Object.keys(tasks).join(", ")}`));
   return [...faults, ...files];

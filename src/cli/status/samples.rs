@@ -113,6 +113,7 @@ pub(in crate::cli) fn sample_tasks() -> ClusterTasksBody {
         differences: std::collections::BTreeMap::new(),
         pause: None,
         consul: None,
+        sources: Vec::new(),
         executors: Vec::new(),
         tasks: vec![
             task("web", "successful", true, "idle", vec![run(true, "2026-11-23T04:00:02.250Z", None)]),

@@ -3,19 +3,27 @@
 use super::super::table::WIDTH;
 use super::samples::{sample, sample_tasks};
 use super::*;
-use crate::api::bodies::{AccessBody, ConsulFaultBody, Quorum};
+use crate::api::bodies::{AccessBody, Quorum, SourceFaultBody};
 
 const NO_COLOUR: Color = Color { enabled: false };
 
 #[test]
 fn an_unreadable_consul_is_reported() {
     let (cluster, now) = sample();
-    let fault = |queries: &[&str]| ConsulFaultBody {
+    let fault = |queries: &[&str]| SourceFaultBody {
         error: "cannot reach Consul at localhost:8500: connection refused".to_owned(),
         queries: queries.iter().map(|query| (*query).to_owned()).collect(),
         since: "2026-11-23T02:04:05Z".to_owned(),
     };
-    let consul = |faults, waiting| ConsulBody { address: "localhost:8500".to_owned(), watched: 3, waiting, faults };
+    let consul = |faults, waiting| SourceBody {
+        kind: "consul".to_owned(),
+        name: String::new(),
+        warnings: Vec::new(),
+        address: "localhost:8500".to_owned(),
+        watched: 3,
+        waiting,
+        faults,
+    };
     let screen =
         |consul| render(&cluster, &Ok(ClusterTasksBody { consul: Some(consul), ..sample_tasks() }), now, NO_COLOUR);
     let away = screen(consul(vec![fault(&["service \"web\"", "key \"a\""])], 0));

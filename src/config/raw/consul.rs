@@ -17,6 +17,7 @@ raw! {
         transport: RawTransport = "transport",
         service_registration: RawRegistration = "service_registration",
         watch_connections: u32 = "watch_connections",
+        require_acl_check: bool = "require_acl_check",
     }
     /// `consul { auth }`
     RawAuth { enabled: bool = "enabled", username: String = "username", password: String = "password" }

@@ -58,6 +58,7 @@ pub(super) fn consul(raw: Option<&Spanned<RawConsul>>, world: &ConfigContext<'_>
         tls: encrypted.then_some(tls),
         transport: transport(raw.transport.as_ref().map(|it| &it.value)),
         watch_connections: count(raw.watch_connections.as_ref(), default.watch_connections),
+        require_acl_check: raw.require_acl_check.as_ref().is_some_and(|it| it.value),
         registration: registration(raw.service_registration.as_ref().map(|it| &it.value), problems),
     }
 }

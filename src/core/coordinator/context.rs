@@ -73,9 +73,6 @@ impl Context<'_> {
         if self.recovery.alive(&spec.name, self.state).is_some() {
             return Err(TaskError::Active(spec.name.clone()).into());
         }
-        if !self.state.settings.has_consul && !spec.queries().is_empty() {
-            return Err(ChangeError::Invalid("the task uses Consul, but this agent has no `consul` block".to_owned()));
-        }
         Ok(())
     }
 
@@ -141,14 +138,14 @@ impl Context<'_> {
     /// Rights were taken from Consul's token on purpose, so the next answers count although they lack something.
     pub(super) fn accept_hidden(&mut self, task: &TaskName, by: &Caller) -> Result<(), ChangeError> {
         let mut queries = self.task(task)?.queries();
-        queries.retain(|query| self.state.tasks.is_failing(query));
+        queries.retain(|query| self.state.tasks.is_hidden(query));
         if queries.is_empty() {
             return Err(ChangeError::Conflict(format!(
-                "no query of task '{task}' fails, so there is nothing to accept"
+                "no answer for task '{task}' is held back for lack of rights, so there is nothing to accept"
             )));
         }
         info!(task = task.as_str(), by = by.kept(), "the task goes on without the data that Consul hides");
-        self.state.recorder.write(self.state.last_seen.clear(&queries));
+        self.state.recorder.write(self.state.last_seen.clear(task, &queries));
         let nothing = queries.into_iter().map(|query| (query, Seen::default())).collect();
         self.state.recorder.hold(Held::Output(Output::Expect(nothing)));
         Ok(())

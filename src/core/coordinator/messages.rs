@@ -46,8 +46,6 @@ pub struct Settings {
     pub clustered: bool,
     /// It votes and never leads.
     pub is_witness: bool,
-    /// Its configuration has a Consul.
-    pub has_consul: bool,
     /// The cluster stores the states of the modules, so their locks show which apply was lost.
     pub keeps_states: bool,
     /// When tasks start.

@@ -16,6 +16,24 @@ pub enum SourceId {
     Inventory(String),
 }
 
+impl SourceId {
+    /// The keyword of its block in the configuration. The API and the metrics use it too.
+    pub fn kind(&self) -> &'static str {
+        match self {
+            Self::Consul => "consul",
+            Self::Inventory(_) => "inventory",
+        }
+    }
+
+    /// The label of that block; empty if it has none.
+    pub fn name(&self) -> &str {
+        match self {
+            Self::Consul => "",
+            Self::Inventory(name) => name,
+        }
+    }
+}
+
 impl fmt::Display for SourceId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -61,6 +79,28 @@ impl fmt::Display for Query {
             Self::Inventory(query) => query.services.fmt(f),
             Self::Consul(query) => query.fmt(f),
         }
+    }
+}
+
+/// Why a query has no current answer.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Fault {
+    /// For people.
+    pub text: String,
+    /// The source has answered, but may hide data. `task accept-hidden` lets that answer count.
+    pub is_hidden: bool,
+}
+
+impl Fault {
+    /// The source has given no usable answer.
+    pub fn new(error: impl fmt::Display) -> Self {
+        Self { text: error.to_string(), is_hidden: false }
+    }
+}
+
+impl fmt::Display for Fault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
     }
 }
 

@@ -527,7 +527,7 @@ impl Tasks {
     }
 
     /// Sets the queries that fail at the moment, and why, for people. Their last answers stay valid.
-    pub fn handle_faults(&mut self, faults: BTreeMap<Query, String>) {
+    pub fn handle_faults(&mut self, faults: BTreeMap<Query, super::Fault>) {
         let before = std::mem::replace(&mut self.sources.faults, faults);
         for query in before.keys().chain(self.sources.faults.keys()) {
             self.slots.users(query).into_iter().for_each(|id| self.slots.touch(id));
@@ -1080,9 +1080,9 @@ impl Tasks {
         self.slots.queries().cloned().chain(tried).collect()
     }
 
-    /// Whether this query fails at the moment.
-    pub fn is_failing(&self, query: &Query) -> bool {
-        self.sources.faults.contains_key(query)
+    /// Whether the answer to this query is held back, because its source may hide data.
+    pub fn is_hidden(&self, query: &Query) -> bool {
+        self.sources.faults.get(query).is_some_and(|fault| fault.is_hidden)
     }
 
     /// The newest inputs of a task with this definition, as far as they are known.

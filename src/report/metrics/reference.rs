@@ -18,7 +18,7 @@ use crate::records::Pause;
 use crate::records::UnknownFields;
 use crate::records::plans::{PlanView, Summary};
 use crate::report::health::{Check, Dependency, Finding, Findings, Health};
-use crate::report::tasks_snapshot::{ConsulReport, ExecutorView, TasksSnapshot};
+use crate::report::tasks_snapshot::{ExecutorView, SourceReport, TasksSnapshot};
 use crate::task::drift::DriftState;
 use crate::task::report::{ActiveRun, Activity, RunEvent, Status, TaskReport};
 use crate::task::{RunId, Trigger};
@@ -56,7 +56,8 @@ const OPEN_WORDS: [&str; 4] = [
 
 /// Whether only the leader has this metric.
 fn is_leaders(name: &str) -> bool {
-    let others = ["quorate_differing_agents", "quorate_consul_queries", "quorate_tasks_unplaced"];
+    let others =
+        ["quorate_differing_agents", "quorate_consul_queries", "quorate_source_queries", "quorate_tasks_unplaced"];
     ["quorate_task_", "quorate_executor_", "quorate_pause"].iter().any(|prefix| name.starts_with(prefix))
         || others.contains(&name)
 }
@@ -127,7 +128,7 @@ fn sources() -> (Sources, (watch::Sender<Arc<TasksSnapshot>>, watch::Sender<Heal
     let tasks = TasksSnapshot {
         leading: true,
         tasks: [Arc::new(report())].into(),
-        consul: Some(ConsulReport::default()),
+        sources: [(crate::task::SourceId::Consul, SourceReport::default())].into(),
         pause: Some(Arc::new(Pause::new("a".to_owned(), "b".to_owned(), plan.made.to_utc(), Some(plan.made.to_utc())))),
         plans: BTreeMap::from([("web".into(), Arc::new(plan))]),
         executors: vec![ExecutorView {
@@ -146,7 +147,9 @@ fn sources() -> (Sources, (watch::Sender<Arc<TasksSnapshot>>, watch::Sender<Heal
         Check { name, passed: true, text: String::new() }
     };
     let checks = ["majority", "leader", "caught-up", "vote", "disk", "stopping"].map(check).into();
-    let all = [Dependency::Consul, Dependency::Vault, Dependency::Terraform].map(|of| (of, Finding::Passed)).into();
+    let all = [Dependency::Consul, Dependency::Inventory, Dependency::Vault, Dependency::Terraform]
+        .map(|of| (of, Finding::Passed))
+        .into();
     let findings = Findings { all, ..Findings::default() };
     let (tasks_sender, tasks) = watch::channel(Arc::new(tasks));
     let (health_sender, health) = watch::channel(Health { not_ready: None, checks, findings });

@@ -149,12 +149,27 @@ fn leader(to: &mut DescriptorEncoder<'_>, snapshot: &TasksSnapshot) -> Result<()
     if !snapshot.executors.is_empty() {
         shared(to, snapshot)?;
     }
-    let Some(consul) = &snapshot.consul else { return Ok(()) };
-    let failing = consul.faults.iter().map(|fault| fault.queries.len()).sum();
-    let states = [("failing", failing), ("waiting", consul.waiting), ("watched", consul.watched)];
-    let states = states.map(|(state, count)| ([("state", state)], i64::try_from(count).unwrap_or(i64::MAX)));
+    sources(to, snapshot)
+}
+
+/// Adds the values about the sources of the tasks.
+fn sources(to: &mut DescriptorEncoder<'_>, snapshot: &TasksSnapshot) -> Result<(), Error> {
+    let counts = |report: &crate::report::tasks_snapshot::SourceReport| {
+        let failing = report.faults.iter().map(|fault| fault.queries.len()).sum();
+        let states = [("failing", failing), ("waiting", report.waiting), ("watched", report.watched)];
+        states.map(|(state, count)| (("state", state), i64::try_from(count).unwrap_or(i64::MAX)))
+    };
+    if snapshot.sources.is_empty() {
+        return Ok(());
+    }
+    let all = snapshot.sources.iter().flat_map(|(id, report)| {
+        counts(report).map(|(state, count)| ([("kind", id.kind()), ("name", id.name()), state], count))
+    });
+    let help = "Queries to each source: all watched ones, those without a first answer, those that fail now";
+    labelled(to, "source_queries", help, all)?;
+    let Some(consul) = snapshot.sources.get(&crate::task::SourceId::Consul) else { return Ok(()) };
     let help = "Queries to Consul: all watched ones, those without a first answer, those that fail now";
-    labelled(to, "consul_queries", help, states)
+    labelled(to, "consul_queries", help, counts(consul).map(|(state, count)| ([state], count)))
 }
 
 /// Adds the values about the pause of the cluster.

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use reqwest::{Method, StatusCode, Url};
 use serde_json::Value;
 use tokio::time::Instant;
@@ -21,6 +22,8 @@ use crate::tls::TlsProblem;
 
 /// Largest answer that is read: a prefix of KV may be large, 5,000 instances of 500 services are about 10 MiB.
 const ANSWER_MAX: usize = 128 * 1024 * 1024;
+/// What must be escaped in a segment before `Url` gets the path.
+const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'/').add(b'\\').add(b'%').add(b'?').add(b'#');
 /// Most of an error's text that is kept.
 const ERROR_MAX: usize = 4 * 1024;
 /// Consul answers a blocking query after its wait plus up to a sixteenth of it; one that takes much longer is lost.
@@ -54,6 +57,8 @@ pub struct Client {
     leased: Leased,
     namespace: String,
     partition: String,
+    /// See [`Settings::require_acl_check`].
+    pub(super) requires_acl_check: bool,
     /// Consul has answered once.
     has_answered: Arc<AtomicBool>,
     /// When Consul said that it has no ACLs.
@@ -82,6 +87,7 @@ impl Client {
             leased: settings.leased.clone(),
             namespace: settings.namespace.clone(),
             partition: settings.partition.clone(),
+            requires_acl_check: settings.require_acl_check,
             has_answered: Arc::default(),
             no_acls: Arc::default(),
         })
@@ -212,9 +218,10 @@ impl Client {
 
     pub(super) fn url(&self, path: &[&str]) -> Url {
         let mut url = self.base.clone();
-        if let Ok(mut segments) = url.path_segments_mut() {
-            segments.pop_if_empty().extend(path);
-        }
+        // `Url` would drop a tab or line break from a name, and so ask for another service or key.
+        let segments = path.iter().filter(|segment| !matches!(**segment, "." | ".."));
+        let segments: Vec<String> = segments.map(|segment| utf8_percent_encode(segment, ESCAPED).to_string()).collect();
+        url.set_path(&format!("{}/{}", self.base.path().trim_end_matches('/'), segments.join("/")));
         url
     }
 

@@ -71,12 +71,34 @@ pub enum ConsulError {
     /// Consul does not say which rights the token has.
     #[error("an empty or shrunken answer is not used, because POST /v1/internal/acl/authorize fails: {0}")]
     Rights(Box<ConsulError>),
+    /// The question for the rights is not allowed, and nothing else proves them.
+    #[error(
+        "Consul may hide data from this agent: nothing proves {rights}, because POST /v1/internal/acl/authorize is \
+         refused: {refusal}; allow that request, or see `quorate task accept-hidden -help`"
+    )]
+    Unproven {
+        /// The rights, for people.
+        rights: String,
+        /// The answer to the question.
+        refusal: Box<ConsulError>,
+    },
+    /// One of the services of a regexp cannot be read.
+    #[error("service {0:?}: {1}")]
+    Service(String, Box<ConsulError>),
+    /// A check of this agent's access took too long.
+    #[error("Consul does not answer within {} seconds", .0.as_secs())]
+    Timeout(std::time::Duration),
     /// The query itself is invalid.
     #[error("invalid query: {0}")]
     Query(String),
 }
 
 impl ConsulError {
+    /// Whether Consul has answered, and only the doubt about the token's rights holds the answer back.
+    pub fn is_hidden(&self) -> bool {
+        matches!(self, Self::Hidden { .. } | Self::Suspect | Self::Rights(_) | Self::Unproven { .. })
+    }
+
     /// Whether the same request fails again until somebody changes something.
     pub fn is_lasting(&self) -> bool {
         matches!(self, Self::Response { status: 400, .. } | Self::Query(_) | Self::Settings(_))

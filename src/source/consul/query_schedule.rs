@@ -82,6 +82,8 @@ pub(super) struct Failures {
     /// When Consul refused the connection for the first time since the last answer.
     pub(super) refused: Option<Duration>,
     pub(super) error: Option<ConsulError>,
+    /// Consul refuses the name of this service, so regexps go on without it.
+    pub(super) is_left_out: bool,
 }
 
 impl Slot {

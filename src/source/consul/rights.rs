@@ -5,56 +5,22 @@
 //! interest are hidden. So the agent asks Consul for the rights of its token:
 //!
 //! - for each service, node and key that has vanished from an answer, or since the last run of a former leader;
-//! - for the subject of the query, if its first answer is empty and no run has seen anything.
+//! - for the subject of the query, if its first answer is empty and nothing is known about earlier runs.
 //!
-//! What no leader has seen does not count, so a token may be limited to some services, nodes or keys.
+//! What no leader has seen does not count, so a token may be limited to some services, nodes or keys. Where the rights
+//! stay unknown, a partial loss counts and a total one does not: a withdrawn right also gives the same answer twice.
 
-use std::fmt;
 use std::sync::Arc;
 
-use reqwest::{Method, StatusCode};
-use serde::Deserialize;
-use serde_json::{Value, json};
-
+use super::acl::{self, Right};
 use super::answer::Content;
-use super::client::{Client, READ_TIMEOUT};
+use super::client::Client;
 use super::error::ConsulError;
 use super::plan::{self, Compiled};
-use super::request::{Endpoint, Scope};
+use super::request::Endpoint;
+use crate::source::Resources;
 use crate::task::consul_query::{CatalogQuery, ConsulQuery, RegexpQuery};
-use crate::task::{Data, Seen};
-
-/// The endpoint with which Consul's web page asks for its rights. It needs none itself.
-const AUTHORIZE: [&str; 4] = ["v1", "internal", "acl", "authorize"];
-/// Consul answers for this many rights in one request.
-pub(super) const BATCH: usize = 64;
-/// How many missing rights an error names.
-const NAMED_MAX: usize = 3;
-
-/// The right to read something. An empty name stands for everything that has no rule of its own.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Right {
-    Service(String),
-    Node(String),
-    Key(String),
-}
-
-impl Right {
-    fn parts(&self) -> (&'static str, &str) {
-        match self {
-            Self::Service(name) => ("service", name),
-            Self::Node(name) => ("node", name),
-            Self::Key(name) => ("key", name),
-        }
-    }
-}
-
-impl fmt::Display for Right {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (resource, name) = self.parts();
-        write!(f, "{resource}:read for {name:?}")
-    }
-}
+use crate::task::{Data, Query, Seen};
 
 /// What an answer is compared with.
 #[derive(Debug, Clone, Default)]
@@ -77,7 +43,7 @@ impl Before {
     }
 
     /// The rights that this proves and the answer does not. `None`: there is nothing to compare.
-    fn vanished(&self, data: &Data) -> Option<Vec<Right>> {
+    pub(super) fn vanished(&self, data: &Data) -> Option<Vec<Right>> {
         match self {
             Self::Nothing => None,
             Self::Run(seen) => Some(of(&seen.without(&Seen::of(data)))),
@@ -94,6 +60,8 @@ pub(super) struct Inquiry {
     pub(super) data: Arc<Data>,
     /// Consul has said that it left out instances or keys of this query.
     pub(super) is_filtered: bool,
+    /// Since the last answer that counted, one has shrunk as if rights had been withdrawn.
+    pub(super) is_suspect: bool,
 }
 
 /// Why an answer counts.
@@ -103,6 +71,8 @@ pub(super) enum Clearance {
     NoAcls,
     /// The token has the rights.
     Allowed,
+    /// Nothing shows whether it has them. The loss is partial, and counts when a second answer confirms it.
+    Unproven,
 }
 
 /// Whether the answer counts only after [`verify`].
@@ -119,50 +89,71 @@ pub(super) fn of(seen: &Seen) -> Vec<Right> {
     services.chain(nodes).chain(seen.keys.iter().cloned().map(Right::Key)).collect()
 }
 
-/// With these rights, an empty first answer counts.
-pub(super) fn for_all_of(query: &ConsulQuery) -> Vec<Right> {
-    let needs_nodes = matches!(query, ConsulQuery::Service(_) | ConsulQuery::Services(_));
-    subjects(query).into_iter().chain(needs_nodes.then(|| Right::Node(String::new()))).collect()
+/// Asks Consul. Any error means that the answer must not be used. Without `resources`, any run could remove something.
+pub(super) async fn verify(
+    client: &Client,
+    inquiry: &Inquiry,
+    resources: Option<&dyn Resources>,
+) -> Result<Clearance, ConsulError> {
+    if let Some(vanished) = inquiry.before.vanished(&inquiry.data) {
+        return verify_loss(client, inquiry, &vanished).await;
+    }
+    let (result, query) = (verify_first(client, inquiry).await, Query::Consul(inquiry.query.clone()));
+    if let (Err(error), Some(resources)) = (&result, resources)
+        && error.is_hidden()
+        && !resources.could_be_removed(&query).await
+    {
+        tracing::warn!(%query, "an empty answer is used, because its tasks have made nothing for it yet: {error}");
+        return Ok(Clearance::Allowed);
+    }
+    result
 }
 
-/// Asks Consul. Any error means that the answer must not be used.
-pub(super) async fn verify(client: &Client, inquiry: &Inquiry) -> Result<Clearance, ConsulError> {
-    let Inquiry { query, before, data, is_filtered } = inquiry;
-    let scope = plan::catalog(query).scope();
-    let needs_nodes = matches!(query, ConsulQuery::Service(_) | ConsulQuery::Services(_));
-    let hides_all = || {
-        let what = if needs_nodes { "node:read or service:read for all instances" } else { "key:read for all keys" };
-        client.hidden(format!("{what} that exist"))
-    };
-    if let Some(vanished) = before.vanished(data) {
-        let Some(denied) = denied(client, &scope, &vanished).await? else { return Ok(Clearance::NoAcls) };
-        if !denied.is_empty() {
-            return Err(lacks(client, &denied));
-        }
-        let is_blind = *is_filtered && matches!(before, Before::Run(_)) && data.is_empty();
-        return if is_blind { Err(hides_all()) } else { Ok(Clearance::Allowed) };
+async fn verify_loss(client: &Client, inquiry: &Inquiry, vanished: &[Right]) -> Result<Clearance, ConsulError> {
+    let scope = plan::catalog(&inquiry.query).scope();
+    let Some(missing) = acl::decide(client, &scope, vanished, usize::MAX).await? else { return Ok(Clearance::NoAcls) };
+    missing.require_none_denied(client)?;
+    // The header says nothing about this loss if the answer before had it too. A new leader cannot know that.
+    let looks_hidden = inquiry.is_suspect || inquiry.is_filtered && matches!(inquiry.before, Before::Run(_));
+    match missing.require_all_known() {
+        Ok(()) => Ok(Clearance::Allowed),
+        Err(error) if looks_hidden || inquiry.data.is_empty() => Err(error),
+        Err(_) => Ok(Clearance::Unproven),
     }
+}
+
+/// An empty first answer is the truth if the token is meant for the query.
+async fn verify_first(client: &Client, inquiry: &Inquiry) -> Result<Clearance, ConsulError> {
+    let query = &inquiry.query;
     let (subjects, any_node) = (subjects(query), Right::Node(String::new()));
-    let denied = denied(client, &scope, &for_all_of(query)).await?;
-    if let Some(denied) = &denied {
-        if subjects.iter().all(|right| denied.contains(right)) {
-            let (ConsulQuery::Services(RegexpQuery { regexp, .. }) | ConsulQuery::Catalog(CatalogQuery { regexp, .. })) =
-                query
-            else {
-                return Err(lacks(client, &subjects));
-            };
-            if listed(client, query).await?.is_none() {
-                return Err(client.hidden(format!("service:read for the services that match {regexp:?}")));
-            }
-        }
-        if denied.contains(&any_node) && !sees_nodes(client, query).await? {
-            return Err(client.hidden("node:read for the nodes of the instances".to_owned()));
+    let mut needed = subjects.clone();
+    needed.extend(query.lists_instances().then(|| any_node.clone()));
+    let Some(missing) = acl::decide(client, &plan::catalog(query).scope(), &needed, usize::MAX).await? else {
+        return Ok(Clearance::NoAcls);
+    };
+    let lacks = |what: String| missing.require_all_known().and(Err(client.hidden(what)));
+    if subjects.iter().all(|right| missing.contains(right)) {
+        let (ConsulQuery::Services(RegexpQuery { regexp, .. }) | ConsulQuery::Catalog(CatalogQuery { regexp, .. })) =
+            query
+        else {
+            return lacks(acl::named(&subjects));
+        };
+        if listed(client, query).await?.is_none() {
+            return lacks(format!("service:read for the services that match {regexp:?}"));
         }
     }
-    if *is_filtered {
-        return Err(hides_all());
+    if missing.contains(&any_node) && !sees_nodes(client, query).await? {
+        return lacks("node:read for the nodes of the instances".to_owned());
     }
-    Ok(if denied.is_some() { Clearance::Allowed } else { Clearance::NoAcls })
+    if inquiry.is_filtered {
+        let what = if query.lists_instances() {
+            "node:read or service:read for all instances"
+        } else {
+            "key:read for all keys"
+        };
+        return Err(client.hidden(format!("{what} that exist")));
+    }
+    Ok(Clearance::Allowed)
 }
 
 /// One of these rights shows that the token is meant for the query.
@@ -218,76 +209,6 @@ async fn sees_nodes(client: &Client, query: &ConsulQuery) -> Result<bool, Consul
     };
     let (status, body) = client.exchange(client.get(&endpoint, None), &endpoint).await?;
     if status.is_success() { Ok(body.trim_ascii() != b"[]") } else { Err(client.refusal(status, &body)) }
-}
-
-/// Those of the rights that the token lacks. `None`: Consul has no ACLs.
-pub(super) async fn denied(
-    client: &Client,
-    scope: &Scope,
-    rights: &[Right],
-) -> Result<Option<Vec<Right>>, ConsulError> {
-    #[derive(Deserialize)]
-    #[serde(rename_all = "PascalCase")]
-    struct Decision {
-        allow: bool,
-    }
-    if client.has_no_acls() {
-        return Ok(None);
-    }
-    let mut url = client.url(&AUTHORIZE);
-    if !scope.datacenter.is_empty() {
-        url.query_pairs_mut().append_pair("dc", &scope.datacenter);
-    }
-    let mut denied = Vec::new();
-    for batch in rights.chunks(BATCH) {
-        let questions: Vec<Value> = batch.iter().map(|right| question(client, scope, right)).collect();
-        let request = client.request(Method::POST, url.clone()).timeout(READ_TIMEOUT).json(&questions);
-        let (status, body) = client.exchange(request, &Endpoint::Leader).await?;
-        if !status.is_success() {
-            if says_no_acls(status, &body) || is_without_acls(client).await {
-                client.note_no_acls();
-                return Ok(None);
-            }
-            return Err(ConsulError::Rights(Box::new(client.refusal(status, &body))));
-        }
-        let decisions = serde_json::from_slice::<Vec<Decision>>(&body).ok().filter(|all| all.len() == batch.len());
-        let decisions = decisions.ok_or_else(|| ConsulError::Answer {
-            path: format!("/{}", AUTHORIZE.join("/")),
-            why: "it has no decision for each right".to_owned(),
-        })?;
-        denied.extend(batch.iter().zip(decisions).filter(|(_, it)| !it.allow).map(|(right, _)| right.clone()));
-    }
-    Ok(Some(denied))
-}
-
-fn question(client: &Client, scope: &Scope, right: &Right) -> Value {
-    let (resource, name) = right.parts();
-    let mut question = json!({"Resource": resource, "Segment": name, "Access": "read"});
-    for (parameter, value) in client.key_scope() {
-        question[if parameter == "ns" { "Namespace" } else { "Partition" }] = value.into();
-    }
-    if !scope.namespace.is_empty() {
-        question["Namespace"] = scope.namespace.as_str().into();
-    }
-    question
-}
-
-/// Asks an endpoint of the documented API, for a Consul behind a gateway that passes only those, or only `GET`.
-async fn is_without_acls(client: &Client) -> bool {
-    let request = client.request(Method::GET, client.url(&["v1", "acl", "token", "self"])).timeout(READ_TIMEOUT);
-    client.exchange(request, &Endpoint::Leader).await.is_ok_and(|(status, body)| says_no_acls(status, &body))
-}
-
-fn says_no_acls(status: StatusCode, body: &[u8]) -> bool {
-    status == StatusCode::UNAUTHORIZED && String::from_utf8_lossy(body).contains("ACL support disabled")
-}
-
-pub(super) fn lacks(client: &Client, rights: &[Right]) -> ConsulError {
-    let mut named: Vec<String> = rights.iter().take(NAMED_MAX).map(ToString::to_string).collect();
-    if rights.len() > NAMED_MAX {
-        named.push(format!("and {} more", rights.len() - NAMED_MAX));
-    }
-    client.hidden(named.join(", "))
 }
 
 #[cfg(test)]

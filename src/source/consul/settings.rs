@@ -32,6 +32,8 @@ pub struct Settings {
     /// without a second request. If there are more, a few connections are enough. Then only a changed check of a
     /// service shows which service to read. After every other change, all services are read again.
     pub watch_connections: usize,
+    /// No loss counts while Consul refuses the question for the token's rights, whatever other evidence says.
+    pub require_acl_check: bool,
     /// How this agent registers itself; `None`: it does not.
     pub registration: Option<Registration>,
 }
@@ -155,6 +157,7 @@ impl Default for Settings {
             transport: Transport::default(),
             // Consul allows 200 connections from one address, and other programs need some of them.
             watch_connections: 32,
+            require_acl_check: false,
             registration: Some(Registration::default()),
         }
     }

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::Instant;
@@ -13,15 +12,12 @@ use super::Settings;
 use super::answer::Content;
 use super::client::{Client, Reply};
 use super::error::ConsulError;
-use super::plan::{self, Compiled};
 use super::request::Endpoint;
-use super::rights::{self, Before, Clearance, Inquiry};
+use super::rights::{self, Clearance};
 use super::watches::{Output, Watches};
+use crate::source::Resources;
 use crate::task::consul_query::{ConsulQuery, KvQuery};
 use crate::task::{Data, Seen};
-
-/// Requests at a time of one [`Watcher::fetch_once`].
-const FETCH_MAX: usize = 3;
 
 /// News about one query.
 #[derive(Debug)]
@@ -42,6 +38,8 @@ pub struct Health {
     pub faults: BTreeMap<ConsulQuery, ConsulError>,
     /// Queries without a first answer.
     pub waiting: usize,
+    /// Services that match a regexp, and whose names Consul refuses in a request.
+    pub left_out: BTreeSet<String>,
 }
 
 /// All watches in one Consul. They end when it is dropped.
@@ -73,6 +71,7 @@ impl Watcher {
             requests: JoinSet::new(),
             tickets: BTreeMap::new(),
             updates,
+            resources: None,
             health: Arc::clone(&health),
             began: Instant::now(),
             answered: Instant::now(),
@@ -85,6 +84,11 @@ impl Watcher {
     pub fn set_queries(&self, queries: BTreeSet<ConsulQuery>) {
         // This fails only when the runtime ends.
         drop(self.commands.send(Command::Watch(queries)));
+    }
+
+    /// Says what an empty first answer could remove. Call it before the queries are watched.
+    pub fn set_resources(&self, resources: Arc<dyn Resources>) {
+        drop(self.commands.send(Command::Resources(resources)));
     }
 
     /// Compares the next answers to these queries with these names, in place of any earlier answer. Call it before the
@@ -101,11 +105,6 @@ impl Watcher {
     /// The client, for single requests.
     pub fn client(&self) -> &Client {
         &self.client
-    }
-
-    /// One answer, without retries: for checking a new task, for `-once` and `-inspect`.
-    pub async fn fetch_once(&self, query: &ConsulQuery) -> Result<Data, ConsulError> {
-        fetch_once(&self.client, query).await
     }
 
     /// The value of one key; none when it is absent.
@@ -144,35 +143,9 @@ pub async fn kv_get(client: &Client, path: &str) -> Result<Option<String>, Consu
     }
 }
 
-/// One answer, without retries. An empty one counts only if the token may read the data.
-pub async fn fetch_once(client: &Client, query: &ConsulQuery) -> Result<Data, ConsulError> {
-    let compiled = Compiled::new(query)?;
-    let mut found: BTreeMap<Endpoint, Content> = BTreeMap::new();
-    if let ConsulQuery::Services(_) = query {
-        let catalog = plan::catalog(query);
-        let names = client.ask(&catalog).await?;
-        found.insert(catalog, names);
-    }
-    let asked = plan::basis(query, &compiled, |endpoint| found.get(endpoint));
-    let replies = stream::iter(asked).map(|endpoint| async move {
-        let reply = client.ask_beyond(&endpoint, None, None).await?;
-        Ok::<_, ConsulError>((endpoint, reply))
-    });
-    let replies: Vec<_> = replies.buffer_unordered(FETCH_MAX).try_collect().await?;
-    let is_filtered = replies.iter().any(|(endpoint, reply)| reply.is_filtered && plan::is_of_one_query(endpoint));
-    found.extend(replies.into_iter().filter_map(|(endpoint, reply)| Some((endpoint, reply.content?))));
-    let data = plan::compose(query, &compiled, |endpoint| found.get(endpoint));
-    let data = data.ok_or_else(|| ConsulError::Query("it has no answer".to_owned()))?;
-    if rights::is_doubtful(query, &Before::Nothing, &data) {
-        let inquiry =
-            Inquiry { query: query.clone(), before: Before::Nothing, data: Arc::new(data.clone()), is_filtered };
-        rights::verify(client, &inquiry).await?;
-    }
-    Ok(data)
-}
-
 #[derive(Debug)]
 enum Command {
+    Resources(Arc<dyn Resources>),
     Watch(BTreeSet<ConsulQuery>),
     Expect(BTreeMap<ConsulQuery, Seen>),
 }
@@ -186,6 +159,7 @@ enum Outcome {
 struct Driver {
     client: Client,
     watches: Watches,
+    resources: Option<Arc<dyn Resources>>,
     requests: JoinSet<(u64, Outcome)>,
     tickets: BTreeMap<u64, AbortHandle>,
     updates: mpsc::UnboundedSender<Update>,
@@ -207,6 +181,7 @@ impl Driver {
                     match command {
                         Some(Command::Watch(queries)) => self.watches.set_queries(&queries, now),
                         Some(Command::Expect(expected)) => self.watches.expect(expected, now),
+                        Some(Command::Resources(resources)) => self.resources = Some(resources),
                         None => return,
                     }
                 }
@@ -235,6 +210,11 @@ impl Driver {
     }
 
     fn carry_out(&mut self) {
+        // The receiver of an error asks for the health, so that comes first.
+        if self.watches.have_faults_moved() {
+            let ((faults, waiting), left_out) = (self.watches.faults(), self.watches.left_out());
+            *self.health.lock().unwrap_or_else(PoisonError::into_inner) = Health { faults, waiting, left_out };
+        }
         while let Some(output) = self.watches.poll_output() {
             match output {
                 Output::Ask { ticket, endpoint, blocking, known } => {
@@ -244,8 +224,10 @@ impl Driver {
                     self.tickets.insert(ticket, self.requests.spawn(asked));
                 }
                 Output::Verify { ticket, inquiry } => {
-                    let client = self.client.clone();
-                    let asked = async move { (ticket, Outcome::Clearance(rights::verify(&client, &inquiry).await)) };
+                    let (client, resources) = (self.client.clone(), self.resources.clone());
+                    let asked = async move {
+                        (ticket, Outcome::Clearance(rights::verify(&client, &inquiry, resources.as_deref()).await))
+                    };
                     self.tickets.insert(ticket, self.requests.spawn(asked));
                 }
                 Output::Cancel(ticket) => {
@@ -259,10 +241,5 @@ impl Driver {
                 }
             }
         }
-        if !self.watches.have_faults_moved() {
-            return;
-        }
-        let (faults, waiting) = self.watches.faults();
-        *self.health.lock().unwrap_or_else(PoisonError::into_inner) = Health { faults, waiting };
     }
 }

@@ -8,14 +8,14 @@
 //! answer to a later request removes the mark. After a failure of a sentinel its next answer marks everything.
 //!
 //! # Suspicious answers are not used
-//! An empty answer after a non-empty one, also of a former leader, is held back until a second request, after a pause, gives the same answer and
-//! Consul has a leader. The pause is longer when Consul has just failed or its index went back. An empty or
-//! shrunken answer also needs its [`clearance`].
+//! An answer that has lost something needs its [`confirmation`], and then its [`clearance`].
 
 mod clearance;
+mod confirmation;
 mod connection_limit;
 mod invalidation;
 mod read_gate;
+mod unreadable;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -25,6 +25,7 @@ use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use self::clearance::Held;
+use self::confirmation::{Confirmation, ConfirmationPeriod};
 use self::connection_limit::ConnectionLimit;
 use self::invalidation::Previous;
 use self::read_gate::ReadGate;
@@ -35,6 +36,7 @@ use super::plan::{self, Compiled, Kind};
 use super::query_schedule::{Class, Failures, QuerySchedule, Slot};
 use super::request::{Blocking, Endpoint, Scope};
 use super::rights::{Before, Inquiry};
+use crate::source::UNSTABLE_WINDOW;
 use crate::task::consul_query::ConsulQuery;
 use crate::task::{Data, Seen};
 
@@ -54,11 +56,6 @@ const READS_MAX: usize = 3;
 /// The first wait after a failure. It doubles up to `BACKOFF_MAX`. Up to half of it is added at random.
 const BACKOFF: Duration = Duration::from_secs(1);
 const BACKOFF_MAX: Duration = Duration::from_mins(1);
-/// How long an empty answer is held back: normally, and if Consul failed or its index went back within
-/// `UNSTABLE_WINDOW`.
-const SETTLE: Duration = Duration::from_millis(500);
-const SETTLE_UNSTABLE: Duration = Duration::from_secs(5);
-const UNSTABLE_WINDOW: Duration = Duration::from_secs(30);
 
 /// An instruction for the driver.
 #[derive(Debug)]
@@ -77,13 +74,11 @@ pub(super) enum Output {
 #[derive(Debug, Default)]
 struct Topic {
     published: Option<Arc<Data>>,
-    confirmation: Option<ConfirmationPeriod>,
-}
-
-#[derive(Debug, Clone, Copy)]
-struct ConfirmationPeriod {
-    since: Duration,
-    until: Duration,
+    /// When that answer was last known to be the newest.
+    counted: Duration,
+    confirmation: Option<Confirmation>,
+    /// When one of the requests of a regexp failed, or its index went back. Older answers may be from another Consul.
+    disturbed: Option<Duration>,
 }
 
 /// The watched queries, and what was reported about them.
@@ -95,7 +90,7 @@ struct Queries {
     expected: BTreeMap<ConsulQuery, Arc<Seen>>,
     /// The queries that use the answer of an endpoint.
     readers: BTreeMap<Endpoint, Vec<ConsulQuery>>,
-    /// Queries with an empty answer that is held back.
+    /// Queries with an answer that waits for further requests.
     doubted: BTreeSet<ConsulQuery>,
     /// Answers that wait for their clearance.
     held: Held,
@@ -146,8 +141,7 @@ impl Watches {
     pub(super) fn expect(&mut self, expected: BTreeMap<ConsulQuery, Seen>, now: Duration) {
         for (query, seen) in expected {
             self.release(&query);
-            self.queries.expected.remove(&query);
-            self.queries.expected.extend((!seen.is_empty()).then(|| (query.clone(), Arc::new(seen))));
+            self.queries.expected.insert(query.clone(), Arc::new(seen));
             let Some(topic) = self.queries.topics.get_mut(&query) else { continue };
             self.queries.waiting += usize::from(std::mem::take(topic).published.is_some());
             self.queries.faults_moved = true;
@@ -158,6 +152,9 @@ impl Watches {
 
     /// Watches these queries and no others. A new query with a known answer is reported at once.
     pub(super) fn set_queries(&mut self, queries: &BTreeSet<ConsulQuery>, now: Duration) {
+        if self.queries.compiled.keys().eq(queries) {
+            return;
+        }
         let gone: Vec<_> = self.queries.compiled.keys().filter(|it| !queries.contains(it)).cloned().collect();
         for query in &gone {
             self.release(query);
@@ -192,7 +189,9 @@ impl Watches {
     pub(super) fn handle_reply(&mut self, ticket: u64, reply: Result<Reply, ConsulError>, now: Duration) {
         let Some((endpoint, _)) = self.tickets.remove(&ticket) else { return };
         match reply {
+            Ok(reply) if self.is_streamed_loss(&endpoint, &reply) => self.ask_a_server(&endpoint, now),
             Ok(reply) => self.handle_answer(&endpoint, reply, now),
+            Err(error) if self.is_unreadable(&endpoint, &error) => self.leave_out(&endpoint, now),
             Err(error) => self.handle_failure(&endpoint, &error, now),
         }
         self.handle_timeout(now);
@@ -269,7 +268,7 @@ impl Watches {
             self.queries.held.errors().map(|(it, why)| (it.clone(), why.clone())).collect();
         for query in self.queries.compiled.keys().filter(|_| !failing.is_empty()) {
             let why = failing.iter().find(|(endpoint, _)| self.depends(query, endpoint));
-            faults.extend(why.map(|(_, error)| (query.clone(), (*error).clone())));
+            faults.extend(why.map(|(endpoint, error)| (query.clone(), unreadable::named(query, endpoint, error))));
         }
         (faults, self.queries.waiting)
     }
@@ -322,7 +321,7 @@ impl Watches {
         self.cancel(endpoint);
         let slot = self.slots.remove(endpoint)?;
         self.schedule.remove(endpoint, &slot);
-        self.queries.faults_moved |= slot.failures.error.is_some();
+        self.queries.faults_moved |= slot.failures.error.is_some() || slot.failures.is_left_out;
         Some(slot)
     }
 
@@ -367,7 +366,7 @@ impl Watches {
         }
         let is_leaderless = new == Some(Content::Leader(false));
         slot.answer.content = new;
-        self.queries.faults_moved |= slot.failures.error.is_some();
+        self.queries.faults_moved |= slot.failures.error.is_some() || slot.failures.is_left_out;
         slot.answer.index = if went_back { 0 } else { reply.index };
         (slot.request.ticket, slot.failures) = (None, Failures::default());
         slot.answer.requested_at = Some(slot.request.started);
@@ -378,6 +377,9 @@ impl Watches {
         let is_all_unknown = is_refiltered && !plan::is_of_one_query(endpoint);
         if is_leaderless || (went_back || is_all_unknown) && slot.kind == Kind::Watch {
             self.shaken = Some(now);
+        }
+        if went_back {
+            self.disturb(endpoint, now);
         }
         if is_recovered {
             self.reset_backoff(endpoint, now);
@@ -401,6 +403,7 @@ impl Watches {
         let doubled = BACKOFF.saturating_mul(1 << attempts.min(6)).min(BACKOFF_MAX);
         let wait = self.spread(if error.is_lasting() { BACKOFF_MAX } else { doubled }, 2);
         if !error.is_lasting() {
+            self.disturb(endpoint, now);
             self.shaken = Some(now);
         }
         let Some(slot) = self.slots.get_mut(endpoint) else { return };
@@ -411,7 +414,8 @@ impl Watches {
             self.queries.faults_moved = true;
             let told: Vec<_> = self.queries.compiled.keys().filter(|it| self.depends(it, endpoint)).cloned().collect();
             for query in told {
-                self.outputs.push_back(Output::Notice(query, Err(error.clone())));
+                let error = unreadable::named(&query, endpoint, error);
+                self.outputs.push_back(Output::Notice(query, Err(error)));
             }
         }
         if error.is_refused_connection() {
@@ -445,8 +449,8 @@ impl Watches {
         match (query, endpoint) {
             (ConsulQuery::Kv(query), Endpoint::Kv(asked)) => query == asked,
             (ConsulQuery::Service(query), Endpoint::Service { .. }) => Endpoint::of_service(query) == *endpoint,
-            (ConsulQuery::Services(query), Endpoint::Service { name, .. }) => {
-                Endpoint::of_match(query, name) == *endpoint
+            (ConsulQuery::Services(_), Endpoint::Service { .. }) => {
+                self.queries.readers.get(endpoint).is_some_and(|readers| readers.contains(query))
             }
             (ConsulQuery::Catalog(_), Endpoint::Catalog { .. }) => plan::catalog(query) == *endpoint,
             (ConsulQuery::Services(_), _) => plan::sentinels(&plan::catalog(query).scope()).contains(endpoint),
@@ -460,41 +464,29 @@ impl Watches {
 
     /// Reports the data of a query if it is new and trusted.
     fn evaluate(&mut self, query: &ConsulQuery, now: Duration) {
-        let Some(compiled) = self.queries.compiled.get(query) else { return };
-        let get = |endpoint: &Endpoint| self.content(endpoint);
-        let Some(data) = plan::compose(query, compiled, get) else { return };
-        let mut basis = plan::basis(query, compiled, get);
-        if basis.is_empty() {
-            basis.push(plan::catalog(query));
+        if !self.is_consistent(query, now) {
+            self.queries.doubted.insert(query.clone());
+            return;
         }
-        let (shaken, was_empty) = (self.shaken, self.queries.before(query).is_empty());
+        let Some(compiled) = self.queries.compiled.get(query) else { return };
+        let Some(data) = plan::compose(query, compiled, |endpoint| self.content(endpoint)) else { return };
         let Some(topic) = self.queries.topics.get_mut(query) else { return };
         if topic.published.as_deref() == Some(&data) {
-            topic.confirmation = None;
+            (topic.confirmation, topic.counted) = (None, now);
             self.queries.doubted.remove(query);
             return self.release(query);
         }
-        if data.is_empty() && !was_empty {
-            let kept =
-                topic.confirmation.filter(|confirmation| shaken.is_none_or(|shaken| shaken <= confirmation.since));
-            let confirmation = kept.unwrap_or_else(|| {
-                let was_shaken = shaken.is_some_and(|shaken| now.saturating_sub(shaken) < UNSTABLE_WINDOW);
-                ConfirmationPeriod { since: now, until: now + if was_shaken { SETTLE_UNSTABLE } else { SETTLE } }
-            });
-            topic.confirmation = Some(confirmation);
-            self.queries.doubted.insert(query.clone());
-            if !self.is_confirmed(&basis, confirmation, now) {
-                return;
-            }
+        if self.is_loss_confirmed(query, &data, now) {
+            self.publish_if_cleared(query, Arc::new(data), now);
         }
-        self.publish_if_cleared(query, Arc::new(data), now);
     }
 
-    fn publish(&mut self, query: &ConsulQuery, data: Arc<Data>) {
+    /// `current`: when the data was the newest.
+    fn publish(&mut self, query: &ConsulQuery, data: Arc<Data>, current: Duration) {
         self.release(query);
         if let Some(topic) = self.queries.topics.get_mut(query) {
             let is_first = topic.published.is_none();
-            (topic.published, topic.confirmation) = (Some(Arc::clone(&data)), None);
+            (topic.published, topic.confirmation, topic.counted) = (Some(Arc::clone(&data)), None, current);
             self.queries.doubted.remove(query);
             if is_first {
                 self.queries.expected.remove(query);
@@ -503,38 +495,6 @@ impl Watches {
             }
         }
         self.outputs.push_back(Output::Notice(query.clone(), Ok(data)));
-    }
-
-    /// Whether all endpoints have answered again since the end of the pause. If not, plans the missing requests.
-    fn is_confirmed(&mut self, basis: &[Endpoint], confirmation: ConfirmationPeriod, now: Duration) -> bool {
-        let mut all = true;
-        for endpoint in basis.iter().chain([&Endpoint::Leader]) {
-            let Some(slot) = self.slots.get_mut(endpoint) else { continue };
-            let is_leaderless = slot.answer.content == Some(Content::Leader(false));
-            if slot.answer.requested_at.is_some_and(|requested_at| requested_at >= confirmation.until)
-                && slot.failures.error.is_none()
-                && !is_leaderless
-            {
-                continue;
-            }
-            all = false;
-            let is_asked = slot.request.ticket.is_some()
-                && (slot.request.started >= confirmation.until || slot.kind == Kind::Read);
-            if is_asked {
-                if slot.request.started < confirmation.until {
-                    slot.request.again = Some(Duration::ZERO);
-                }
-                continue;
-            }
-            if slot.failures.error.is_none() {
-                let soon = confirmation.until.min(now + SETTLE);
-                let due = slot.due().filter(|_| slot.kind == Kind::Read).map_or(soon, |due| due.min(soon));
-                self.schedule.set_due(endpoint, slot, Some(due));
-            }
-            slot.request.is_plain = true;
-            self.cancel(endpoint);
-        }
-        all
     }
 
     /// `time`, and at random up to `1 / part` of it more.

@@ -194,7 +194,6 @@ impl World {
             mode: Mode::Daemon,
             clustered: agents > 1,
             is_witness: false,
-            has_consul: true,
             keeps_states: true,
             tasks: task::Settings::default(),
             executor: self.scenario.delegates.then(|| Capacity { labels: BTreeMap::new(), capacity: 2 }),
@@ -521,7 +520,11 @@ impl World {
             let (is_blind, is_down) = (world.outages.blind.contains(&life.host), world.now < world.consul_down_until);
             if !is_blind && world.process(life).is_some_and(|process| process.watches) {
                 let faults = is_down.then(|| (scenario::query(), "Consul does not answer".to_owned()));
-                world.with_coordinator(life, |it, _| it.handle_faults(faults.into_iter().collect()));
+                world.with_coordinator(life, |it, _| {
+                    it.handle_faults(
+                        faults.into_iter().map(|(query, why)| (query, quorate_core::task::Fault::new(why))).collect(),
+                    )
+                });
                 if is_down {
                     return;
                 }

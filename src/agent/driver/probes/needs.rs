@@ -100,7 +100,7 @@ impl NeedsFinder {
                 needs.add(lookup);
             }
         }
-        needs.dependencies.extend((!needs.queries.is_empty()).then_some(Dependency::Consul));
+        needs.dependencies.extend(needs.queries.iter().map(|query| Dependency::of(&query.source())));
         needs
     }
 }

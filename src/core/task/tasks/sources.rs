@@ -25,7 +25,7 @@ pub(in crate::task) struct Sources {
     /// The last answer to each query.
     pub(super) data: BTreeMap<Query, Arc<Data>>,
     /// Queries that fail at the moment, and why.
-    pub(super) faults: BTreeMap<Query, String>,
+    pub(super) faults: BTreeMap<Query, crate::task::Fault>,
     /// The instances that removed tasks have applied last, by the name of their state.
     pub(super) baselines: BTreeMap<TaskName, BTreeSet<u64>>,
 }

@@ -75,7 +75,9 @@ fn a_failing_query_is_not_shown_for_another_one_of_the_same_service() {
     let (filtered, team) = (of("wrong", ""), of("", "team"));
     let mut world = World::new(vec![on("a", &filtered), on("b", &team)]);
     world.lead(1);
-    world.tasks.handle_faults(BTreeMap::from([(Query::from(filtered), "Selector is not valid".to_owned())]));
+    world
+        .tasks
+        .handle_faults(BTreeMap::from([(Query::from(filtered), crate::task::Fault::new("Selector is not valid"))]));
     world.drain();
     let waits = |world: &World, name: &str| {
         let Activity::Waiting { why, .. } = world.report(name).activity else { panic!("{name} waits") };

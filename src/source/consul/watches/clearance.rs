@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{BACKOFF, ConfirmationPeriod, Output, Watches};
+use crate::source::SETTLE;
 use crate::source::consul::error::ConsulError;
 use crate::source::consul::plan;
 use crate::source::consul::request::Endpoint;
@@ -36,6 +37,8 @@ struct HeldAnswer {
     stage: Stage,
     /// The data has not been read since the last refusal.
     is_stale: bool,
+    /// A second answer was read, because nothing proves the rights.
+    is_repeated: bool,
     refusals: u32,
     error: Option<ConsulError>,
 }
@@ -68,10 +71,17 @@ impl Watches {
     /// Reports the data, at once or after its clearance.
     pub(super) fn publish_if_cleared(&mut self, query: &ConsulQuery, data: Arc<Data>, now: Duration) {
         if !rights::is_doubtful(query, &self.queries.before(query), &data) {
-            return self.publish(query, data);
+            return self.publish(query, data, now);
         }
         let Some(held) = self.queries.held.0.get_mut(query) else {
-            let held = HeldAnswer { data, stage: Stage::Due(now), is_stale: false, refusals: 0, error: None };
+            let held = HeldAnswer {
+                data,
+                stage: Stage::Due(now),
+                is_stale: false,
+                is_repeated: false,
+                refusals: 0,
+                error: None,
+            };
             self.queries.held.0.insert(query.clone(), held);
             return;
         };
@@ -98,11 +108,15 @@ impl Watches {
                 plan::is_of_one_query(endpoint) && self.slots.get(endpoint).is_some_and(|slot| slot.answer.is_filtered)
             });
             let before = self.queries.before(&query);
+            let is_suspect = self.suspected(&query) > self.queries.topics.get(&query).map(|topic| topic.counted);
             let Some(held) = self.queries.held.0.get_mut(&query) else { return };
             let (ticket, data) = (self.next, Arc::clone(&held.data));
             self.next += 1;
             held.stage = Stage::Asked { ticket, data: Arc::clone(&data), since: now };
-            self.outputs.push_back(Output::Verify { ticket, inquiry: Inquiry { query, before, data, is_filtered } });
+            self.outputs.push_back(Output::Verify {
+                ticket,
+                inquiry: Inquiry { query, before, data, is_filtered, is_suspect },
+            });
         }
     }
 
@@ -120,9 +134,8 @@ impl Watches {
             _ => None,
         });
         let Some((query, data, since)) = asked else { return };
-        let sources = self.sources(&query);
-        let suspected = sources.iter().filter_map(|endpoint| self.slots.get(endpoint)?.answer.suspected).max();
-        let cached_until = suspected.map(|suspected| suspected + CACHE_TIME).filter(|until| since < *until);
+        let cached_until =
+            self.suspected(&query).map(|suspected| suspected + CACHE_TIME).filter(|until| since < *until);
         let Some(held) = self.queries.held.0.get_mut(&query) else { return };
         match (result, cached_until) {
             (Err(error), _) => {
@@ -134,11 +147,23 @@ impl Watches {
                 self.queries.doubted.insert(query.clone());
                 self.evaluate(&query, now);
             }
+            (Ok(Clearance::Unproven), _) if !held.is_repeated => {
+                (held.is_repeated, held.stage) = (true, Stage::ReadingAgain { since: now + SETTLE });
+                self.queries.doubted.insert(query.clone());
+                self.evaluate(&query, now);
+            }
             (Ok(Clearance::Allowed), Some(until)) => {
                 self.refuse(&query, ConsulError::Suspect, until.min(now + RETRY_MAX));
             }
-            (Ok(_), _) => {
-                self.publish(&query, data);
+            (Ok(clearance), _) => {
+                if clearance == Clearance::Unproven {
+                    tracing::warn!(
+                        %query,
+                        "a confirmed loss counts, although Consul refuses to say whether it hides data from this token; \
+                         allow POST /v1/internal/acl/authorize, or set `require_acl_check` in `consul` to wait instead"
+                    );
+                }
+                self.publish(&query, data, since);
                 self.evaluate(&query, now);
             }
         }
@@ -154,8 +179,13 @@ impl Watches {
         }
     }
 
+    /// When an answer of the query last shrank as if rights had been withdrawn.
+    fn suspected(&self, query: &ConsulQuery) -> Option<Duration> {
+        self.sources(query).iter().filter_map(|endpoint| self.slots.get(endpoint)?.answer.suspected).max()
+    }
+
     /// The endpoints whose answers make the data of a query.
-    fn sources(&self, query: &ConsulQuery) -> Vec<Endpoint> {
+    pub(super) fn sources(&self, query: &ConsulQuery) -> Vec<Endpoint> {
         let Some(compiled) = self.queries.compiled.get(query) else { return Vec::new() };
         let mut all = plan::basis(query, compiled, |endpoint| self.content(endpoint));
         all.extend(matches!(query, ConsulQuery::Services(_)).then(|| plan::catalog(query)));

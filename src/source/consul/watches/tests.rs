@@ -4,6 +4,7 @@ use crate::task::Instance;
 use crate::task::consul_query::{KvQuery, RegexpQuery, ServiceQuery};
 
 mod clearance;
+mod confirmation;
 mod connection_limit;
 mod node_dump;
 
@@ -118,12 +119,7 @@ impl Bench {
 
     fn news(&mut self) -> Vec<(ConsulQuery, usize)> {
         let told = std::mem::take(&mut self.notices);
-        let size = |data: Arc<Data>| match &*data {
-            Data::Services(all) => all.len(),
-            Data::Catalog(all) => all.len(),
-            Data::Kv(all) => all.len(),
-        };
-        told.into_iter().filter_map(|(query, data)| Some((query, size(data.ok()?)))).collect()
+        told.into_iter().filter_map(|(query, data)| Some((query, data.ok()?.len()))).collect()
     }
 }
 

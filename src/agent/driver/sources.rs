@@ -1,0 +1,161 @@
+//! The watches that the coordinator asks for, and their faults. Followers watch nothing.
+
+mod resources;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use tokio::sync::mpsc;
+use tracing::{info, warn};
+
+use self::resources::EarlierStates;
+use super::{Seeds, StartError};
+use crate::agent::settings::Settings;
+use crate::clock;
+use crate::coordinator::NewQueries;
+use crate::report::tasks_snapshot::{SourceFault, SourceReport};
+use crate::run::runner::Runner;
+use crate::source::{Health, Registry, Resources, Update};
+use crate::task::{Fault, Query, Seen, SourceId};
+
+/// The watches of this agent.
+pub(super) struct Sources {
+    pub(super) registry: Arc<Registry>,
+    runner: Arc<Runner>,
+    watched: BTreeMap<SourceId, BTreeSet<Query>>,
+    reports: BTreeMap<SourceId, SourceReport>,
+    is_reported: bool,
+}
+
+impl Sources {
+    /// Asks no source yet. An update holds only an [`Arc`], so their channel has no limit.
+    pub(super) async fn start(
+        settings: &Settings,
+        seed: &Seeds,
+        runner: Arc<Runner>,
+    ) -> Result<(Self, mpsc::UnboundedReceiver<Update>), StartError> {
+        let (updates, receiver) = mpsc::unbounded_channel();
+        let registry = Registry::new(settings.tasks.consul.as_ref(), u64::from_le_bytes(seed.session), &updates).await;
+        let registry = Arc::new(registry.map_err(StartError::Consul)?);
+        let sources = Self { registry, runner, watched: BTreeMap::new(), reports: BTreeMap::new(), is_reported: false };
+        Ok((sources, receiver))
+    }
+
+    /// The state of each source that a task uses.
+    pub(super) fn reports(&self) -> BTreeMap<SourceId, SourceReport> {
+        self.reports.clone()
+    }
+
+    /// Watches exactly these queries.
+    pub(super) fn watch(&mut self, queries: BTreeSet<Query>, new: NewQueries) {
+        let resources: Arc<dyn Resources> =
+            Arc::new(EarlierStates { new, runner: self.runner.clone(), consul: self.registry.consul_client() });
+        let mut watched = by_source(queries);
+        for id in self.watched.keys() {
+            watched.entry(id.clone()).or_default();
+        }
+        for (id, queries) in &watched {
+            if let Ok(source) = self.registry.get(id) {
+                source.watch(queries, &resources);
+            }
+        }
+        watched.retain(|_, queries| !queries.is_empty());
+        self.reports.retain(|id, _| watched.contains_key(id));
+        for id in watched.keys() {
+            let address = || self.registry.get(id).map(|source| source.health().address).unwrap_or_default();
+            self.reports
+                .entry(id.clone())
+                .or_insert_with(|| SourceReport { address: address(), ..SourceReport::default() });
+        }
+        self.watched = watched;
+        // The faults are reported again, to a task that has just begun to need one of these queries.
+        self.is_reported = false;
+    }
+
+    /// See [`crate::source::Source::expect`].
+    pub(super) fn expect(&self, expected: BTreeMap<Query, Seen>) {
+        for (query, seen) in expected {
+            if let Ok(source) = self.registry.get(&query.source()) {
+                source.expect(&query, seen);
+            }
+        }
+    }
+
+    pub(super) fn is_watching(&self) -> bool {
+        !self.watched.is_empty()
+    }
+
+    pub(super) fn watches(&self, query: &Query) -> bool {
+        self.watched.get(&query.source()).is_some_and(|queries| queries.contains(query))
+    }
+
+    /// The queries that fail and why, if a report has changed.
+    pub(super) fn changed_faults(&mut self) -> Option<BTreeMap<Query, Fault>> {
+        let mut all = BTreeMap::new();
+        for (id, queries) in &self.watched {
+            let Health { address, faults, waiting, warnings } = match self.registry.get(id) {
+                Ok(source) => source.health(),
+                Err(fault) => Health {
+                    faults: queries.iter().map(|query| (query.clone(), fault.clone())).collect(),
+                    ..Health::default()
+                },
+            };
+            let before = self.reports.entry(id.clone()).or_default();
+            let report = SourceReport {
+                address,
+                watched: queries.len(),
+                waiting,
+                faults: by_text(&faults, &before.faults),
+                warnings,
+            };
+            if report != *before {
+                log_changes(id, before, &report);
+                (*before, self.is_reported) = (report, false);
+            }
+            all.extend(faults);
+        }
+        (!std::mem::replace(&mut self.is_reported, true)).then_some(all)
+    }
+}
+
+pub(super) fn by_source(queries: impl IntoIterator<Item = Query>) -> BTreeMap<SourceId, BTreeSet<Query>> {
+    let mut all = BTreeMap::<_, BTreeSet<_>>::new();
+    for query in queries {
+        all.entry(query.source()).or_default().insert(query);
+    }
+    all
+}
+
+fn log_changes(source: &SourceId, before: &SourceReport, now: &SourceReport) {
+    let (address, told) = (&now.address, before.faults.iter().map(|fault| &fault.error).collect::<BTreeSet<_>>());
+    for SourceFault { error, queries, .. } in now.faults.iter().filter(|fault| !told.contains(&fault.error)) {
+        let (first, others) = queries.split_at(queries.len().min(3));
+        let (queries, more) = (first.join(", "), others.len());
+        warn!(
+            address,
+            queries, more, "{source} cannot be read; the agent keeps trying and keeps the last data: {error}"
+        );
+    }
+    if now.faults.is_empty() && !before.faults.is_empty() {
+        info!(address, "{source} answers again");
+    }
+    for warning in now.warnings.iter().filter(|warning| !before.warnings.contains(warning)) {
+        warn!(address, "{warning}");
+    }
+}
+
+/// Combines faults with the same text, because every query has the same one when its source is away.
+fn by_text(faults: &BTreeMap<Query, Fault>, before: &[SourceFault]) -> Vec<SourceFault> {
+    let mut all: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for (query, fault) in faults {
+        all.entry(fault.text.clone()).or_default().push(query.to_string());
+    }
+    // The text may change while the queries go on failing.
+    let since = |error: &str, queries: &[String]| {
+        before
+            .iter()
+            .find(|fault| fault.error == error || fault.queries == queries)
+            .map_or_else(clock::utc, |fault| fault.since)
+    };
+    all.into_iter().map(|(error, queries)| SourceFault { since: since(&error, &queries), error, queries }).collect()
+}

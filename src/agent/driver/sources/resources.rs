@@ -1,0 +1,78 @@
+//! Looks whether a module that has not run in this cluster has a state, for example from CTS.
+//!
+//! It looks in the task's directory, in the cluster and in Consul. Only Terraform can read other backends, so a module
+//! may always have a state there.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+
+use crate::agent::driver::states_read;
+use crate::coordinator::NewQueries;
+use crate::run::runner::Runner;
+use crate::source::Resources;
+use crate::source::consul::{self, ConsulError};
+use crate::task::{Query, TaskName};
+use crate::terraform::{backend, last_backend};
+
+pub(super) struct EarlierStates {
+    pub(super) new: NewQueries,
+    pub(super) runner: Arc<Runner>,
+    pub(super) consul: Option<consul::Client>,
+}
+
+impl std::fmt::Debug for EarlierStates {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("EarlierStates").field("new", &self.new).finish_non_exhaustive()
+    }
+}
+
+impl Resources for EarlierStates {
+    fn could_be_removed<'a>(&'a self, query: &'a Query) -> BoxFuture<'a, bool> {
+        Box::pin(async move {
+            let Some(modules) = self.new.get(query) else { return true };
+            for (task, dir) in modules {
+                if in_directory(dir).await || self.in_cluster(task).await || self.in_backend(task).await {
+                    return true;
+                }
+            }
+            false
+        })
+    }
+}
+
+impl EarlierStates {
+    async fn in_cluster(&self, task: &TaskName) -> bool {
+        let state = &self.runner.state;
+        let read = states_read::read(state.kept.then(|| state.service.clone()), [task.clone()].into()).await;
+        read.with_resources.is_some_and(|tasks| tasks.contains(task))
+    }
+
+    async fn in_backend(&self, task: &TaskName) -> bool {
+        let (Some(client), Some(access)) = (&self.consul, &self.runner.state.consul) else { return true };
+        let configured = self.runner.terraform.settings.backend.as_ref();
+        let own_path = match configured {
+            None => None,
+            Some(own) if own.kind == "local" => return !own.body.is_empty(),
+            Some(own)
+                if own.kind == "consul"
+                    && own.body.keys().all(|key| ["path", "gzip", "lock"].contains(&key.as_str())) =>
+            {
+                own.body.get("path").and_then(|path| path.as_str())
+            }
+            Some(_) => return true,
+        };
+        let path = own_path.map_or_else(|| backend::state_path(&access.kv_path), ToOwned::to_owned);
+        // Terraform has the same token, so it cannot use a state that is forbidden here.
+        let state = consul::watcher::kv_get(client, &format!("{path}-env:{task}")).await;
+        crate::terraform::template::is_template(&path)
+            || !matches!(state, Ok(None) | Err(ConsulError::Response { status: 403, .. }))
+    }
+}
+
+/// Whether Terraform has had a backend or a state in this directory.
+async fn in_directory(dir: &Path) -> bool {
+    let dir = dir.to_owned();
+    !matches!(tokio::task::spawn_blocking(move || last_backend::recorded(&dir)).await, Ok(Ok(None)))
+}

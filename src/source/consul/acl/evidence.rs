@@ -1,0 +1,135 @@
+//! What `GET` requests to Consul's documented API show about the rights of a token.
+//!
+//! - Consul refuses a single key with 403, whether it exists or not.
+//! - A service or node that the catalog lists may be read.
+//! - Every token can read the list of its own policies. Their rules need `acl:read`, but two policies are built in.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use reqwest::{Method, RequestBuilder, StatusCode};
+use serde::Deserialize;
+use serde::de::{DeserializeOwned, IgnoredAny};
+use serde_json::Value;
+
+use super::rules::Rules;
+use super::{Missing, Right, is_refusal};
+use crate::source::consul::client::{Client, READ_TIMEOUT};
+use crate::source::consul::error::ConsulError;
+use crate::source::consul::plan;
+use crate::source::consul::request::{Endpoint, Scope};
+use crate::task::consul_query::KvQuery;
+
+/// `global-management` and `builtin/global-read-only`.
+const READ_EVERYTHING: [&str; 2] = ["00000000-0000-0000-0000-000000000001", "00000000-0000-0000-0000-000000000002"];
+
+pub(super) async fn gather(
+    client: &Client,
+    scope: &Scope,
+    rights: &[Right],
+    mut keys_max: usize,
+) -> Result<Missing, ConsulError> {
+    let (listed, rules) = if rights.iter().all(|right| matches!(right, Right::Key(_))) {
+        (BTreeSet::new(), None)
+    } else {
+        (listed(client, scope).await?, own_rules(client).await?)
+    };
+    // If Consul lists something for which the token has no rule, its default policy is "allow".
+    let default = rules.as_ref().is_some_and(|rules| listed.iter().any(|right| rules.allow(right).is_none()));
+    let mut missing = Missing::default();
+    for right in rights {
+        let is_allowed = match right {
+            Right::Key(_) if keys_max == 0 => None,
+            Right::Key(path) => {
+                keys_max -= 1;
+                may_read_key(client, scope, path).await?
+            }
+            _ if listed.contains(right) => Some(true),
+            _ => rules.as_ref().map(|rules| rules.allow(right).unwrap_or(default)),
+        };
+        match is_allowed {
+            Some(true) => {}
+            Some(false) => missing.denied.push(right.clone()),
+            None => missing.unknown.push(right.clone()),
+        }
+    }
+    Ok(missing)
+}
+
+async fn may_read_key(client: &Client, scope: &Scope, path: &str) -> Result<Option<bool>, ConsulError> {
+    let Scope { datacenter, namespace } = scope.clone();
+    let key = Endpoint::Kv(KvQuery { path: path.to_owned(), recurse: false, datacenter, namespace });
+    match client.ask(&key).await {
+        Ok(_) => Ok(Some(true)),
+        Err(ConsulError::Response { status: 403, body }) if body.contains("Permission denied") => Ok(Some(false)),
+        Err(ConsulError::Response { status, .. }) if StatusCode::from_u16(status).is_ok_and(is_refusal) => Ok(None),
+        Err(error) => Err(error),
+    }
+}
+
+/// The rights for the services and nodes of the catalog.
+async fn listed(client: &Client, scope: &Scope) -> Result<BTreeSet<Right>, ConsulError> {
+    #[derive(Deserialize)]
+    #[serde(rename_all = "PascalCase")]
+    struct Node {
+        node: String,
+    }
+    let [services, _, nodes] = plan::sentinels(scope);
+    let services: BTreeMap<String, IgnoredAny> = read(client, client.get(&services, None)).await?.unwrap_or_default();
+    let nodes: Vec<Node> = read(client, client.get(&nodes, None)).await?.unwrap_or_default();
+    Ok(services.into_keys().map(Right::Service).chain(nodes.into_iter().map(|it| Right::Node(it.node))).collect())
+}
+
+/// All rules of the token and its roles. `None`: one of them cannot be read or understood, and it might deny anything.
+async fn own_rules(client: &Client) -> Result<Option<Rules>, ConsulError> {
+    let object = |kind: &str, id: &str| {
+        read::<Value>(client, client.request(Method::GET, client.url(&["v1", "acl", kind, id])).timeout(READ_TIMEOUT))
+    };
+    let Some(token) = object("token", "self").await? else { return Ok(None) };
+    let (mut rules, mut holders) = (Rules::default(), vec![token]);
+    while let Some(holder) = holders.pop() {
+        let identities = list(&holder, "ServiceIdentities");
+        let has_others = ["NodeIdentities", "TemplatedPolicies"].iter().any(|field| !list(&holder, field).is_empty());
+        if has_others || holder["Rules"].is_string() || identities.iter().any(is_for_some_datacenters) {
+            return Ok(None);
+        }
+        if !identities.is_empty() {
+            rules.allow_all();
+        }
+        for id in ids(&holder, "Roles") {
+            let Some(role) = object("role", id).await? else { return Ok(None) };
+            holders.push(role);
+        }
+        for id in ids(&holder, "Policies") {
+            if READ_EVERYTHING.contains(&id) {
+                rules.allow_all();
+                continue;
+            }
+            let policy = object("policy", id).await?.filter(|policy| !is_for_some_datacenters(policy));
+            if policy.and_then(|policy| rules.add(policy["Rules"].as_str()?)).is_none() {
+                return Ok(None);
+            }
+        }
+    }
+    Ok(Some(rules))
+}
+
+fn list<'a>(object: &'a Value, field: &str) -> &'a [Value] {
+    object[field].as_array().map_or(&[], Vec::as_slice)
+}
+
+fn ids<'a>(object: &'a Value, field: &str) -> Vec<&'a str> {
+    list(object, field).iter().filter_map(|link| link["ID"].as_str()).collect()
+}
+
+fn is_for_some_datacenters(object: &Value) -> bool {
+    !list(object, "Datacenters").is_empty()
+}
+
+/// `None`: the request is refused, or something else than Consul answers it.
+async fn read<T: DeserializeOwned>(client: &Client, request: RequestBuilder) -> Result<Option<T>, ConsulError> {
+    match client.exchange(request, &Endpoint::Leader).await? {
+        (status, body) if status.is_success() => Ok(serde_json::from_slice(&body).ok()),
+        (status, _) if is_refusal(status) => Ok(None),
+        (status, body) => Err(client.refusal(status, &body)),
+    }
+}

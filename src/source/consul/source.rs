@@ -1,0 +1,89 @@
+//! Consul as a [`Source`].
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use tokio::sync::{Mutex, mpsc};
+
+use super::probe::Probe;
+use super::{Client, ConsulError, Settings, Watcher};
+use crate::secret::without_credentials;
+use crate::source::{Health, Resources, Source, Update};
+use crate::task::consul_query::ConsulQuery;
+use crate::task::{Fault, Query, Seen};
+
+/// The Consul of an agent.
+#[derive(Debug)]
+pub struct Consul {
+    watcher: Watcher,
+    address: String,
+    probe: Mutex<Probe>,
+}
+
+impl Consul {
+    /// See [`Watcher::new`].
+    pub async fn new(
+        settings: &Settings,
+        seed: u64,
+        updates: mpsc::UnboundedSender<Update>,
+    ) -> Result<Self, ConsulError> {
+        let (watcher, mut news) = Watcher::new(settings, seed).await?;
+        tokio::spawn(async move {
+            while let Some(super::Update { query, data, answered }) = news.recv().await {
+                let query = Query::Consul(query);
+                drop(updates.send(data.map_or(Update::Health, |data| Update::Data { query, data, answered })));
+            }
+        });
+        Ok(Self { watcher, address: without_credentials(&settings.address), probe: Mutex::default() })
+    }
+
+    /// For single requests.
+    pub fn client(&self) -> &Client {
+        self.watcher.client()
+    }
+}
+
+impl Source for Consul {
+    fn watch(&self, queries: &BTreeSet<Query>, resources: &Arc<dyn Resources>) {
+        self.watcher.set_resources(Arc::clone(resources));
+        self.watcher.set_queries(queries.iter().filter_map(own).collect());
+    }
+
+    fn expect(&self, query: &Query, seen: Seen) {
+        self.watcher.expect(own(query).map(|query| (query, seen)).into_iter().collect());
+    }
+
+    fn health(&self) -> Health {
+        let super::Health { faults, waiting, left_out } = self.watcher.health();
+        let fault = |(query, error): (_, ConsulError)| {
+            (Query::Consul(query), Fault { is_hidden: error.is_hidden(), text: error.to_string() })
+        };
+        let warning = |name| {
+            format!(
+                "the service {name:?} is left out, because Consul refuses its name in a request; register it under another name"
+            )
+        };
+        Health {
+            address: self.address.clone(),
+            faults: faults.into_iter().map(fault).collect(),
+            waiting,
+            warnings: left_out.into_iter().map(warning).collect(),
+        }
+    }
+
+    fn probe<'a>(
+        &'a self,
+        queries: &'a BTreeSet<Query>,
+        seen: BoxFuture<'a, BTreeMap<Query, Seen>>,
+    ) -> BoxFuture<'a, Result<(), Fault>> {
+        Box::pin(async move {
+            let queries = queries.iter().filter_map(own).collect();
+            self.probe.lock().await.check(self.client(), queries, seen).await.map_err(Fault::new)
+        })
+    }
+}
+
+fn own(query: &Query) -> Option<ConsulQuery> {
+    if let Query::Consul(query) = query { Some(query.clone()) } else { None }
+}

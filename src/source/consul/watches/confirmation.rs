@@ -1,0 +1,145 @@
+//! Holds an answer back until further requests confirm what it has lost.
+//!
+//! - An empty answer, and a service of a regexp that has lost all its instances, is read again after a pause, and Consul
+//!   must have a leader. The pause is longer when Consul has just failed or its index went back.
+//! - A regexp joins the answers of many requests. It never joins one from before a failure with one from after it. When
+//!   it shrinks, it waits a moment for its other services, because a lost node changes them all at once.
+//! - A stream can keep the rights with which it began, and so lack what a server shows. A server must confirm its losses.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::Watches;
+use crate::source::consul::acl::Right;
+use crate::source::consul::answer::Content;
+use crate::source::consul::client::Reply;
+use crate::source::consul::plan::{self, Kind};
+use crate::source::consul::request::Endpoint;
+use crate::source::consul::rights::Before;
+use crate::source::{SETTLE, SETTLE_UNSTABLE, UNSTABLE_WINDOW};
+use crate::task::Data;
+use crate::task::consul_query::ConsulQuery;
+
+/// How long a shrunken regexp waits for its other services. Every watch asks again within this time.
+const GATHER: Duration = Duration::from_millis(150);
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct ConfirmationPeriod {
+    pub(super) since: Duration,
+    pub(super) until: Duration,
+}
+
+/// The endpoints that must answer again after a period.
+#[derive(Debug, Clone)]
+pub(super) struct Confirmation {
+    period: ConfirmationPeriod,
+    endpoints: Vec<Endpoint>,
+}
+
+impl Watches {
+    /// The endpoint has failed or its index went back, so Consul may have other data now.
+    pub(super) fn disturb(&mut self, endpoint: &Endpoint, now: Duration) {
+        let regexps = self.queries.compiled.keys().filter(|query| matches!(query, ConsulQuery::Services(_)));
+        for query in regexps.filter(|query| self.depends(query, endpoint)).cloned().collect::<Vec<_>>() {
+            self.queries.topics.entry(query).and_modify(|topic| topic.disturbed = Some(now));
+        }
+    }
+
+    /// Whether the answers of a query may be joined now. If not, plans the missing requests.
+    pub(super) fn is_consistent(&mut self, query: &ConsulQuery, now: Duration) -> bool {
+        let (ConsulQuery::Services(_), Some(topic)) = (query, self.queries.topics.get(query)) else { return true };
+        let confirmation = topic.confirmation.clone();
+        if let Some(since) = topic.disturbed {
+            if !self.is_confirmed(&self.sources(query), ConfirmationPeriod { since, until: since }, now) {
+                return false;
+            }
+            self.queries.topics.entry(query.clone()).and_modify(|topic| topic.disturbed = None);
+        }
+        confirmation.is_none_or(|it| self.is_confirmed(&it.endpoints, it.period, now))
+    }
+
+    /// Whether the data has lost nothing that still needs a confirmation. If it has, plans the requests.
+    pub(super) fn is_loss_confirmed(&mut self, query: &ConsulQuery, data: &Data, now: Duration) -> bool {
+        let Some((pause, endpoints)) = self.loss(query, data, now) else { return true };
+        let Some(topic) = self.queries.topics.get_mut(query) else { return true };
+        let is_valid = |period: &ConfirmationPeriod| pause == GATHER || self.shaken <= Some(period.since);
+        let kept = topic.confirmation.as_ref().map(|it| it.period).filter(is_valid);
+        let ConfirmationPeriod { since, until } = kept.unwrap_or(ConfirmationPeriod { since: now, until: now });
+        let period = ConfirmationPeriod { since, until: until.max(since + pause) };
+        topic.confirmation = Some(Confirmation { period, endpoints: endpoints.clone() });
+        self.queries.doubted.insert(query.clone());
+        self.is_confirmed(&endpoints, period, now)
+    }
+
+    /// The pause that the data needs, and the endpoints to read after it.
+    fn loss(&self, query: &ConsulQuery, data: &Data, now: Duration) -> Option<(Duration, Vec<Endpoint>)> {
+        let was_shaken = self.shaken.is_some_and(|shaken| now.saturating_sub(shaken) < UNSTABLE_WINDOW);
+        let (before, settle) = (self.queries.before(query), if was_shaken { SETTLE_UNSTABLE } else { SETTLE });
+        if data.is_empty() {
+            return (!before.is_empty()).then(|| (settle, self.sources(query)));
+        }
+        let ConsulQuery::Services(regexp) = query else { return None };
+        let sources = self.sources(query);
+        let is_outdated = |endpoint: &&Endpoint| {
+            let read = self.slots.get(endpoint).filter(|slot| slot.kind == Kind::Read);
+            read.is_some_and(|slot| slot.due().is_some() || slot.request.ticket.is_some())
+        };
+        let outdated = sources.iter().filter(is_outdated).cloned();
+        let vanished = before.vanished(data)?.into_iter();
+        let of_service =
+            |right| if let Right::Service(name) = right { Some(Endpoint::of_match(regexp, &name)) } else { None };
+        let emptied: Vec<Endpoint> = vanished.filter_map(of_service).collect();
+        if !emptied.is_empty() {
+            return Some((settle, outdated.chain(emptied).chain([plan::catalog(query)]).collect()));
+        }
+        let has_several = sources.iter().filter(|it| plan::is_of_one_query(it)).count() > 1;
+        let has_shrunk = matches!(&before, Before::Answer(old) if data.len() < old.len());
+        (has_several && has_shrunk).then(|| (GATHER, outdated.collect()))
+    }
+
+    /// Whether all endpoints have answered again since the end of the pause. If not, plans the missing requests.
+    pub(super) fn is_confirmed(&mut self, basis: &[Endpoint], confirmation: ConfirmationPeriod, now: Duration) -> bool {
+        let mut all = true;
+        for endpoint in basis.iter().chain([&Endpoint::Leader]) {
+            let Some(slot) = self.slots.get_mut(endpoint) else { continue };
+            let is_leaderless = slot.answer.content == Some(Content::Leader(false));
+            if slot.answer.requested_at.is_some_and(|requested_at| requested_at >= confirmation.until)
+                && slot.failures.error.is_none()
+                && !is_leaderless
+            {
+                continue;
+            }
+            all = false;
+            // A retry, and a request that waits for no change, bring an answer by themselves. It is checked here again.
+            if slot.failures.error.is_some() || slot.request.ticket.is_some() && !slot.request.has_waited {
+                continue;
+            }
+            let soon = if is_leaderless { now + SETTLE } else { confirmation.until.min(now + SETTLE) };
+            let due = slot.due().filter(|_| slot.kind == Kind::Read).map_or(soon, |due| due.min(soon));
+            self.schedule.set_due(endpoint, slot, Some(due));
+            slot.request.is_plain = true;
+            self.cancel(endpoint);
+        }
+        all
+    }
+
+    /// Whether a stream lacks an instance of the answer before.
+    pub(super) fn is_streamed_loss(&self, endpoint: &Endpoint, reply: &Reply) -> bool {
+        // A request without an index may also reach the stream, through a proxy. Asking again would never end then.
+        let has_waited = self.slots.get(endpoint).is_some_and(|slot| slot.request.has_waited);
+        match (self.content(endpoint), &reply.content) {
+            (Some(Content::Service(old)), Some(Content::Service(new))) if reply.is_streamed && has_waited => {
+                let present: BTreeSet<_> = new.iter().map(|it| (&it.node, &it.id)).collect();
+                old.iter().any(|it| !present.contains(&(&it.node, &it.id)))
+            }
+            _ => false,
+        }
+    }
+
+    /// Asks again at once and without an index, so that a server answers.
+    pub(super) fn ask_a_server(&mut self, endpoint: &Endpoint, now: Duration) {
+        let Some(slot) = self.slots.get_mut(endpoint) else { return };
+        (slot.request.ticket, slot.request.is_plain) = (None, true);
+        self.schedule.set_due(endpoint, slot, Some(now));
+    }
+}

@@ -1,0 +1,80 @@
+use super::*;
+
+const NAMES: [&str; 3] = ["a", "b", "c"];
+
+fn of(name: &str, count: usize) -> Content {
+    let one = |n| Instance { name: name.into(), node: format!("n{n}"), ..Instance::default() };
+    Content::Service(Arc::new((0..count).map(one).collect()))
+}
+
+fn matched(name: &str) -> Endpoint {
+    Endpoint::of_match(&RegexpQuery::default(), name)
+}
+
+/// Answers all requests for this time, with so many instances of each service. Returns the sizes that were published.
+fn serve(bench: &mut Bench, millis: u64, index: u64, counts: [usize; 3]) -> Vec<usize> {
+    let content = |name: &str| of(name, counts[NAMES.iter().position(|it| *it == name).unwrap()]);
+    for _ in 0..millis / 50 {
+        answer_all(bench, index, &names(&NAMES), &checks(&[]), content);
+        if bench.out.contains_key(&Endpoint::Leader) {
+            bench.reply(&Endpoint::Leader, Ok((0, Content::Leader(true))));
+        }
+        bench.pass(50);
+    }
+    bench.news().into_iter().map(|(_, size)| size).collect()
+}
+
+/// A regexp whose three services have two instances each.
+fn watching(single_max: usize) -> Bench {
+    let mut bench = Bench::with(single_max, &[ConsulQuery::Services(RegexpQuery::default())]);
+    assert_eq!(serve(&mut bench, 500, 70, [2; 3]), [6]);
+    bench.pass(200);
+    bench
+}
+
+#[test]
+fn a_node_leaves_all_services_of_a_regexp_at_once() {
+    for single_max in [0, 32] {
+        assert_eq!(serve(&mut watching(single_max), 1000, 71, [1; 3]), [3]);
+    }
+}
+
+#[test]
+fn a_service_of_a_regexp_counts_as_empty_after_a_second_look() {
+    for single_max in [0, 32] {
+        let mut bench = watching(single_max);
+        assert!(serve(&mut bench, 400, 71, [0, 2, 2]).is_empty());
+        assert!(serve(&mut bench, 2000, 72, [2; 3]).is_empty(), "it came back in time");
+        assert_eq!(serve(&mut bench, 2000, 73, [0, 2, 2]), [4]);
+    }
+}
+
+#[test]
+fn a_regexp_does_not_join_the_answers_of_two_consuls() {
+    for single_max in [0, 32] {
+        assert_eq!(serve(&mut watching(single_max), 2000, 5, [3; 3]), [9], "the index went back");
+        let mut bench = watching(single_max);
+        for endpoint in bench.out.keys().cloned().collect::<Vec<_>>() {
+            bench.reply(&endpoint, Err(away()));
+        }
+        assert_eq!(serve(&mut bench, 4000, 90, [3; 3]), [9], "it was away");
+    }
+}
+
+#[test]
+fn a_refused_service_that_had_instances_is_named_and_keeps_them() {
+    let mut bench = watching(32);
+    bench.reply(&matched("b"), Err(ConsulError::Response { status: 400, body: String::new() }));
+    let faults: Vec<String> = bench.watches.faults().0.values().map(ToString::to_string).collect();
+    assert_eq!(faults, ["service \"b\": Unexpected response code: 400 ()"]);
+    assert_eq!(bench.news(), []);
+}
+
+#[test]
+fn a_retry_that_is_under_way_is_not_lost_to_a_confirmation() {
+    let mut bench = watching(32);
+    bench.reply(&matched("a"), Err(away()));
+    bench.pass(2000);
+    bench.reply(&matched("b"), Ok((5, of("b", 3))));
+    assert_eq!(serve(&mut bench, 2000, 5, [3; 3]), [9]);
+}

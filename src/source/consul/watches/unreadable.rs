@@ -1,0 +1,68 @@
+//! Services that a regexp finds in the catalog and that cannot be read.
+//!
+//! Consul registers any name, but refuses some in the path of a request, for example one with a no-break space. No run
+//! can ever have had such a service, so the regexp goes on without it.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::{BACKOFF_MAX, Watches};
+use crate::source::consul::acl::Right;
+use crate::source::consul::answer::Content;
+use crate::source::consul::client::Reply;
+use crate::source::consul::error::ConsulError;
+use crate::source::consul::request::Endpoint;
+use crate::task::Data;
+use crate::task::consul_query::ConsulQuery;
+
+impl Watches {
+    /// Whether the error is due to the name of a service, and no query loses anything without that service.
+    pub(super) fn is_unreadable(&self, endpoint: &Endpoint, error: &ConsulError) -> bool {
+        let (Endpoint::Service { name, .. }, ConsulError::Response { status: 301 | 400 | 404 | 414, .. }) =
+            (endpoint, error)
+        else {
+            return false;
+        };
+        let is_dns_label = name.len() < 64 && name.chars().all(|it| it.is_ascii_alphanumeric() || it == '-');
+        let can_do_without = |query: &ConsulQuery| {
+            let had = self.queries.before(query).vanished(&Data::Services(Arc::default())).unwrap_or_default();
+            matches!(query, ConsulQuery::Services(_)) && !had.contains(&Right::Service(name.clone()))
+        };
+        !is_dns_label && self.queries.readers.get(endpoint).into_iter().flatten().all(can_do_without)
+    }
+
+    /// Takes the service for one without instances, and tries it again rarely.
+    pub(super) fn leave_out(&mut self, endpoint: &Endpoint, now: Duration) {
+        self.handle_answer(
+            endpoint,
+            Reply { content: Some(Content::Service(Arc::default())), ..Reply::default() },
+            now,
+        );
+        let Some(slot) = self.slots.get_mut(endpoint) else { return };
+        (slot.failures.is_left_out, self.queries.faults_moved) = (true, true);
+        // A confirmation may have planned the next request.
+        if !slot.request.is_plain {
+            self.schedule.set_due(endpoint, slot, Some(now + BACKOFF_MAX));
+        }
+    }
+
+    /// The names of the services that are left out.
+    pub(in crate::source::consul) fn left_out(&self) -> BTreeSet<String> {
+        let names = self.slots.iter().filter_map(|(endpoint, slot)| match endpoint {
+            Endpoint::Service { name, .. } if slot.failures.is_left_out => Some(name.clone()),
+            _ => None,
+        });
+        names.collect()
+    }
+}
+
+/// The error of an endpoint as that of a query. A regexp names the service for which Consul gave a bad answer.
+pub(super) fn named(query: &ConsulQuery, endpoint: &Endpoint, error: &ConsulError) -> ConsulError {
+    match (query, endpoint, error) {
+        (ConsulQuery::Services(_), Endpoint::Service { name, .. }, ConsulError::Response { .. }) => {
+            ConsulError::Service(name.clone(), Box::new(error.clone()))
+        }
+        _ => error.clone(),
+    }
+}
