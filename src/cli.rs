@@ -21,6 +21,7 @@ mod confirm;
 mod drain;
 mod file_argument;
 mod interrupt;
+mod inventory;
 mod keygen;
 mod keyring;
 mod leader_wait;
@@ -100,6 +101,9 @@ enum Command {
     /// List, show, create, run and change tasks
     #[command(subcommand, next_line_help = true)]
     Task(task::TaskCommand),
+    /// Show or poll a list of instances that a program prints
+    #[command(subcommand)]
+    Inventory(inventory::InventoryCommand),
     /// List, read and write the Terraform state that the cluster stores
     #[command(subcommand)]
     State(state::StateCommand),
@@ -168,6 +172,7 @@ fn dispatch(command: Command, program: Program) -> ExitCode {
         Command::State(command) => state::run(command),
         Command::Snapshot(command) => snapshot::run(command),
         Command::Token(command) => token::run(command),
+        Command::Inventory(command) => inventory::run(&command),
         Command::Keygen => keygen::run(),
         Command::Keyring(command) => keyring::run(command),
         Command::Version => output::print_stdout(&program.version()),

@@ -10,6 +10,7 @@ mod credentials;
 mod descriptors;
 pub(crate) mod env;
 pub mod exit;
+pub(crate) mod inventories;
 mod objects;
 pub(crate) mod preflight;
 mod providers;

@@ -4,6 +4,7 @@
 
 pub mod consul;
 mod http;
+pub mod inventory;
 pub mod members;
 pub mod regexp;
 mod registry;

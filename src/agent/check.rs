@@ -51,6 +51,12 @@ pub fn runs(spec: &TaskSpec, path: &str) -> Vec<String> {
     found
 }
 
+/// The same for the program of an inventory, which has no directory.
+pub fn polls(inventory: &crate::source::inventory::Settings, path: &str) -> Vec<String> {
+    let user = inventory.run.run_as.as_ref().and_then(|run_as| RunUser::find(run_as).err());
+    user.into_iter().chain(inventory.command.first().and_then(|name| program(name, path).err())).collect()
+}
+
 /// Checks that this program exists, with the search rules of `execvp`.
 fn program(name: &str, path: &str) -> Result<(), String> {
     let can_run = |file: &Path| file.is_file() && rustix::fs::access(file, Access::EXEC_OK).is_ok();

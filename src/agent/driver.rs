@@ -87,6 +87,7 @@ impl Agent {
         let (state, credentials) = (services.state_service.clone(), services.credentials.clone());
         let authorizer = services.authorizer.clone();
         let handle = services.handle(&settings, &peer, &published, from_execution.log_reader, requests, senders);
+        let handle = Handle { sources: sources.registry.clone(), ..handle };
         let may_take_over = settings.network.is_some() && settings.cluster.role == AgentRole::Agent;
         let (registry, members) = (&sources.registry, handle.member_health.clone());
         let probes = Probes::start(&settings, &peer, &execution, registry, members.filter(|_| may_take_over));

@@ -46,6 +46,8 @@ pub struct Handle {
     pub state: Option<Arc<ClusterState>>,
     /// Saves and restores snapshots; `None`: this agent stores no data.
     pub backup: Option<Arc<Backup>>,
+    /// The sources of this agent.
+    pub sources: Arc<crate::source::Registry>,
     /// The latest events.
     pub event_stream: Arc<EventStream>,
     /// Reads runs and their logs.

@@ -38,6 +38,8 @@ pub trait TaskObjects: std::fmt::Debug + Send + Sync {
 pub struct Reloaded {
     /// The tasks, in order of configuration.
     pub tasks: Vec<TaskSpec>,
+    /// The inventories.
+    pub inventories: Vec<source::inventory::Settings>,
     /// Changed settings, other than tasks, that need a restart.
     pub needs_restart: Vec<String>,
 }
@@ -110,6 +112,8 @@ pub struct TaskSettings {
     pub reload: Option<Arc<dyn Reload>>,
     /// The settings of Consul, for the tasks that use it.
     pub consul: Option<source::consul::Settings>,
+    /// The inventories that tasks may name.
+    pub inventories: Vec<source::inventory::Settings>,
     /// Whether a new leader runs every task, even if nothing has changed.
     pub take_over_all: bool,
     /// Limit of simultaneous runs.

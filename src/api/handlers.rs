@@ -15,6 +15,7 @@ pub(super) mod events;
 pub(super) mod executors;
 pub(super) mod health;
 pub(super) mod hidden;
+pub(super) mod inventories;
 pub(super) mod keyring;
 pub(super) mod manual;
 pub(super) mod members;

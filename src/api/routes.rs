@@ -30,8 +30,8 @@ use self::route::{
 pub(crate) use self::route::{Handler, Streamed, WithoutLeader};
 use super::handlers::state_resources;
 use super::handlers::{
-    agent, approve, cancel, cluster, events, executors, health, hidden, keyring, manual, members, patch, pause, peers,
-    refusal, runs, snapshot, state, state_move, status, tasks, tokens, upgrade,
+    agent, approve, cancel, cluster, events, executors, health, hidden, inventories, keyring, manual, members, patch,
+    pause, peers, refusal, runs, snapshot, state, state_move, status, tasks, tokens, upgrade,
 };
 use super::limits::{SNAPSHOT_BODY, STATE_BODY, STATE_CALL_BODY, STATE_CONTENT};
 use super::ui;
@@ -145,7 +145,7 @@ routes! {
             .about(
                 "For rights that were taken from Consul's token on purpose. The queries of the task that fail are no \
                  longer compared with what earlier runs have seen. All tasks with these queries then run with what \
-                 the leader's token may read. 409 if no query of the task fails.")
+                 the leader's token may read. 409 if no answer is held back for lack of rights.")
             .answers::<RequestId>(202, "A majority has stored it.")
             .fails(&[404, 409, 500]);
     POST "/v1/tasks/{name}/approve", APPROVE_PLAN => leader async approve::approve, OPERATE_TASK,
@@ -220,7 +220,7 @@ routes! {
         describe("showInputs", "The current inputs of a task; an addition to CTS")
             .about(
                 "The inputs of a run that would start now, by the names of the module's variables: services, \
-                 catalog_services, consul_kv, members. missing: queries that Consul has not answered yet.")
+                 catalog_services, consul_kv, members. missing: queries that have no answer yet.")
             .answers::<InputsBody>(200, "The inputs.")
             .fails(&[404, 500]);
     GET "/v1/tasks/{name}" => leader fn tasks::get, READ_TASK, [slashes, stale] =>
@@ -317,6 +317,20 @@ routes! {
             .answers::<Drained>(200, "A majority has stored the decision.")
             .fails(&[404, 409, 500]);
     ANY "/v1/cluster/drain" => leader fn refusal::at_leader, OPERATE_WHOLE;
+
+    // Inventories. They have the addresses and metadata of the instances of all tasks.
+    GET "/v1/inventories/{inventory}", GET_INVENTORY => leader async inventories::show, OPERATE_WHOLE =>
+        describe("getInventory", "The instances of an inventory, and the time of its last answer; an addition to CTS")
+            .about("An inventory that no task uses is polled for this request, at most once in its interval.")
+            .text("after", "The value of next in the page before.")
+            .ok::<InventoryBody>()
+            .fails(&[400, 404]);
+    POST "/v1/inventories/{inventory}/refresh", REFRESH_INVENTORY => leader async inventories::refresh, OPERATE_WHOLE,
+        [audit("inventory.refresh")] =>
+        describe("refreshInventory", "Poll an inventory now; an addition to CTS")
+            .about("The body of the request is ignored. Requests at the same time share one poll. 500 if it fails.")
+            .answers::<InventoryBody>(200, "The poll has succeeded.")
+            .fails(&[404, 500]);
 
     // The pause.
     GET "/v1/cluster/pause", GET_PAUSE => leader fn pause::show, READ, [stale, never_redirected] =>

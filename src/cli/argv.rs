@@ -4,7 +4,7 @@
 use std::ffi::OsString;
 
 /// Commands that have subcommands.
-const GROUPS: [&str; 6] = ["config", "keyring", "snapshot", "state", "task", "token"];
+const GROUPS: [&str; 7] = ["config", "inventory", "keyring", "snapshot", "state", "task", "token"];
 
 /// The arguments (the program's name first) as clap takes them.
 pub(super) fn normalise(args: impl IntoIterator<Item = OsString>) -> Vec<OsString> {

@@ -11,7 +11,7 @@ use super::output::{Failure, print_stdout};
 use crate::config::{self, Program, REPORT_WIDTH, Settings};
 use crate::daemon::preflight::{self, StartResources};
 use crate::daemon::start_problem::StartProblem;
-use crate::daemon::stored_id;
+use crate::daemon::{inventories, stored_id};
 use crate::task::spec::Work;
 use crate::terraform::binary::{self, BinaryError};
 
@@ -30,6 +30,9 @@ pub(super) struct CheckArgs {
     /// Print JSON
     #[arg(long)]
     pub(super) json: bool,
+    /// Also run the program of each inventory once, and check what it prints
+    #[arg(long)]
+    poll_inventories: bool,
 }
 
 pub(super) fn run(command: ConfigCommand) -> ExitCode {
@@ -51,7 +54,8 @@ pub(super) fn run(command: ConfigCommand) -> ExitCode {
         let mut found = preflight::start_problems(settings, &world.env, uses);
         found.extend(preflight::stored_files(settings));
         found.extend(kept.map(StartProblem::note));
-        check = check.on_machine(found.into_iter().map(StartProblem::finding).collect());
+        let polled = if args.poll_inventories { inventories::poll(settings) } else { Vec::new() };
+        check = check.on_machine(found.into_iter().map(StartProblem::finding).chain(polled).collect());
     }
     check.terraform = check.settings.as_ref().and_then(|settings| program(settings, &world));
     let missing = check.terraform.as_ref().is_some_and(|program| program.needed && !program.found);

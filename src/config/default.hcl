@@ -129,6 +129,14 @@ runs {
 
 # ---- when tasks run
 
+# A program that prints instances as JSON, for condition "services" { inventory = "site" }. The leader runs it again
+# after `every`. It can have run_env, run_as, no_new_privs and limits, as a task can. Can be repeated.
+# inventory "site" {
+#   command = ["/usr/local/bin/list-services"]
+#   every   = "30s"
+#   timeout = "30s"
+# }
+
 # A task waits after a trigger, so that one run serves several triggers: until no trigger came for `min`, but at most
 # `max` after the first. Short times react faster, long times need fewer runs. Does not apply to schedules.
 buffer_period {

@@ -40,6 +40,7 @@ pub fn task_object(bytes: &[u8]) -> bool {
         working_dir: MISSING_DIR.into(),
         cwd: MISSING_DIR.into(),
         in_cluster: true,
+        inventories: None,
         terraform: settings::Settings::default(),
     };
     let Ok(object) = serde_json::from_slice::<Value>(bytes) else { return false };

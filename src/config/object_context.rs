@@ -16,6 +16,8 @@ pub struct ObjectContext {
     pub working_dir: PathBuf,
     /// The process directory: relative paths start here.
     pub cwd: PathBuf,
+    /// The names of the inventories. `None`: the command line reads a task for an agent, which checks them.
+    pub inventories: Option<Vec<String>>,
     /// Whether there are other members to watch.
     pub in_cluster: bool,
     /// The driver, with the providers that tasks may name.

@@ -33,6 +33,7 @@ raw! {
         run_env: task::RawRunEnv = "run_env",
         syslog: RawSyslog = "syslog",
         consul: consul::RawConsul = "consul",
+        inventory: Many<Labelled> = "inventory",
         vault: consul::RawVault = "vault",
         tls: RawApiTls = "tls",
         limits: RawLimits = "limits",
@@ -88,6 +89,16 @@ raw! {
         ca_cert: String = "ca_cert",
         command: Vec<Spanned<String>> = "command",
         timeout: Duration = "timeout",
+    }
+    /// `inventory "<name>"`
+    RawInventory {
+        command: Value = "command",
+        every: Duration = "every",
+        timeout: Duration = "timeout",
+        run_env: task::RawRunEnv = "run_env",
+        run_as: String = "run_as",
+        no_new_privs: bool = "no_new_privs",
+        limits: task::RawLimits = "limits",
     }
     /// `telemetry`
     RawTelemetry { otlp: RawOtlp = "otlp" }

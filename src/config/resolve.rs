@@ -17,6 +17,7 @@ mod executors;
 mod filter;
 mod http_addr;
 mod ineffective;
+mod inventory;
 mod limits;
 mod notify;
 mod paths;
@@ -100,6 +101,7 @@ pub(super) fn settings(raw: &RawRoot, world: &ConfigContext<'_>, problems: &mut 
         timezone: schedule::timezone(raw.timezone.as_ref(), problems),
         working_dir: working_dir.clone(),
         cwd: world.cwd.to_owned(),
+        inventories: Some(inventory::entries(raw).map(|entry| entry.key.clone()).collect()),
         in_cluster: cluster.is_some(),
         terraform: terraform.clone(),
     };
@@ -121,7 +123,7 @@ pub(super) fn settings(raw: &RawRoot, world: &ConfigContext<'_>, problems: &mut 
         problems.add(Diagnostic::error(message).at(&span, "asks Vault").help(help));
     }
     let backend = terraform.backend.as_ref().is_some_and(|backend| backend.kind == "consul");
-    let queries = tasks.iter().any(|task| !task.queries().is_empty());
+    let queries = tasks.iter().any(|task| task.sources().contains(&crate::task::SourceId::Consul));
     let witness = cluster.as_ref().is_some_and(|ha| ha.witness.is_some());
     let asked = raw.consul.is_some() || asks.consul || backend || queries || witness;
     let settings = Settings {
@@ -150,7 +152,11 @@ pub(super) fn settings(raw: &RawRoot, world: &ConfigContext<'_>, problems: &mut 
         cluster,
         tasks,
         terraform,
-        sources: Sources { consul: asked.then_some(consul), vault },
+        sources: Sources {
+            consul: asked.then_some(consul),
+            inventories: inventory::inventories(raw, world, problems),
+            vault,
+        },
         runs: RunSettings {
             working_dir,
             max_parallel,

@@ -61,6 +61,8 @@ pub struct Settings {
 pub struct Sources {
     /// Consul, when there is a block for it or something configured asks it.
     pub consul: Option<consul::Settings>,
+    /// The `inventory` blocks.
+    pub inventories: Vec<crate::source::inventory::Settings>,
     /// Vault, when an address is known.
     pub vault: Option<vault::Settings>,
 }

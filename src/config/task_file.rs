@@ -62,6 +62,7 @@ pub fn task_file(path: &Path, cwd: &Path) -> Result<(Value, Vec<Diagnostic>), St
         working_dir: cwd.to_owned(),
         cwd: cwd.to_owned(),
         in_cluster: true,
+        inventories: None,
         terraform: terraform::Settings::default(),
     };
     let env = BTreeMap::new();

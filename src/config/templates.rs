@@ -22,8 +22,13 @@ const AGENT_SECRET_KEYS: [&[&str]; 8] = [
     &["telemetry", "otlp", "headers", "*"],
 ];
 /// Blocks in which every text may be a template, filled in when a run starts. `task` checks its own texts.
-const RUN_TEMPLATE_KEYS: [&[&str]; 4] =
-    [&["terraform_provider"], &["driver", "terraform", "backend"], &["run_env", "set"], &["task"]];
+const RUN_TEMPLATE_KEYS: [&[&str]; 5] = [
+    &["terraform_provider"],
+    &["driver", "terraform", "backend"],
+    &["run_env", "set"],
+    &["inventory", "*", "run_env", "set"],
+    &["task"],
+];
 
 /// Refuses templates where they are not allowed. Adds the variables of the others to `names`.
 pub(super) fn check(file: &Object, names: &mut EnvNames, problems: &mut Problems) {
@@ -53,6 +58,10 @@ fn text_at(text: &str, of: &Value, path: &[&str], names: &mut EnvNames, problems
             && path.iter().zip(with.iter()).all(|(is, should)| *should == "*" || is.eq_ignore_ascii_case(should))
     };
     if begins(&&["task", "variables"][..]) && !is_template_variable(text) {
+        return;
+    }
+    // The arguments of a program are plain text, which may be a template for that program.
+    if begins(&&["inventory", "*", "command"][..]) {
         return;
     }
     let taken: BTreeSet<String> = variables(text).into_iter().collect();

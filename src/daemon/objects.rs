@@ -7,7 +7,7 @@ use serde_json::Value;
 use crate::agent::handle::TaskObjects;
 use crate::config::ObjectContext;
 use crate::config::task_object::{from_object, to_object};
-use crate::task::TaskSpec;
+use crate::task::{SourceId, TaskSpec};
 
 /// Converts task objects with the settings of this agent.
 #[derive(Debug, Clone)]
@@ -22,10 +22,11 @@ impl Objects {
         Self { context: Arc::new(RwLock::new(context)), has_consul }
     }
 
-    /// Changes the global `buffer_period` and `timezone` after a reload.
+    /// Changes the global `buffer_period`, `timezone` and inventories after a reload.
     pub(super) fn set_defaults(&self, reloaded: &ObjectContext) {
         let mut context = self.context.write().unwrap_or_else(PoisonError::into_inner);
         context.buffer = reloaded.buffer;
+        context.inventories.clone_from(&reloaded.inventories);
         context.timezone.clone_from(&reloaded.timezone);
     }
 
@@ -37,7 +38,7 @@ impl Objects {
 impl TaskObjects for Objects {
     fn read(&self, object: &Value) -> Result<TaskSpec, String> {
         let spec = from_object(object, &self.context())?;
-        if self.has_consul || spec.queries().is_empty() {
+        if self.has_consul || !spec.sources().contains(&SourceId::Consul) {
             return Ok(spec);
         }
         Err("the task asks Consul, which this agent is not configured for: add a `consul` block (an empty one asks \

@@ -97,6 +97,11 @@ pub(crate) fn start_problems(
             add(Err(cannot_run(task, &why)));
         }
     }
+    for inventory in &settings.sources.inventories {
+        for why in check::polls(inventory, &path_of(&inventory.as_task(), settings, env)) {
+            add(Err(StartProblem::note(format!("inventory {:?} cannot be polled: {why}", inventory.name))));
+        }
+    }
     // Runs on other members use the programs and directories there.
     for task in settings.tasks.iter().filter(|task| task.run.run_on.is_default()) {
         for why in check::runs(task, &path_of(task, settings, env)) {

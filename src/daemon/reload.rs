@@ -54,17 +54,19 @@ impl Files {
         if !settings.metadata.is_id_given {
             settings.id = self.running.id.clone(); // A restart would keep it too.
         }
-        let tasks = settings.tasks.clone();
         self.variable_files.add(&settings.metadata.variable_files);
+        let (tasks, inventories) = (settings.tasks.clone(), settings.sources.inventories.clone());
         self.objects.set_defaults(&settings.api.objects);
-        Ok(Reloaded { tasks, needs_restart: changed(&self.running, &without_tasks(settings)) })
+        Ok(Reloaded { tasks, inventories, needs_restart: changed(&self.running, &without_tasks(settings)) })
     }
 }
 
-/// The settings that a reload does not change: those of tasks are missing, and the global buffer period and time
+/// The settings that a reload does not change: tasks and inventories are missing, and the global buffer period and time
 /// zone, which are defaults of tasks.
 fn without_tasks(mut settings: Settings) -> Settings {
     settings.tasks = Vec::new();
+    settings.sources.inventories = Vec::new();
+    settings.api.objects.inventories = None;
     settings.api.objects.buffer = None;
     settings.api.objects.timezone = None;
     settings.metadata.warnings = Vec::new();

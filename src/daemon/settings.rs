@@ -105,6 +105,7 @@ pub(super) fn of_runtime(
             specs: settings.tasks,
             reload,
             consul,
+            inventories: settings.sources.inventories,
             take_over_all: settings.cluster.as_ref().is_some_and(|ha| ha.take_over_all),
             max_parallel: usize::from(settings.runs.max_parallel),
         },

@@ -26,7 +26,7 @@ use super::core_dumps;
 use super::frames::{FRAME_MAX, Frames, frame};
 use super::leftovers::{Record, RecordedRun};
 use super::message::{
-    Cause, Ends, Exit, FromGuardian, OnDeath, OnSuccess, Refusal, RunKey, StateRelay, Stream, ToGuardian,
+    Cause, EncodedSpawn, Ends, Exit, FromGuardian, OnDeath, OnSuccess, Refusal, RunKey, StateRelay, Stream, ToGuardian,
 };
 use super::orphans::{self, KnownRun};
 use super::server::{CORE_LIMIT, NO_CGROUPS};
@@ -135,12 +135,22 @@ struct Recorder {
     _pipe: PipeWriter,
 }
 
+/// Where the reaper finds the list of runs.
+#[derive(Clone, Copy)]
+enum RecordIn<'a> {
+    DataDir(&'a Path),
+    Memory,
+}
+
 impl Recorder {
     /// Returns the recorder for the guardian with this process id.
-    fn start(data_dir: &Path, pid: u32, pipe: (io::PipeReader, PipeWriter)) -> io::Result<Self> {
+    fn start(place: RecordIn<'_>, pid: u32, pipe: (io::PipeReader, PipeWriter)) -> io::Result<Self> {
         let guardian = i32::try_from(pid).ok().and_then(tree::proc).ok_or(io::ErrorKind::NotFound)?;
         let record = Record { guardian: (guardian.pid, guardian.start), runs: Vec::new() };
-        let file = record.create(data_dir)?;
+        let file = match place {
+            RecordIn::DataDir(dir) => record.create(dir)?,
+            RecordIn::Memory => rustix::fs::memfd_create("record", rustix::fs::MemfdFlags::CLOEXEC)?.into(),
+        };
         let (record, records) = watch::channel(record);
         tokio::spawn(reaper::keep_informed(records, file, pipe.0));
         Ok(Self { record, _pipe: pipe.1 })
@@ -256,7 +266,15 @@ impl Guardian {
         data_dir: &Path,
         state_socket: Option<&TcpListener>,
     ) -> io::Result<(Self, mpsc::Receiver<GuardianEvent>)> {
-        Self::launch(exe, Containment::Best, Some(data_dir), state_socket)
+        Self::launch(exe, Containment::Best, Some(RecordIn::DataDir(data_dir)), state_socket)
+    }
+
+    /// As [`Guardian::start_recorded`], with the list in memory.
+    ///
+    /// # Errors
+    /// As there.
+    pub fn start_reaped(exe: &Path) -> io::Result<(Self, mpsc::Receiver<GuardianEvent>)> {
+        Self::launch(exe, Containment::Best, Some(RecordIn::Memory), None)
     }
 
     /// As [`Guardian::start`], with a choice of containment.
@@ -270,7 +288,7 @@ impl Guardian {
     fn launch(
         exe: &Path,
         containment: Containment,
-        data_dir: Option<&Path>,
+        record: Option<RecordIn<'_>>,
         state_socket: Option<&TcpListener>,
     ) -> io::Result<(Self, mpsc::Receiver<GuardianEvent>)> {
         set_child_subreaper(Some(getpid()))?;
@@ -292,7 +310,7 @@ impl Guardian {
         let pid = child.id().ok_or_else(|| io::Error::other("the guardian ended at once"))?;
         // An agent with a full disk must still start.
         let recorder =
-            data_dir.and_then(|dir| Recorder::start(dir, pid, pipe).inspect_err(reaper::warn_unprotected).ok());
+            record.and_then(|place| Recorder::start(place, pid, pipe).inspect_err(reaper::warn_unprotected).ok());
         let shared = Arc::new(Shared {
             program: exe.to_owned(),
             pid,
@@ -337,8 +355,22 @@ impl Guardian {
         if !lease.is_live(margin, now) {
             return Err(GuardianError::NoLease(lease.epoch()));
         }
-        let (run, grace, lossless) = (spawn.run.clone(), spawn.grace, spawn.lossless);
-        let request = ToGuardian::Spawn(spawn.order(lease.epoch(), keeps(lease), ends(lease)));
+        self.order(spawn.order(lease.epoch(), keeps(lease), ends(lease))).await
+    }
+
+    /// Starts a program that only reads, and so needs no lease. It is stopped after `limit`. A guardian that has had a
+    /// lease refuses this.
+    ///
+    /// # Errors
+    /// As [`Guardian::spawn`].
+    pub async fn spawn_for(&self, spawn: Spawn, limit: Duration, now: Now) -> Result<u32, GuardianError> {
+        let ends = Ends { boot: now.boot.saturating_add(limit), mono: now.mono.saturating_add(limit) };
+        self.order(spawn.order(Epoch(0), ends, ends)).await
+    }
+
+    async fn order(&self, order: EncodedSpawn) -> Result<u32, GuardianError> {
+        let (run, grace, lossless) = (order.run.clone(), order.grace, order.lossless);
+        let request = ToGuardian::Spawn(order);
         if let Err(error) = frame(&request) {
             return Err(match error {
                 super::frames::FrameError::TooLong(bytes) => GuardianError::TooLarge(bytes),

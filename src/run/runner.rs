@@ -16,6 +16,7 @@ mod command;
 mod directory_locks;
 mod fingerprint;
 mod interruption;
+mod inventory;
 mod manual;
 mod mask;
 mod module;
@@ -49,6 +50,7 @@ use tracing::{debug, info};
 
 use self::attempt::Attempt;
 pub(crate) use self::authority::Authority;
+pub(crate) use self::inventory::lister;
 pub(crate) use self::processes::Processes;
 pub(crate) use self::progress::ProgressTable;
 pub(crate) use self::revision::RunRevisions;

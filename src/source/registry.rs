@@ -1,10 +1,12 @@
 //! The list of an agent's sources.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::mpsc;
 
 use super::consul::{self, Consul, ConsulError};
+use super::inventory::{self, Inventory, Lister};
 use super::{Source, Update};
 use crate::task::{Fault, SourceId};
 
@@ -12,6 +14,21 @@ use crate::task::{Fault, SourceId};
 #[derive(Debug, Default)]
 pub struct Registry {
     consul: Option<Arc<Consul>>,
+    inventories: Mutex<BTreeMap<String, Polled>>,
+}
+
+/// An inventory with the task that polls it.
+#[derive(Debug)]
+struct Polled {
+    settings: inventory::Settings,
+    inventory: Arc<Inventory>,
+    task: tokio::task::AbortHandle,
+}
+
+impl Drop for Polled {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
 }
 
 impl Registry {
@@ -25,14 +42,46 @@ impl Registry {
             Some(settings) => Some(Arc::new(Consul::new(settings, seed, updates.clone()).await?)),
             None => None,
         };
-        Ok(Self { consul })
+        Ok(Self { consul, inventories: Mutex::default() })
+    }
+
+    /// From now on there are exactly these inventories. Unchanged ones go on as they were.
+    pub fn set_inventories(
+        &self,
+        all: &[inventory::Settings],
+        lister: impl Fn(&inventory::Settings) -> Arc<dyn Lister>,
+        updates: &mpsc::UnboundedSender<Update>,
+    ) {
+        let mut known = self.inventories();
+        known.retain(|name, _| all.iter().any(|settings| settings.name == *name));
+        for settings in all {
+            let polled = known.entry(settings.name.clone()).or_insert_with(|| {
+                let inventory = Arc::new(Inventory::new(settings, lister(settings), updates.clone()));
+                let task = tokio::spawn(Arc::clone(&inventory).run()).abort_handle();
+                Polled { settings: settings.clone(), inventory, task }
+            });
+            if polled.settings != *settings {
+                polled.inventory.configure(settings, lister(settings));
+                polled.settings = settings.clone();
+            }
+        }
+    }
+
+    /// The inventory with this name.
+    pub fn inventory(&self, name: &str) -> Option<Arc<Inventory>> {
+        self.inventories().get(name).map(|polled| Arc::clone(&polled.inventory))
+    }
+
+    /// The names of all inventories.
+    pub fn inventory_names(&self) -> Vec<String> {
+        self.inventories().keys().cloned().collect()
     }
 
     /// A task of the cluster may name a source that this agent lacks.
     pub fn get(&self, id: &SourceId) -> Result<Arc<dyn Source>, Fault> {
         let found = match id {
             SourceId::Consul => self.consul.clone().map(|it| it as Arc<dyn Source>),
-            SourceId::Inventory(_) => None,
+            SourceId::Inventory(name) => self.inventory(name).map(|it| it as Arc<dyn Source>),
         };
         found.ok_or_else(|| {
             Fault::new(format_args!("tasks need {id}, and this agent has no `{}` block for it", id.kind()))
@@ -42,5 +91,9 @@ impl Registry {
     /// For single requests.
     pub fn consul_client(&self) -> Option<consul::Client> {
         self.consul.as_ref().map(|consul| consul.client().clone())
+    }
+
+    fn inventories(&self) -> MutexGuard<'_, BTreeMap<String, Polled>> {
+        self.inventories.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -9,6 +9,7 @@ mod commands;
 mod commands_tls;
 mod files;
 mod input;
+mod inventory;
 mod large;
 mod many_tasks;
 mod process;

@@ -190,6 +190,7 @@ fn handle(snapshot: ClusterSnapshot, authorizer: Authorizer) -> (Handle, Ends) {
     let vitals = None;
     let lease = Lease::fabricated(quorate_proto::Epoch(1), quorate::clock::now(), Duration::from_hours(1));
     let handle = Handle {
+        sources: Arc::default(),
         snapshots: Snapshots { cluster, tasks, health, lease: watch::channel(Some(lease)).1 },
         requests,
         to_leader: mpsc::channel(1).0,

@@ -322,6 +322,9 @@ impl EventLoop {
             Completion::StatesRead(epoch, read) => coordinator.handle_states(epoch, &read, time()),
             Completion::CancelUnanswered(run) => coordinator.handle_cancel_unanswered(run, time()),
             Completion::Reloaded(loaded, reply) => {
+                if let Ok((loaded, _)) = &loaded {
+                    self.sources.reload(&loaded.inventories, coordinator.new_queries());
+                }
                 if let Some((request, answer)) = self.files.reloaded(loaded, reply, coordinator.roster()) {
                     let id = self.callers.add(answer);
                     coordinator.handle_request(id, request, time());

@@ -116,7 +116,7 @@ impl Files {
         reply: ReloadReply,
         roster: &Roster,
     ) -> Option<(Request, Answerer)> {
-        let (Reloaded { tasks, needs_restart }, copies) = match loaded {
+        let (Reloaded { tasks, needs_restart, .. }, copies) = match loaded {
             Ok(loaded) => loaded,
             Err(report) => {
                 refuse(reply, report);

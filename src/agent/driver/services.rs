@@ -95,6 +95,7 @@ impl Services {
         let vitals =
             MemberHealthService::new(views, health.clone(), metrics.clone(), control, replica, self.survey.subscribe());
         Handle {
+            sources: Arc::default(),
             snapshots: Snapshots { cluster, tasks, health, lease: peer.lease.subscribe() },
             requests,
             to_leader: forward::start(peer.control.clone(), peer.views.clone()),

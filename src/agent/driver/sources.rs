@@ -3,6 +3,7 @@
 mod resources;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use tokio::sync::mpsc;
@@ -14,7 +15,8 @@ use crate::agent::settings::Settings;
 use crate::clock;
 use crate::coordinator::NewQueries;
 use crate::report::tasks_snapshot::{SourceFault, SourceReport};
-use crate::run::runner::Runner;
+use crate::run::runner::{Runner, lister};
+use crate::source::inventory;
 use crate::source::{Health, Registry, Resources, Update};
 use crate::task::{Fault, Query, Seen, SourceId};
 
@@ -22,6 +24,9 @@ use crate::task::{Fault, Query, Seen, SourceId};
 pub(super) struct Sources {
     pub(super) registry: Arc<Registry>,
     runner: Arc<Runner>,
+    /// The agent's own program.
+    exe: PathBuf,
+    updates: mpsc::UnboundedSender<Update>,
     watched: BTreeMap<SourceId, BTreeSet<Query>>,
     reports: BTreeMap<SourceId, SourceReport>,
     is_reported: bool,
@@ -37,8 +42,29 @@ impl Sources {
         let (updates, receiver) = mpsc::unbounded_channel();
         let registry = Registry::new(settings.tasks.consul.as_ref(), u64::from_le_bytes(seed.session), &updates).await;
         let registry = Arc::new(registry.map_err(StartError::Consul)?);
-        let sources = Self { registry, runner, watched: BTreeMap::new(), reports: BTreeMap::new(), is_reported: false };
+        let sources = Self {
+            registry,
+            runner,
+            exe: settings.runs.exe.clone(),
+            updates,
+            watched: BTreeMap::new(),
+            reports: BTreeMap::new(),
+            is_reported: false,
+        };
+        sources.set_inventories(&settings.tasks.inventories);
         Ok((sources, receiver))
+    }
+
+    /// The files have these inventories now. Tasks may already wait for a new one.
+    pub(super) fn reload(&mut self, inventories: &[inventory::Settings], new: NewQueries) {
+        self.set_inventories(inventories);
+        self.watch(self.watched.values().flatten().cloned().collect(), new);
+    }
+
+    fn set_inventories(&self, all: &[inventory::Settings]) {
+        let lister =
+            |settings: &inventory::Settings| lister(settings, self.runner.environment.clone(), self.exe.clone());
+        self.registry.set_inventories(all, lister, &self.updates);
     }
 
     /// The state of each source that a task uses.

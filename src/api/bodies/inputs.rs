@@ -17,7 +17,7 @@ pub struct InputsBody {
     /// The inputs for a run at this moment, by the name of the module's variable: `services`, `catalog_services`,
     /// `consul_kv`, `members`.
     pub inputs: Map<String, Value>,
-    /// Queries that Consul has not answered yet.
+    /// Queries that have no answer yet.
     pub missing: Vec<String>,
 }
 

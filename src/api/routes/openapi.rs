@@ -156,6 +156,7 @@ fn path_parameter(path: &str) -> Option<Value> {
     let (schema, text) = match name {
         "name" => (json!({"type": "string"}), "Name of the task."),
         "run" => (json!({"type": "string", "format": "uuid"}), "Id of the run, as in its event."),
+        "inventory" => (json!({"type": "string"}), "Name of the inventory."),
         "accessor" => (json!({"type": "string"}), "Accessor of the token."),
         other => panic!("the parameter {other} has no description"),
     };

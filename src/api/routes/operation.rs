@@ -94,6 +94,11 @@ impl Operation {
         self.route.path.contains("{name}").then(|| self.first_part())
     }
 
+    /// The inventory that the path names, not decoded.
+    pub(crate) fn inventory(&self) -> Option<&str> {
+        self.route.path.contains("{inventory}").then(|| self.first_part())
+    }
+
     /// The accessor of the token that the path names.
     pub(crate) fn token(&self) -> Option<&str> {
         let is_accessor = |part: &&str| !matches!(*part, "" | "bootstrap" | "self");
@@ -164,6 +169,8 @@ mod tests {
         ("POST", "/v1/cluster/leave", "admin whole"),
         ("POST", "/v1/cluster/force-leave", "admin whole"),
         ("POST", "/v1/cluster/reload", "admin whole"),
+        ("GET", "/v1/inventories/{inventory}", "operate whole"),
+        ("POST", "/v1/inventories/{inventory}/refresh", "operate whole"),
         ("GET", "/v1/keyring", "read any"),
         ("POST", "/v1/keyring/install", "admin whole"),
         ("POST", "/v1/keyring/use", "admin whole"),

@@ -110,6 +110,7 @@ impl Draft {
             unwritten: 0,
         };
         let (trail, handle, after) = (trail.clone(), handle.clone(), moved_to.map(|to| object!({"task": to})));
+        let after = after.or_else(|| operation.inventory().map(|name| object!({"inventory": name})));
         Self(Some(Box::new(Inner { trail, handle, line, change, shape, client: None, after, begun: false })))
     }
 

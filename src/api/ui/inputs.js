@@ -47,7 +47,7 @@ function part(name, value) {
 export function inputsView({ inputs, missing }) {
   const parts = Object.entries(inputs);
   return [
-    missing.length ? h("ul", { class: "troubles" }, missing.map((query) => h("li", { key: query }, `Consul has not answered yet: ${query}`))) : null,
+    missing.length ? h("ul", { class: "troubles" }, missing.map((query) => h("li", { key: query }, `No answer yet about ${query}`))) : null,
     parts.length || missing.length ? parts.map(([name, value]) => h("section", { key: name }, part(name, value))) : h("p", { class: "none" }, "The task has no inputs except its variables."),
   ];
 }

@@ -11,7 +11,7 @@ export function conditionText(task) {
   switch (kind) {
     case "": return "none";
     case "schedule": return `schedule ${of.cron}`;
-    case "services": return `services ${names(of)}`;
+    case "services": return `services ${names(of)}${of.inventory ? ` of inventory ${of.inventory}` : ""}`;
     case "catalog_services": return `catalog ~ ${of.regexp}`;
     case "consul_kv": return `key ${of.path}${of.recurse ? " and below" : ""}`;
     default: return kind.replaceAll("_", " ");

@@ -49,7 +49,7 @@ fn changed(of: &ChangedInputsBody) -> String {
 pub(super) fn render(shown: &InputsBody, color: Color) -> String {
     let mut text = String::new();
     for query in &shown.missing {
-        text.extend(["\nConsul has not answered yet: ", &clean(query), "\n"]);
+        text.extend(["\nNo answer yet about ", &clean(query), "\n"]);
     }
     if shown.inputs.is_empty() && shown.missing.is_empty() {
         return "\nThe task has no inputs except its variables.\n".to_owned();
@@ -110,7 +110,7 @@ mod tests {
             missing: vec!["service \"api\"".to_owned()],
         };
         let text = render(&shown, Color { enabled: false });
-        assert!(text.contains("Consul has not answered yet: service \"api\"\n"), "{text}");
+        assert!(text.contains("No answer yet about service \"api\"\n"), "{text}");
         assert!(text.contains("web.n1.dc1  web 10.0.0.7:80 passing\n") && text.contains("cfg/size   big\n"), "{text}");
     }
 

@@ -93,6 +93,7 @@ raw! {
     RawMembers { use_as_module_input: bool = "use_as_module_input" }
     /// `services` as condition; as input without the last two.
     RawServices {
+        inventory: String = "inventory",
         names: Vec<Spanned<String>> = "names",
         regexp: String = "regexp",
         datacenter: String = "datacenter",

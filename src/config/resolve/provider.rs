@@ -120,6 +120,7 @@ pub(super) fn asks(raw: &RawRoot) -> TemplateSources {
         let texts = auth.into_iter().flatten().chain([&consul.token]);
         texts.flatten().for_each(|raw| scan_text(&raw.value, &raw.span, &mut asks));
     }
+    super::inventory::entries(raw).for_each(|entry| scan_value(&entry.value, &mut asks));
     for block in raw.terraform_provider.iter().flat_map(|blocks| &blocks.value.0) {
         scan_value(&block.value, &mut asks);
     }

@@ -1,4 +1,4 @@
-//! Queries to Consul in conditions and inputs: services, names in the catalog, keys.
+//! Queries in conditions and inputs: services, names in the catalog, keys.
 
 use std::collections::BTreeMap;
 
@@ -48,7 +48,7 @@ pub(super) fn services(entry: &Entry, place: QueryUse, problems: &mut Problems) 
     let (datacenter, namespace) = (text(raw.datacenter.as_ref()), text(raw.namespace.as_ref()));
     filter::check(raw.filter.as_ref(), problems);
     let filter = text(raw.filter.as_ref());
-    match (&raw.names, &raw.regexp) {
+    let of_consul = match (&raw.names, &raw.regexp) {
         (Some(names), Some(regexp)) => {
             let message = "regexp and names fields cannot both be configured";
             let diagnostic = Diagnostic::error(message).at(&regexp.key, "`regexp` here").at(&names.key, "`names` here");
@@ -73,13 +73,13 @@ pub(super) fn services(entry: &Entry, place: QueryUse, problems: &mut Problems) 
                 },
                 meta: meta.clone(),
             };
-            Some((Services::Names(names.value.iter().map(one).collect()), as_input))
+            Some(Services::Names(names.value.iter().map(one).collect()))
         }
         (None, Some(regexp)) => {
             compiles(regexp, problems);
             filter::check_with_regexp(raw.filter.as_ref(), problems);
             let query = RegexpQuery { regexp: regexp.value.clone(), datacenter, namespace, filter };
-            Some((Services::Regexp { query, meta }, as_input))
+            Some(Services::Regexp { query, meta })
         }
         (None, None) => {
             if !raw.broken.iter().any(|key| matches!(*key, "names" | "regexp")) {
@@ -92,7 +92,8 @@ pub(super) fn services(entry: &Entry, place: QueryUse, problems: &mut Problems) 
             }
             None
         }
-    }
+    }?;
+    Some((raw.inventory.as_ref().map_or(of_consul, |name| super::inventory::services(name, &raw, problems)), as_input))
 }
 
 /// `catalog-services`, a condition only.

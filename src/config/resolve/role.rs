@@ -53,6 +53,7 @@ pub(super) fn settings(raw: &RawRoot, settings: Settings, problems: &mut Problem
     }
     let mut not_used = |is_set: bool, name: &'static str| unused.extend(is_set.then_some(name));
     not_used(settings.sources.consul.is_some(), "`consul`");
+    not_used(!settings.sources.inventories.is_empty(), "`inventory`");
     not_used(settings.sources.vault.is_some(), "`vault`");
     not_used(!settings.reporting.notify.is_empty(), "`notify`");
     not_used(raw.driver.is_some() || !settings.terraform.providers.is_empty(), "`driver` and providers");

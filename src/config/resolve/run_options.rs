@@ -158,7 +158,7 @@ pub(super) fn run_env(raw: Option<&Spanned<RawRunEnv>>, problems: &mut Problems)
 }
 
 /// Reads `user` or `user:group`, as names or numbers.
-fn run_as(raw: &Spanned<String>, problems: &mut Problems) -> Option<RunAs> {
+pub(super) fn run_as(raw: &Spanned<String>, problems: &mut Problems) -> Option<RunAs> {
     let (user, group) =
         raw.value.split_once(':').map_or((raw.value.as_str(), None), |(user, group)| (user, Some(group)));
     let good = |name: &str| !name.is_empty() && !name.contains(|c: char| c.is_whitespace() || c == ':' || c == '\0');
@@ -171,7 +171,7 @@ fn run_as(raw: &Spanned<String>, problems: &mut Problems) -> Option<RunAs> {
     Some(RunAs { user: user.to_owned(), group: group.map(ToOwned::to_owned) })
 }
 
-fn limits(raw: &RawLimits, problems: &mut Problems) -> Limits {
+pub(super) fn limits(raw: &RawLimits, problems: &mut Problems) -> Limits {
     let mut limits = Limits { memory: None, cpu_percent: None, pids: raw.pids.as_ref().map(|it| it.value) };
     if let Some(memory) = &raw.memory {
         match text(&memory.value).as_deref().and_then(bytes) {

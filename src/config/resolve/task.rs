@@ -74,6 +74,9 @@ pub(in crate::config) fn one(
         problems.add(warning.help("add `high_availability { cluster { gossip { .. } } }`"));
     }
     let mut inputs = condition::inputs(task, &condition, problems);
+    if let Some(known) = &context.inventories {
+        super::inventory::check_names(task, known, problems);
+    }
     service::list(task, raw, &mut condition, &mut inputs, problems);
     let work = work::work(block, &context.terraform, world, problems);
     let (grace, timeout) = default_times(&work);

@@ -52,7 +52,7 @@ pub(super) fn work(
     })
 }
 
-fn argv(command: &Value, world: &ConfigContext<'_>, problems: &mut Problems) -> Vec<String> {
+pub(super) fn argv(command: &Value, world: &ConfigContext<'_>, problems: &mut Problems) -> Vec<String> {
     let items = match &command.kind {
         Kind::List(items) => items,
         Kind::Text(text) => {

@@ -13,6 +13,7 @@ fn context() -> ObjectContext {
         working_dir: "/srv/sync-tasks".into(),
         cwd: "/srv".into(),
         in_cluster: true,
+        inventories: None,
         terraform: terraform::Settings::default(),
     }
 }

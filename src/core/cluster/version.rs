@@ -51,6 +51,8 @@ pub enum Feature {
     RunOptions,
     /// A member tells the leader which resources a run has changed.
     ResourceChanges,
+    /// A task takes its services from an inventory.
+    Inventory,
     /// A schedule has a time zone of its own.
     TimeZone,
     /// The cluster stores the module, providers and variables of each task.
@@ -90,7 +92,7 @@ impl Feature {
             | Self::RetryLater
             | Self::Relays
             | Self::LateSuccess => 6,
-            Self::StateLocations | Self::ExtensibleRecords | Self::WholeRevisions => 7,
+            Self::StateLocations | Self::ExtensibleRecords | Self::WholeRevisions | Self::Inventory => 7,
         }
     }
 
@@ -108,6 +110,7 @@ impl Feature {
             Self::ResourceChanges => "the changed resources of delegated runs",
             Self::RunOptions => "a task of the API with options for its runs",
             Self::Parts => "a larger state or plan",
+            Self::Inventory => "`inventory` in a task",
             Self::TimeZone => "`timezone` in a schedule",
             Self::Revisions => "storing the revisions of tasks",
             Self::Ability => "the hand-over to an agent that is able to work",

@@ -199,7 +199,7 @@ pub struct Plan {
 pub struct InputsView {
     /// The inputs by the name of the variable that a module gets.
     pub inputs: serde_json::Map<String, serde_json::Value>,
-    /// Queries that Consul has not answered yet.
+    /// Queries that have no answer yet.
     pub missing: Vec<String>,
 }
 

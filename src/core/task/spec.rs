@@ -97,6 +97,12 @@ impl TaskSpec {
         queries
     }
 
+    /// Whether it watches or uses the services of an inventory.
+    pub fn uses_inventory(&self) -> bool {
+        matches!(self.condition, Condition::Services { services: Services::Inventory { .. }, .. })
+            || self.inputs.iter().any(|input| matches!(input, ModuleInput::Services(Services::Inventory { .. })))
+    }
+
     /// The sources of its queries.
     pub fn sources(&self) -> BTreeSet<SourceId> {
         self.queries().iter().map(Query::source).collect()

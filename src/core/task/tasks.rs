@@ -1112,6 +1112,7 @@ impl Tasks {
         let needs = [
             (matches!(spec.condition, Condition::Schedule { timezone: Some(_), .. }), Feature::TimeZone),
             (spec.run.review.is_on(), Feature::Approval),
+            (spec.uses_inventory(), Feature::Inventory),
             (needs_member, Feature::Delegation),
         ];
         needs.into_iter().filter(|(is_needed, _)| *is_needed).try_for_each(|(_, feature)| self.version.require(feature))

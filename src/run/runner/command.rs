@@ -11,6 +11,8 @@ use crate::terraform::directory::Directory;
 
 /// The file with the input, in the directory of the task.
 const INPUT: &str = "input.json";
+/// A larger input does not fit into a message to the guardian, so that file becomes the standard input.
+const PIPED_MAX: usize = 6 << 20;
 
 /// One attempt of a task with a command.
 #[derive(Clone, Copy)]
@@ -37,7 +39,11 @@ impl CommandRun<'_> {
         spawn.env = self.environment.of_run(&start.spec, &run.secrets);
         spawn.env.push(("QUORATE_INPUT".into(), absolute(&run.dir().join(INPUT)).into()));
         spawn.env.extend(start.scheduled_time().map(|time| ("QUORATE_SCHEDULED_TIME".into(), time.into())));
-        spawn.stdin = input;
+        if input.len() > PIPED_MAX {
+            spawn.launch.input = Some(absolute(&run.dir().join(INPUT)).into_os_string().into_encoded_bytes());
+        } else {
+            spawn.stdin = input;
+        }
         Ok(spawn)
     }
 

@@ -101,6 +101,7 @@ impl RunSecrets {
 }
 
 /// The environment and the secrets of this agent, from which runs get theirs.
+#[derive(Clone)]
 pub(crate) struct Environment {
     /// The variables of the agent. Runs inherit them as far as they may.
     pub(crate) own: Vec<(OsString, OsString)>,
@@ -181,6 +182,22 @@ impl Environment {
         let mask =
             Mask::of(&secrets).map_err(|why| Stopped::Failed(format!("task {:?} cannot run: {why}", start.task)))?;
         Ok(Arc::new(RunSecrets { settings: texts.settings, spec, set: texts.set, mask, account, stable, leases }))
+    }
+
+    /// Reads the secrets for one poll of an inventory. Their leases end when the second value is dropped.
+    pub(super) async fn read_for_inventory(&self, spec: &TaskSpec) -> Result<(RunSecrets, impl Send + use<>), Stopped> {
+        let run_as = spec.run.run_as.clone();
+        let account = super::stopped::blocking(move || run_as.as_ref().map(RunUser::find).transpose()).await?;
+        let texts = self.texts(spec, &terraform::Settings::default());
+        let values = self
+            .fill_in
+            .fill(&texts)
+            .await
+            .map_err(|why| Stopped::Failed(why.replacen("task \"", "inventory \"", 1)))?;
+        let RunValues { mut filled, leases, .. } = values;
+        filled.secrets.extend(named_secrets(&filled.texts.settings, &filled.texts.set));
+        let mask = Mask::of(&filled.secrets).map_err(Stopped::failed)?;
+        Ok((RunSecrets { mask, account, ..RunSecrets::of_stable(spec, &texts, filled.texts) }, leases))
     }
 
     /// All texts of a run that may be templates.

@@ -1,0 +1,74 @@
+//! `quorate inventory`.
+
+use clap::{Args, Subcommand};
+use serde_json::{Value, json};
+
+use super::address::Address;
+use super::client::Client;
+use super::color::{Color, clean};
+use super::output::{Failure, pretty, print_stdout};
+use super::table::{Table, plain};
+use super::time;
+use crate::api::bodies::InventoryBody;
+use crate::api::endpoints::{GET_INVENTORY, REFRESH_INVENTORY};
+use crate::clock;
+
+/// Commands about inventories.
+#[derive(Debug, Subcommand)]
+pub(super) enum InventoryCommand {
+    /// Print the instances of an inventory, and the time of its last answer
+    Show(InventoryArgs),
+    /// Poll an inventory now, and wait for its answer
+    Refresh(InventoryArgs),
+}
+
+/// Flags of both commands.
+#[derive(Debug, Args)]
+pub(super) struct InventoryArgs {
+    #[command(flatten)]
+    address: Address,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+    /// Name of the inventory
+    #[arg(value_name = "NAME")]
+    name: String,
+}
+
+pub(super) fn run(command: &InventoryCommand) -> Result<(), Failure> {
+    let (InventoryCommand::Show(args) | InventoryCommand::Refresh(args)) = command;
+    // The inventory's own timeout limits a poll.
+    let client = Client::without_timeout(&args.address)?;
+    let endpoint = if matches!(command, InventoryCommand::Show(_)) { GET_INVENTORY } else { REFRESH_INVENTORY };
+    let mut body: InventoryBody = client.fetch(endpoint.of(&args.name))?;
+    while let Some(after) = body.next {
+        let page: InventoryBody = client.fetch(GET_INVENTORY.of(&args.name).with("after", after))?;
+        body.instances.get_or_insert_default().extend(page.instances.unwrap_or_default());
+        body.next = page.next;
+    }
+    print_stdout(&if args.json { pretty(&json!(body)) } else { text(&body) })
+}
+
+fn text(body: &InventoryBody) -> String {
+    let (name, now) = (clean(&body.name), clock::wall().fixed_offset());
+    let mut text = match body.last_answer.as_ref().and_then(|at| time::parse(at, &now)) {
+        Some(at) => {
+            let plural = if body.count == 1 { "" } else { "s" };
+            format!("Inventory '{name}' has {} instance{plural}. Last answer: {}\n", body.count, time::moment(at, now))
+        }
+        None => format!("Inventory '{name}' has not answered yet.\n"),
+    };
+    if let Some(error) = &body.error {
+        text.extend(["The last poll failed: ", &clean(error), "\n"]);
+    }
+    let Some(instances) = body.instances.as_ref().filter(|all| !all.is_empty()) else { return text };
+    let mut table = Table::new(&["SERVICE", "ID", "ADDRESS", "PORT", "STATUS", "NODE"]);
+    for instance in instances {
+        let cells = ["name", "id", "address", "port", "status", "node"].map(|field| match instance.get(field) {
+            Some(Value::String(text)) => plain(text),
+            other => plain(other.map(ToString::to_string).unwrap_or_default()),
+        });
+        table.row(cells.into());
+    }
+    text + "\n" + &table.render(Color::detect())
+}

@@ -1,0 +1,103 @@
+//! `inventory "<name>"`, and the tasks that name one.
+
+use std::time::Duration;
+
+use super::{ConfigContext, run_options, work};
+use crate::config::diagnostic::{Diagnostic, Problems};
+use crate::config::raw::task::{RawServices, RawTask};
+use crate::config::raw::{RawInventory, RawRoot};
+use crate::config::read::{Read, Spanned, nearest};
+use crate::config::tree::Entry;
+use crate::source::inventory::Settings;
+use crate::task::spec::{RunOptions, Services};
+use crate::task::{InventoryQuery, Selector, duration};
+
+/// The default of `every` and `timeout`.
+const DEFAULT: Duration = Duration::from_secs(30);
+/// Their minimum.
+const MINIMUM: Duration = Duration::from_millis(100);
+
+/// The blocks in order.
+pub(super) fn entries(raw: &RawRoot) -> impl Iterator<Item = &Entry> {
+    raw.inventory.iter().flat_map(|many| &many.value.0).flat_map(|block| &block.value.0)
+}
+
+pub(super) fn inventories(raw: &RawRoot, world: &ConfigContext<'_>, problems: &mut Problems) -> Vec<Settings> {
+    let mut all: Vec<Settings> = Vec::new();
+    for entry in entries(raw) {
+        if all.iter().any(|other| other.name == entry.key) {
+            let diagnostic = Diagnostic::error(format!("two inventories are named {:?}", entry.key));
+            problems.add(diagnostic.at(&entry.key_span, "this name again").help("rename one of the two"));
+        }
+        all.extend(one(entry, world, problems));
+    }
+    all
+}
+
+fn one(entry: &Entry, world: &ConfigContext<'_>, problems: &mut Problems) -> Option<Settings> {
+    let name = entry.key.clone();
+    let raw = RawInventory::read(&entry.value, &format!("inventory.{name}"), problems)?;
+    if !(1..=64).contains(&name.len()) || !name.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c)) {
+        let diagnostic = Diagnostic::error(format!("{name:?} cannot name an inventory"));
+        problems.add(diagnostic.at(&entry.key_span, "expected letters, digits, `_`, `-`; at most 64"));
+    }
+    let [every, timeout] = [("every", &raw.every), ("timeout", &raw.timeout)].map(|(key, given)| {
+        if let Some(given) = given.as_ref().filter(|given| given.value < MINIMUM) {
+            let message = format!("`{key}` of an inventory must be at least {}", duration::show(MINIMUM));
+            problems.add(Diagnostic::error(message).at(&given.span, "too short").help("leave it out for 30s"));
+        }
+        given.as_ref().map_or(DEFAULT, |given| given.value)
+    });
+    let run = RunOptions {
+        env: run_options::run_env(raw.run_env.as_ref(), problems),
+        run_as: raw.run_as.as_ref().and_then(|raw| run_options::run_as(raw, problems)),
+        no_new_privs: raw.no_new_privs.is_some_and(|it| it.value),
+        limits: raw.limits.map(|raw| run_options::limits(&raw.value, problems)).unwrap_or_default(),
+        ..RunOptions::default()
+    };
+    let Some(command) = raw.command else {
+        let diagnostic = Diagnostic::error("an inventory needs a `command`").at(&entry.key_span, "no `command` here");
+        problems.add(diagnostic.help("for example command = [\"/usr/local/bin/list-services\"]"));
+        return None;
+    };
+    Some(Settings { name, every, timeout, command: work::argv(&command.value, world, problems), run })
+}
+
+/// The services of a block that has `inventory`, and one of `names` and `regexp`.
+pub(super) fn services(inventory: &Spanned<String>, raw: &RawServices, problems: &mut Problems) -> Services {
+    for (key, value) in [("datacenter", &raw.datacenter), ("namespace", &raw.namespace), ("filter", &raw.filter)] {
+        if let Some(value) = super::given(value.as_ref()) {
+            let diagnostic = Diagnostic::error(format!("`{key}` is for Consul, and cannot be used with `inventory`"));
+            problems
+                .add(diagnostic.at(&value.key, "remove it").help("let the inventory's program select the instances"));
+        }
+    }
+    let services = match &raw.names {
+        Some(names) => Selector::Names(names.value.iter().map(|name| name.value.clone()).collect()),
+        None => Selector::Regexp(super::query::text(raw.regexp.as_ref())),
+    };
+    let query = InventoryQuery { inventory: inventory.value.clone(), services };
+    Services::Inventory { query, meta: super::query::map(raw.cts_user_defined_meta.as_ref()) }
+}
+
+/// Refuses a task that names an inventory which the files do not define.
+pub(super) fn check_names(task: &RawTask, known: &[String], problems: &mut Problems) {
+    let blocks = [&task.condition, &task.module_input, &task.source_input].into_iter().flatten();
+    let entries = blocks.flat_map(|many| &many.value.0).flat_map(|block| &block.value.0);
+    // The mistakes of these blocks are reported where they are resolved.
+    let named = entries
+        .filter(|entry| entry.key == "services")
+        .filter_map(|entry| RawServices::read(&entry.value, "", &mut Problems::default())?.inventory);
+    for name in named.filter(|name| !known.contains(&name.value)) {
+        let known: Vec<&str> = known.iter().map(String::as_str).collect();
+        let help = match nearest(&name.value, &known) {
+            Some(near) => format!("did you mean {near:?}?"),
+            None => format!("add inventory {:?} {{ command = [..] }} to the files of all agents", name.value),
+        };
+        problems.add(
+            Diagnostic::error(format!("there is no inventory {:?}", name.value))
+                .at(&name.span, "named here")
+                .help(help),
+        );
+    }
+}
