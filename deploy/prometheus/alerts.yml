@@ -228,6 +228,13 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: {{ $labels.instance }} cannot use {{ $labels.check }} as the tasks need"
           runbook: docs/operations.md#quorateagentcannotwork
+      - alert: QuorateStandbyNotReady
+        expr: quorate_standby_tasks{state="failed"} > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: {{ $labels.instance }} is not ready to run {{ $value }} of the tasks"
+          runbook: docs/operations.md#quoratestandbynotready
       - alert: QuorateNoticesFail
         # The series begins with its first failures, which `increase` does not count.
         expr: >-

@@ -563,6 +563,24 @@ tests:
             exp_annotations:
               summary: "quorate-edge: a2 cannot use consul as the tasks need"
               runbook: docs/operations.md#quorateagentcannotwork
+  # a follower that cannot reach the mirror of providers
+  - interval: 1m
+    input_series:
+      - series: 'quorate_standby_tasks{job="quorate-edge", instance="a2", state="failed"}'
+        values: "2x20"
+      - series: 'quorate_standby_tasks{job="quorate-edge", instance="a2", state="ready"}'
+        values: "5x20"
+    alert_rule_test:
+      - eval_time: 14m
+        alertname: QuorateStandbyNotReady
+        exp_alerts: []
+      - eval_time: 16m
+        alertname: QuorateStandbyNotReady
+        exp_alerts:
+          - exp_labels: {severity: warning, job: quorate-edge, instance: a2, state: failed}
+            exp_annotations:
+              summary: "quorate-edge: a2 is not ready to run 2 of the tasks"
+              runbook: docs/operations.md#quoratestandbynotready
   # a webhook that is away
   - interval: 1m
     input_series:

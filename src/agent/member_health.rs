@@ -24,7 +24,7 @@ use crate::coordinator::Ability;
 use crate::peer::api_request::{ApiRequest, ApiResponse};
 use crate::peer::control::Control;
 use crate::peer::replica::Replica;
-use crate::report::health::Health;
+use crate::report::health::{Health, StandbyReport};
 use crate::report::metrics::text::MetricsText;
 use crate::run::revisions::Survey;
 
@@ -66,6 +66,9 @@ pub struct MemberHealth {
     /// Why it could not do the work of its tasks, by check.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub cannot_work: BTreeMap<String, String>,
+    /// The tasks that it has prepared ahead; absent: it prepares none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub standby: Option<StandbyReport>,
 }
 
 /// The health of all members that answered, and its age.
@@ -123,6 +126,7 @@ impl MemberHealthService {
         MemberHealth {
             ability: self.own_ability(),
             cannot_work: failed.collect(),
+            standby: findings.standby.as_deref().cloned(),
             timezone: Some(zone.name),
             utc_offsets: zone.offsets,
             health_score: self.metrics.health_score(),

@@ -31,7 +31,7 @@ pub use self::access::{
     AccessBody, TokenBody, TokenMade, TokenRevoked, TokenRole, TokenSelf, TokenText, TokenWanted, Tokens,
 };
 pub use self::executors::{DrainWanted, Drained, ExecutorBody, Executors};
-pub use self::health::{Check, Health, Liveness, Readiness, Reason};
+pub use self::health::{Check, Health, Liveness, Readiness, Reason, StandbyBody};
 pub use self::holds::HoldBody;
 pub use self::inputs::InputsBody;
 pub use self::inventories::InventoryBody;

@@ -8,6 +8,7 @@ mod copies;
 mod holds;
 #[cfg(test)]
 pub(super) mod samples;
+mod standby;
 mod tasks;
 #[cfg(test)]
 mod tests;
@@ -83,6 +84,7 @@ fn fetch(client: &Client, args: &StatusArgs, color: Color, index: Option<u64>) -
     let reported = copies::members(client, client.typed(&found).ok().as_ref());
     report["differing_copies"] = json!(copies::by_agent(&reported, |member| &member.differing_copies));
     report["terraform_too_old_for"] = json!(copies::by_agent(&reported, |member| &member.terraform_too_old_for));
+    report["standby"] = json!(standby::by_agent(&reported));
     report["states_without_task"] = json!(left);
     let unable = unable::fetch(client, &cluster);
     report["cannot_work"] = json!(unable);
@@ -103,6 +105,9 @@ fn fetch(client: &Client, args: &StatusArgs, color: Color, index: Option<u64>) -
             if let Some(warning) = tasks.as_ref().ok().and_then(|tasks| zones::warning(client, &cluster, tasks)) {
                 zones.text.push('\n');
                 zones.line("Time", Style::Warn, &warning);
+            }
+            for (style, text) in standby::lines(&reported) {
+                zones.line("Standby", style, &text);
             }
             for (name, text) in copies::warnings(&reported, cluster.leader.as_deref()) {
                 zones.line(name, Style::Warn, &text);

@@ -163,6 +163,8 @@ driver "terraform" {
 
   # Terraform writes its trace log to terraform.log in the task's directory. Slow and large: for debugging.
   persist_log = false
+  # In a cluster, fetch the module and the providers of each task before this agent has to run it.
+  prepare_ahead = true
 
   # Where Terraform stores its state: azurerm consul cos gcs http kubernetes local manta pg s3. Without a backend, a
   # single agent stores it in Consul if it uses Consul, otherwise in files; the agents of a cluster store it themselves.

@@ -129,6 +129,7 @@ raw! {
         log: bool = "log",
         checksums: Vec<Spanned<String>> = "checksums",
         persist_log: bool = "persist_log",
+        prepare_ahead: bool = "prepare_ahead",
         backend: Labelled = "backend",
         required_providers: BTreeMap<String, Spanned<RawRequirement>> = "required_providers",
         working_dir: String = "working_dir",

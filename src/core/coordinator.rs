@@ -39,6 +39,7 @@ mod context;
 mod definitions;
 mod delegator;
 mod events;
+mod last_apply;
 mod last_seen;
 mod manual;
 mod messages;

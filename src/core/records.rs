@@ -8,6 +8,7 @@ pub mod history;
 mod input_hashes;
 pub mod journal;
 mod json;
+mod last_apply;
 mod legacy;
 mod pause;
 pub mod plans;
@@ -27,6 +28,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 pub use self::input_hashes::StoredInputHashes;
+pub use self::last_apply::LastApply;
 pub use self::pause::Pause;
 pub use self::rename::{FormerTask, Rename};
 pub use self::requests::{Cancellation, RunRequest, SteppedDown};
@@ -91,6 +93,8 @@ pub const TASK_REVISION: Record<roster::TaskRevision> = Record::json("task-revis
 pub const REPORTERS: Record<roster::Reporters> = Record::json("file-reports", 7);
 /// One layer of the files of a module. A new leader does not read it.
 pub const REVISION_CONTENT: Record<Content> = Record::binary("revision-content/", 6).owned_by(Owner::Task);
+/// The revision and the inputs of the last successful apply of a module. A new leader does not read them.
+pub const LAST_APPLY: Record<LastApply> = Record::compressed_json("last-apply/", 7).owned_by(Owner::Task);
 /// The holds and marks of a task. Older agents ignore them. Those about its state outlive the task, as the state does.
 pub const HOLDS: Record<Vec<Hold>> = Record::json("hold/", 6);
 /// Hashed names of the instances that a removed module has applied last. Older agents ignore it.
@@ -194,6 +198,7 @@ pub const ALL: &[&[Register]] = &[
     OF_COORDINATOR,
     &[RESTORE, RESTORED, RESTORING, REPLACED],
     &[REVISION_CONTENT.register],
+    &[LAST_APPLY.register],
     &[PART, STAGED.register],
     &[STATE, STATE_CONTENT, LOG_INDEX, LOG, PAST_LEADER, NOTIFIED, TOKEN, ACCESS, KEYRING, VOTERS, TIEBREAKER],
 ];
@@ -220,7 +225,7 @@ pub fn is_encrypted(key: &str) -> bool {
 
 /// The deletions of all registers of a task that have this owner.
 pub fn forget(owner: Owner, task: &str) -> Vec<Entry> {
-    let owned = OF_COORDINATOR.iter().filter(|register| register.owner == owner);
+    let owned = OF_COORDINATOR.iter().chain([&LAST_APPLY.register]).filter(|register| register.owner == owner);
     owned.map(|register| Entry::new(register.key(task), None)).collect()
 }
 

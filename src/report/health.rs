@@ -1,6 +1,9 @@
 //! The health of this process.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
 
 use crate::coordinator::Ability;
 use crate::task::SourceId;
@@ -100,6 +103,20 @@ pub struct Findings {
     pub knows_tasks: bool,
     /// Members execute runs, so that a leader needs only its sources.
     pub delegates: bool,
+    /// `None`: this agent prepares no tasks ahead.
+    pub standby: Option<Arc<StandbyReport>>,
+}
+
+/// Which tasks with a module this agent could run at once. It may lead whatever this says.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct StandbyReport {
+    /// The number of tasks whose current revision it has prepared.
+    pub ready: usize,
+    /// The number of those that it has not tried yet.
+    pub pending: usize,
+    /// Why it is not ready for each of the others.
+    pub failed: BTreeMap<String, String>,
 }
 
 impl Findings {

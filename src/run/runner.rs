@@ -6,15 +6,18 @@
 //! | [`command`] | writes the input and runs the command |
 //! | [`module`] | writes the workspace, and joins the next four |
 //! | [`unsaved_state`], [`state_migration`] | make sure that Terraform gets the current state, and that it is saved |
-//! | [`manual`], [`steps`] | the steps of Terraform, with the [`review`] of a plan |
+//! | [`manual`], [`steps`] | the steps of Terraform, with the [`review`] of a plan and the check of a [`first_run`] |
 //! | [`workspace`] | one process of Terraform |
 //! | [`run_context`], [`processes`] | one process of any kind, under the lease and through the guardian |
+//!
+//! [`standby`] prepares the revisions before any run needs them.
 
 mod attempt;
 mod authority;
 mod command;
 mod directory_locks;
 mod fingerprint;
+mod first_run;
 mod interruption;
 mod inventory;
 mod manual;
@@ -31,6 +34,7 @@ mod revision;
 mod run_context;
 pub(crate) mod run_user;
 mod secrets;
+mod standby;
 mod state_access;
 mod state_location;
 mod state_migration;
@@ -55,6 +59,7 @@ pub(crate) use self::processes::Processes;
 pub(crate) use self::progress::ProgressTable;
 pub(crate) use self::revision::RunRevisions;
 pub(crate) use self::secrets::Environment;
+pub(crate) use self::standby::Standby;
 pub(crate) use self::state_access::StateAccess;
 pub(crate) use self::terraform_tools::TerraformTools;
 use super::logs::Logs;

@@ -63,6 +63,16 @@ pub fn recorded(dir: &Path) -> Result<Option<Backend>, DirectoryError> {
     }))
 }
 
+/// Writes the note that `init` would leave for the cluster's backend, unless the directory has a note. That backend has no
+/// arguments. A program that does not accept the note asks for `init`.
+pub fn note_cluster(dir: &Path) -> Result<(), DirectoryError> {
+    if recorded(dir)?.is_none() {
+        let note = br#"{"version":3,"backend":{"type":"http","config":{}}}"#;
+        Directory::open(&dir.join(DATA_DIR))?.replace(BACKEND_FILE, note)?;
+    }
+    Ok(())
+}
+
 fn noted(directory: &Directory) -> Result<Option<Backend>, DirectoryError> {
     let Ok(inside) = directory.inside(DATA_DIR) else { return Ok(None) };
     let Some(note) = read(&inside, BACKEND_FILE)? else { return Ok(None) };

@@ -12,6 +12,7 @@
 //! | `files`, `pack`, `sources` | hash, compare and pack them |
 //! | `install`, `installed`, `placement`, `manifest`, `lock` | write the directory of a task |
 //! | `capture` | reads it back |
+//! | `providers` | keeps one copy of each provider for all tasks |
 
 mod capture;
 mod files;
@@ -24,6 +25,7 @@ mod outputs;
 mod pack;
 mod path_uses;
 mod placement;
+mod providers;
 mod selection;
 mod sources;
 #[cfg(test)]
@@ -34,4 +36,5 @@ pub use self::files::{PackError, list_packed};
 pub use self::install::{InstallError, Installation, Program};
 pub use self::lock::unlock_outdated;
 pub use self::placement::{MovedModule, Placement};
+pub use self::providers::{ProviderStore, Providers, remove_all};
 pub use self::sources::{Sources, VariableFiles, Writing, pack_to_send};

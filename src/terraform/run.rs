@@ -254,6 +254,13 @@ impl Run {
         }
     }
 
+    /// The plan is made once more.
+    pub fn plan_again(&mut self) {
+        if self.stage == Stage::Review {
+            self.stage = Stage::At(StepKind::SavePlan);
+        }
+    }
+
     /// The plan is not applied, at least not by this run.
     pub fn leave_plan(&mut self) {
         if self.stage == Stage::Review {

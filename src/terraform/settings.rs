@@ -26,6 +26,8 @@ pub struct Settings {
     pub log: bool,
     /// Have Terraform write its trace log to `terraform.log` in the task's directory. Slow and large: for debugging.
     pub persist_log: bool,
+    /// This agent fetches modules and providers only when a run needs them: `prepare_ahead = false`.
+    pub is_cold_standby: bool,
     /// Where Terraform keeps state. `None`: files in the task's directory.
     pub backend: Option<Backend>,
     /// Source and version per provider name; only those that a task uses are written for it.

@@ -135,6 +135,11 @@ pub fn write(
     put(dir, files)
 }
 
+/// Replaces only the inputs of a task whose files are written.
+pub fn write_inputs(dir: &Path, task: &TaskSpec, inputs: &Inputs) -> Result<Written, WorkspaceError> {
+    put(dir, vec![(TFVARS, Some(header(task).to_text() + &rendered::body(task, inputs)?.to_text()))])
+}
+
 /// As [`write()`], but without data from Consul: for a task that is disabled.
 pub fn prepare(
     dir: &Path,

@@ -39,6 +39,7 @@ mod replication;
 mod requests;
 mod revisions;
 mod snapshot;
+mod standby;
 mod state;
 mod survival;
 mod traces;

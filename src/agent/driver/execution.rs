@@ -116,7 +116,7 @@ impl Execution {
             },
             terraform: TerraformTools::new(
                 settings.runs.terraform.clone(),
-                RunRevisions::new(copies.clone(), leases.clone()),
+                RunRevisions::new(copies.clone(), leases.clone(), peer.replica.clone()),
             ),
             metrics: peer.metrics.clone(),
             logs,

@@ -23,12 +23,13 @@ use super::sources::by_source;
 use crate::agent::member_health::MemberHealthService;
 use crate::agent::settings::Settings;
 use crate::cluster::Lease;
+use crate::cluster::settings::LeadershipMode;
 use crate::coordinator::{Ability, LastSeen};
 use crate::peer::replica::Replica;
 use crate::records::SEEN;
 use crate::report::health::{Dependency, Finding, Findings};
 use crate::roster::Roster;
-use crate::run::runner::Runner;
+use crate::run::runner::{Runner, Standby};
 use crate::source::{Registry, vault};
 
 /// The interval of the checks, and their timeout. `coordinator::ability` relies on it: all agents notice an outage
@@ -62,6 +63,13 @@ impl Probes {
         if let Some(members) = members {
             let (runner, replica) = (execution.runner.clone(), peer.replica.clone());
             let executor = execution.is_shared.then(|| settings.runs.executor.clone());
+            if settings.cluster.mode == LeadershipMode::Quorum && !settings.runs.terraform.is_cold_standby {
+                // Several agents of one machine may have the same `working_dir`.
+                let dir = settings.runs.working_dir.join(format!(".standby-{}", settings.id));
+                let contents = execution.revisions.contents.clone();
+                let standby = Standby { runner: runner.clone(), contents, dir, executor: executor.clone() };
+                tokio::spawn(standby.run(found.clone()));
+            }
             let (sender, needs) = watch::channel(Arc::default());
             let finder = NeedsFinder { runner: runner.clone(), replica: replica.clone(), executor };
             tokio::spawn(finder.run(rosters, sender, found.clone()));

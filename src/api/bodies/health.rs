@@ -1,6 +1,10 @@
 //! Bodies about the health of an agent.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
+
+use crate::report::health::StandbyReport;
 
 /// `GET /v1/health`: empty, as in CTS.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,4 +58,43 @@ pub struct Check {
     /// It never makes an agent unready.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub advisory: bool,
+}
+
+/// How many tasks with a module an agent could run at once, without fetching anything.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(inline))]
+pub struct StandbyBody {
+    /// The number of tasks whose current revision it has prepared.
+    pub ready: usize,
+    /// The number of tasks that it has not tried yet.
+    pub pending: usize,
+    /// The number of tasks that it could not prepare.
+    pub failed: usize,
+    /// Why, for those of them that the caller may read.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub reasons: BTreeMap<String, String>,
+}
+
+impl StandbyBody {
+    /// For a caller that `sees` some tasks.
+    pub fn of(report: &StandbyReport, sees: impl Fn(&String) -> bool) -> Self {
+        let reasons = report.failed.clone().into_iter().filter(|(task, _)| sees(task)).collect();
+        Self { ready: report.ready, pending: report.pending, failed: report.failed.len(), reasons }
+    }
+
+    /// The number of all tasks.
+    pub fn total(&self) -> usize {
+        self.ready + self.pending + self.failed
+    }
+
+    /// Such as "ready for 1 of 3 tasks, and still preparing 1".
+    pub fn summary(&self) -> String {
+        let pending = if self.pending == 0 { String::new() } else { format!(", and still preparing {}", self.pending) };
+        format!(
+            "ready for {} of {} task{}{pending}",
+            self.ready,
+            self.total(),
+            if self.total() == 1 { "" } else { "s" }
+        )
+    }
 }

@@ -58,6 +58,9 @@ pub struct MemberHealthBody {
     /// Why it could not do the work of the tasks, by check: `consul`, `vault`, `terraform`. Absent: no check fails.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub cannot_work: BTreeMap<String, String>,
+    /// The tasks that it has prepared ahead; absent: it prepares none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub standby: Option<super::StandbyBody>,
 }
 
 /// The register in Consul that has the third vote of two agents (`witness "consul"`), as the observer last read it.

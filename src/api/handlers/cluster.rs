@@ -18,8 +18,8 @@ use crate::access::Role;
 use crate::agent::handle::{ClusterSnapshot, PastLeader, Request};
 use crate::agent::member_health::MemberHealth;
 use crate::api::bodies::{
-    AccessBody, Cluster, ClusterVersionBody, Details, LeadershipBody, Member, MemberHealthBody, Quorum, SteppedDown,
-    WitnessBody,
+    AccessBody, Cluster, ClusterVersionBody, Details, LeadershipBody, Member, MemberHealthBody, Quorum, StandbyBody,
+    SteppedDown, WitnessBody,
 };
 use crate::api::{ApiContext, limits};
 use crate::cluster::member::MemberState;
@@ -175,6 +175,7 @@ async fn add_full(context: &ApiContext, snapshot: &ClusterSnapshot, call: &Call<
         terraform: vitals.survey.terraform.clone(),
         terraform_too_old_for: vitals.survey.too_old_for.iter().filter(sees).cloned().collect(),
         cannot_work: vitals.cannot_work.clone(),
+        standby: vitals.standby.as_ref().map(|report| StandbyBody::of(report, |task| sees(&task))),
     };
     details.vitals = all.members.iter().map(|(id, vitals)| (id.to_string(), shown(vitals))).collect();
     details.vitals_age_ms = Some(millis(all.age));

@@ -5,9 +5,10 @@ use actix_web::http::StatusCode;
 use super::call::{AtAgent, Call};
 use super::error::{ApiError, ApiResult, json, text};
 use super::query::form_pairs;
+use crate::access::Role;
 use crate::agent::handle::{ApiResponse, TasksSnapshot};
-use crate::api::bodies::{Check, Health, Liveness, Readiness, Reason};
-use crate::report::health::Dependency;
+use crate::api::bodies::{Check, Health, Liveness, Readiness, Reason, StandbyBody};
+use crate::report::health::{Dependency, StandbyReport};
 
 fn is_verbose(query: &str) -> bool {
     form_pairs(query).iter().any(|(key, value)| key == "verbose" && !matches!(value.as_str(), "false" | "0"))
@@ -25,7 +26,11 @@ pub(crate) fn ready(at: &AtAgent<'_>, call: &Call<'_>) -> ApiResponse {
     let status = if reasons.is_empty() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     let checks = is_verbose(call.query).then(|| {
         let own = health.checks.iter().map(|it| check(it.name, it.passed, &it.text));
-        own.chain(health.findings.results().map(dependency)).chain(places(&at.api.handle.tasks())).collect()
+        let standby = health.findings.standby.as_ref().and_then(|report| standby(report, at, call));
+        own.chain(health.findings.results().map(dependency))
+            .chain(standby)
+            .chain(places(&at.api.handle.tasks()))
+            .collect()
     });
     json(status, &Readiness { ready: reasons.is_empty(), reasons, checks })
 }
@@ -38,6 +43,17 @@ fn dependency((of, failure): (Dependency, Option<&str>)) -> Check {
         Some(_) => format!("this agent cannot use {} as its tasks need: `quorate status` says why", of.name()),
     };
     Check { advisory: true, ..check(of.as_str(), failure.is_none(), &text) }
+}
+
+/// An advisory check: whether this agent has prepared all tasks. It gives the reasons for those that the caller may read.
+fn standby(report: &StandbyReport, at: &AtAgent<'_>, call: &Call<'_>) -> Option<Check> {
+    let roles = at.api.handle.authorizer.admit(&call.caller.identity).ok().map(|(_, roles)| roles);
+    let body = StandbyBody::of(report, |task| roles.as_ref().is_some_and(|roles| roles.allow_task(Role::Read, task)));
+    let mut parts = vec![format!("this agent is {}", body.summary())];
+    parts.extend(body.reasons.iter().map(|(task, why)| format!("{task}: {why}")));
+    parts.extend((body.reasons.len() < body.failed).then(|| "`quorate status` says why".to_owned()));
+    let passed = body.ready == body.total();
+    (body.total() > 0).then(|| Check { advisory: true, ..check("standby", passed, &parts.join("; ")) })
 }
 
 /// An advisory check: whether every task that could run has a member that may run it. It does not make the agent

@@ -106,6 +106,7 @@ function ofMember({ id, state, state_since: since, gossip_address: address }, { 
       : null,
     ...cannot.map(([what, why]) => bad("cannot work", id, `It cannot use ${what.replace(/^./, (first) => first.toUpperCase())}.`, { quote: why })),
     tooOld.length ? bad("cannot work", id, `${terraform} is too old for the state of ${tooOld.join(", ")}. Upgrade it there.`) : null,
+    vitals.standby?.failed ? busy("not prepared", id, `It could not prepare ${vitals.standby.failed} of its tasks.`, { quote: Object.entries(vitals.standby.reasons || {})[0]?.join(": ") }) : null,
     differing.length ? busy("copies differ", id, `Its files differ from the revision of ${differing.join(", ")}. ${meaning}`) : null,
     notReady && leader && cannot.length === 0 ? busy("not ready", id, notReady) : null,
     vitals.health_score > 2 ? busy("slow", id, "It misses its own timers: its machine or its network is overloaded.") : null,

@@ -64,6 +64,7 @@ fn translate(raw: &RawTerraformDriver, world: &ConfigContext<'_>, problems: &mut
         checksums: raw.checksums.iter().flat_map(|all| &all.value).map(|sum| checksum(sum, problems)).collect(),
         log: set(&raw.log),
         persist_log: set(&raw.persist_log),
+        is_cold_standby: raw.prepare_ahead.as_ref().is_some_and(|raw| !raw.value),
         backend: raw.backend.as_ref().and_then(|backend| self::backend(&backend.value, version, problems)),
         required_providers: required(raw),
         providers: Vec::new(),

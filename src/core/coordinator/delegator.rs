@@ -235,6 +235,7 @@ impl Delegator {
             inputs,
             success,
             executor,
+            module_inputs: None,
             since,
             entry: journal::JournalEntry { epoch, finished: false, interrupted: false, ..former.run.clone() },
             is_entered: true,

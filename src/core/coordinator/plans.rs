@@ -99,8 +99,11 @@ pub(super) fn handle_reload(task: &TaskName, state: &mut State) {
 /// then apply without a person.
 pub(super) fn take_over(state: &mut State) {
     for (task, plan) in state.plans.clone() {
-        let is_harmless =
-            |spec: TaskSpec| spec.module().is_none() || spec.run.review.approval.holds(plan.summary.destroy);
+        // Only the check of a first run lets a plan wait that needs no approval. This agent makes its own check.
+        let is_of_first_run = basis(&task, state).is_some_and(|it| it.review.approval == Approval::Never);
+        let is_harmless = |spec: TaskSpec| {
+            is_of_first_run || spec.module().is_none() || spec.run.review.approval.holds(plan.summary.destroy)
+        };
         if has_other_review(&task, state).is_some_and(is_harmless) {
             discard(&task, state);
             state.recorder.end_decision();
@@ -114,7 +117,7 @@ pub(super) fn handle_end(task: &TaskName, review: &Review, outcome: &Outcome, st
     let is_other = state.tasks.spec(task).is_some_and(|spec| spec.run.review != *review);
     let is_void = is_other && matches!(outcome, Outcome::Planned(_));
     // A run with a review deletes the earlier plan itself.
-    if is_void || review.is_off() && !matches!(outcome, Outcome::Interrupted(_)) {
+    if is_void || review.is_off() && !matches!(outcome, Outcome::Interrupted(_) | Outcome::Planned(_)) {
         forget(task, state);
     }
     !is_void

@@ -40,6 +40,8 @@ pub(super) struct Attempt {
     pub(super) success: Option<Success>,
     /// `None`: this agent executes it under its own lease.
     pub(super) executor: Option<ExecutorProcess>,
+    /// The inputs of a module, unless a former leader has started it.
+    pub(super) module_inputs: Option<crate::task::Inputs>,
     /// When this leader began to follow it.
     pub(super) since: Duration,
     /// Its journal entry.
@@ -93,6 +95,7 @@ impl Attempt {
             inputs: start.spec.run.review.is_on().then(|| start.inputs.hash(&start.spec)),
             success: success_of(start, state.settings.rules).filter(|_| executor.is_none()),
             executor,
+            module_inputs: start.spec.module().map(|_| start.inputs.clone()),
             since: state.time.now.mono,
             entry,
             is_entered: false,
@@ -329,6 +332,9 @@ impl Runs {
             state.revisions.note_success(&attempt.task, agent);
         }
         let has_task = if attempt.kind == RunKind::FirstApply { is_first_run } else { exists };
+        if is_ours && has_task && outcome == Outcome::Success && attempt.kind.applies() {
+            super::last_apply::record(&attempt.task, run, attempt.module_inputs.clone(), state);
+        }
         let log = match is_entered {
             true if has_task && attempt.kind.keeps_log(&outcome) => {
                 LogEnd::Store { epoch: attempt.epoch, is_over: !is_open }

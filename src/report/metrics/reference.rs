@@ -150,7 +150,7 @@ fn sources() -> (Sources, (watch::Sender<Arc<TasksSnapshot>>, watch::Sender<Heal
     let all = [Dependency::Consul, Dependency::Inventory, Dependency::Vault, Dependency::Terraform]
         .map(|of| (of, Finding::Passed))
         .into();
-    let findings = Findings { all, ..Findings::default() };
+    let findings = Findings { all, standby: Some(Arc::default()), ..Findings::default() };
     let (tasks_sender, tasks) = watch::channel(Arc::new(tasks));
     let (health_sender, health) = watch::channel(Health { not_ready: None, checks, findings });
     let token = json!({"hash": "00".repeat(32), "role": "read", "created": 0, "created_by": "", "expires": 2});

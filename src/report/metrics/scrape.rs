@@ -80,6 +80,12 @@ impl Collector for Scrape {
         let usable = health.findings.results().map(|(of, why)| ([("check", of.as_str())], i64::from(why.is_none())));
         let help = "1 while this agent could use what the tasks need, by check; only in a cluster";
         labelled(to, "work_check_passed", help, usable)?;
+        if let Some(standby) = &health.findings.standby {
+            let counts = [("ready", standby.ready), ("pending", standby.pending), ("failed", standby.failed.len())];
+            let counts = counts.map(|(state, count)| ([("state", state)], i64::try_from(count).unwrap_or(i64::MAX)));
+            let help = "Tasks that this agent prepares ahead, by state: ready, pending or failed; only in a cluster";
+            labelled(to, "standby_tasks", help, counts)?;
+        }
         if let Ok(disk) = rustix::fs::statvfs(&sources.data_dir) {
             let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
             let help = "Free space that this agent can use in the file system of its data directory";

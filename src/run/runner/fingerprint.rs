@@ -16,7 +16,7 @@ use super::secrets::Environment;
 use super::state_access::StateAccess;
 use super::terraform_tools::TerraformTools;
 use crate::task::spec::{TerraformWork, Work};
-use crate::task::{Fingerprint, MODULE_HASH, Start};
+use crate::task::{Fingerprint, MODULE_HASH};
 use crate::terraform::directory::open_regular;
 use crate::terraform::fingerprint::{fingerprint, of_first_release, with_module};
 use crate::terraform::{Inputs, workspace};
@@ -89,7 +89,7 @@ impl InputHasher<'_> {
         let work = secrets.work(work).clone();
         let binary =
             self.terraform.binary(&self.environment.own).await.map_err(|_| "there is no Terraform".to_owned())?;
-        let inputs = inputs_of(self.run.start);
+        let inputs = for_module(&self.run.start.inputs);
         let (spec, settings) = (secrets.spec.clone(), secrets.settings.clone());
         let module = self.run.revision.as_ref().map(|revision| revision.module_hash());
         let hash = move || {
@@ -107,9 +107,9 @@ impl InputHasher<'_> {
 }
 
 /// The data of a run in the form for modules.
-pub(super) fn inputs_of(start: &Start) -> Inputs {
-    let members = start.inputs.members.as_ref().and_then(|members| members.as_object()).cloned();
-    Inputs { members: members.unwrap_or_default(), data: start.inputs.data.clone() }
+pub(super) fn for_module(inputs: &crate::task::Inputs) -> Inputs {
+    let members = inputs.members.as_ref().and_then(|members| members.as_object()).cloned();
+    Inputs { members: members.unwrap_or_default(), data: inputs.data.clone() }
 }
 
 /// Adds the content of a program. The run waits for this, and reading a large one into memory takes longer than hashing it.

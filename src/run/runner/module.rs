@@ -1,6 +1,7 @@
 //! Runs a Terraform module: writes the workspace, finds the state, runs the steps, and secures the state.
 
-use super::fingerprint::{InputHasher, inputs_of};
+use super::fingerprint::{InputHasher, for_module};
+use super::first_run::{self, FirstRun};
 use super::manual::Manual;
 use super::progress::ProgressTable;
 use super::review::PlanReview;
@@ -40,14 +41,7 @@ impl<'a> ModuleRun<'a> {
         let binary = run.wait_for(terraform.binary(&environment.own)).await?.map_err(Stopped::failed)?;
         let (shared, own) = (secrets.clone(), work.clone());
         state.env.extend(blocking(move || workspace::by_env(&shared.spec, &own, &shared.settings)).await?);
-        // As in CTS, providers take credentials from the environment of the agent. Variables that would change the run
-        // are left out.
-        let base = environment.of_run(&run.start.spec, secrets).into_iter();
-        let base = base.filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?)));
-        let mut env = terraform::env::env_for(&secrets.settings, work, run.dir(), &state.env, base);
-        // Variables that the operator sets for runs are never left out, and replace others of the same name.
-        env.retain(|(name, _)| !secrets.set.contains_key(name));
-        env.extend(secrets.set.clone());
+        let env = environment.of_terraform(secrets, work, &state.env);
         let program = Program::new(binary.kind, &env);
         let (is_initialised, notes) = loop {
             match (self.write_files(&binary, &program, &state).await?, &run.revision) {
@@ -73,7 +67,7 @@ impl<'a> ModuleRun<'a> {
         state: &Chosen,
     ) -> Result<Option<(bool, Vec<String>)>, Stopped> {
         let (run, program) = (self.run, program.clone());
-        let (secrets, revision, inputs) = (run.secrets.clone(), run.revision.clone(), inputs_of(run.start));
+        let (secrets, revision, inputs) = (run.secrets.clone(), run.revision.clone(), for_module(&run.start.inputs));
         let (dir, work, binary, state) =
             (run.dir().to_owned(), secrets.work(self.work).clone(), binary.clone(), state.clone());
         let write = move || {
@@ -97,8 +91,10 @@ impl<'a> ModuleRun<'a> {
         let record = &RunRecord::new(run.start);
         let states = StateMigration { run, workspace, access: state, record };
         let review = PlanReview { run, env: &workspace.env, service, hasher, guard };
+        let first_run = FirstRun::of(workspace).await?;
         let errored_at = Box::pin(guard.check_state_is_current()).await?;
-        let outcome = Box::pin(self.with_state(Steps { workspace, states, review, hasher })).await;
+        let outcome =
+            Box::pin(self.with_state(Steps { workspace, states, review, hasher, first_run: first_run.as_ref() })).await;
         if let Some(revision) = &run.revision {
             revision.end_writing().await;
         }
@@ -116,7 +112,7 @@ impl<'a> ModuleRun<'a> {
             let (outcome, result) = Box::pin(Manual { steps, migration }.run(wanted)).await?;
             return Ok((outcome, Some(TrialResult::Manual(result))));
         }
-        let is_reviewed = start.kind.applies() && start.spec.run.review.is_on();
+        let is_reviewed = start.kind.applies() && start.spec.run.review.is_on() || steps.first_run.is_some();
         let outcome = if is_reviewed {
             Box::pin(steps.run_reviewed(migration)).await
         } else {
@@ -124,6 +120,9 @@ impl<'a> ModuleRun<'a> {
         };
         if is_reviewed || start.kind == RunKind::DriftCheck {
             steps.review.remove_plan().await;
+        }
+        if start.kind.applies() && matches!(outcome, Ok((Outcome::Success, _))) {
+            first_run::note_applied(steps.workspace).await;
         }
         outcome
     }

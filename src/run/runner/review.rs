@@ -146,19 +146,21 @@ impl PlanReview<'_> {
         Err(Stopped::Failed(why))
     }
 
-    /// Reviews the plan in the task's directory. `json`: the plan as Terraform prints it, with all secrets.
+    /// Reviews the plan in the task's directory. `json`: the plan as Terraform prints it, with all secrets. `doubt`: why it
+    /// needs approval, whatever the task says.
     pub(super) async fn decide(
         &self,
         plan: Option<&terraform::Plan>,
         json: Vec<u8>,
         reviewed: Option<Review<'_>>,
+        doubt: Option<String>,
     ) -> Result<ReviewDecision, Stopped> {
         let review = &self.run.start.spec.run.review;
         let shown = plan_json::read(&json).map_err(Stopped::Failed)?;
         self.ask_policy(json).await?;
         let summary = shown.summary;
         self.run.resources.with(|it| it.handle_plan(shown.resources));
-        if !review.approval.holds(summary.destroy) {
+        if doubt.is_none() && !review.approval.holds(summary.destroy) {
             self.run.note(&format!("the plan ({summary}) is applied"));
             return Ok(ReviewDecision::Apply);
         }
@@ -180,7 +182,8 @@ impl PlanReview<'_> {
             warn!(task = self.run.start.task.as_str(), "{text}");
             self.run.note(text);
         }
-        let text = plan.map(|plan| plan.text.clone()).unwrap_or_default();
+        let mut text = plan.map(|plan| plan.text.clone()).unwrap_or_default();
+        text.extend(doubt.map(|why| format!("\n\nWarning: {why}.")));
         let file = self.stage_plan(text.len() + changes.len() + OVERHEAD).await?;
         let record = Record {
             run: self.run.start.run,

@@ -3,10 +3,12 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quorate_proto::codec;
-use tracing::warn;
+use tracing::{debug, warn};
 
+use super::standby::{Prepared, PreparedTasks};
 use super::stopped::{Stopped, blocking};
 use crate::delegation::calls::{Call, Reply};
+use crate::peer::replica::Replica;
 use crate::records::REVISION_CONTENT;
 use crate::revision::{Content, Definition, Digest, Order, Revision, RevisionId};
 use crate::roster::plain_variables;
@@ -15,13 +17,15 @@ use crate::run::revisions::Copies;
 use crate::task::manual::ManualRun;
 use crate::task::spec::TaskSpec;
 use crate::task::{RunId, RunKind, Start};
-use crate::terraform::revision::{InstallError, Installation, Placement, Program, Writing};
+use crate::terraform::revision::{InstallError, Installation, Placement, Program, Providers, Writing};
 use crate::terraform::{self, RequiredProvider};
 
 /// Gives runs their revisions.
 pub(crate) struct RunRevisions {
     copies: Arc<Copies>,
     leader: Arc<DelegatedLeases>,
+    pub(super) replica: Replica,
+    pub(super) prepared: PreparedTasks,
 }
 
 /// See the module.
@@ -33,6 +37,8 @@ pub(super) struct RunRevision {
     definition: Definition,
     copies: Arc<Copies>,
     leader: Arc<DelegatedLeases>,
+    /// This revision or one with the same providers, if this agent has prepared it.
+    prepared: Option<Arc<Prepared>>,
     progress: Mutex<Progress>,
 }
 
@@ -59,8 +65,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl RunRevisions {
-    pub(crate) fn new(copies: Arc<Copies>, leader: Arc<DelegatedLeases>) -> Self {
-        Self { copies, leader }
+    pub(crate) fn new(copies: Arc<Copies>, leader: Arc<DelegatedLeases>, replica: Replica) -> Self {
+        Self { copies, leader, replica, prepared: PreparedTasks::default() }
     }
 
     /// Asks the leader for the revision. Returns it, after the run with its module and variables. `None`: the run has no
@@ -81,10 +87,11 @@ impl RunRevisions {
         }
         let (spec, pinned) = crate::roster::pin(&start.spec, revision, content.as_ref());
         let spec = Arc::new(spec);
+        let prepared = self.prepared.get(&start.task).filter(|it| it.revision.providers == revision.providers);
         let progress =
             Mutex::new(Progress { order, content: content.map(Arc::new), is_unchecked: false, writing: None });
         let (run, copies, leader) = (start.run, self.copies.clone(), self.leader.clone());
-        let revision = RunRevision { run, spec: spec.clone(), definition: pinned, copies, leader, progress };
+        let revision = RunRevision { run, spec: spec.clone(), definition: pinned, copies, leader, prepared, progress };
         Ok(Some((Box::new(Start { spec, ..start.clone() }), Arc::new(revision))))
     }
 }
@@ -92,13 +99,7 @@ impl RunRevisions {
 impl RunRevision {
     /// Gives the providers the version constraints of the revision.
     pub(super) fn constrain(&self, settings: &mut terraform::Settings) {
-        for (name, (source, version)) in self.definition.providers.clone() {
-            if source.is_some() || version.is_some() {
-                settings.required_providers.insert(name, RequiredProvider { source, version });
-            } else if settings.required_providers.get(&name) != Some(&RequiredProvider::default()) {
-                settings.required_providers.remove(&name);
-            }
-        }
+        constrain(&self.definition, settings);
     }
 
     /// The name of the revision; `None`: it is a draft, which `init` may still change.
@@ -131,7 +132,15 @@ impl RunRevision {
             if let Some((stored, draft)) = order.stored.as_ref().zip(draft.as_ref()) {
                 installation.set_aside(stored, draft)?;
             }
+            if let Some(prepared) = &self.prepared
+                && let Err(error) = installation.take_downloads(revision, &prepared.dir)
+            {
+                debug!(task = self.spec.name.as_str(), %error, "`init` downloads the prepared modules again");
+            }
             let unpacked = installation.install(revision, content.as_deref())?;
+            if let Some(providers) = self.providers().filter(|providers| providers.exist()) {
+                providers.link(installation.dir, program)?;
+            }
             if draft.is_none() {
                 installation.remove_aside()?;
             }
@@ -141,6 +150,17 @@ impl RunRevision {
             Err(InstallError::NeedsContent) if content.is_none() => Ok(None),
             installed => installed.map(Some).map_err(|error| self.failure(&error)),
         }
+    }
+
+    /// The providers of the revision, if this agent has fetched them ahead.
+    pub(super) fn providers(&self) -> Option<&Providers> {
+        self.prepared.as_ref().map(|prepared| &prepared.providers).filter(|providers| providers.is_complete())
+    }
+
+    /// Whether `init` has succeeded on this agent with all that [`Self::install`] puts into the directory.
+    pub(super) fn is_prepared(&self) -> bool {
+        let is_it = |it: &Arc<Prepared>| Some(it.revision.id()) == self.id() && it.revision.is_stored();
+        self.providers().is_some() && self.prepared.as_ref().is_some_and(is_it)
     }
 
     /// Says where the run uses other files than a person may expect.
@@ -285,6 +305,17 @@ impl RunRevision {
 
     fn failure(&self, error: &InstallError) -> Stopped {
         Stopped::Failed(format!("task '{}' does not run on {}: {error}", self.spec.name, self.leader.from().id))
+    }
+}
+
+/// Gives the providers the version constraints of a definition.
+pub(super) fn constrain(definition: &Definition, settings: &mut terraform::Settings) {
+    for (name, (source, version)) in definition.providers.clone() {
+        if source.is_some() || version.is_some() {
+            settings.required_providers.insert(name, RequiredProvider { source, version });
+        } else if settings.required_providers.get(&name) != Some(&RequiredProvider::default()) {
+            settings.required_providers.remove(&name);
+        }
     }
 }
 

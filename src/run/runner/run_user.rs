@@ -79,16 +79,7 @@ impl RunUser {
         let failed = |error: io::Error| format!("{} cannot be given to user {}: {error}", dir.display(), self.name);
         let own = rustix::process::geteuid().as_raw();
         let flags = OFlags::DIRECTORY | OFlags::CLOEXEC | OFlags::RDONLY;
-        // The checks and the change use the same handle, so nobody can replace the directory in between.
-        if let Some(parent) = dir.parent()
-            && let Ok(handle) = rustix::fs::open(parent, flags, Mode::empty())
-            && let Ok(about) = rustix::fs::fstat(&handle)
-            && about.st_uid == own
-            && about.st_mode & 0o001 == 0
-        {
-            let passable = Mode::from_raw_mode(about.st_mode & 0o7777 | 0o011);
-            rustix::fs::fchmod(&handle, passable).map_err(|error| failed(error.into()))?;
-        }
+        open_passage(dir).map_err(failed)?;
         let handle = rustix::fs::open(dir, flags | OFlags::NOFOLLOW, Mode::empty());
         let handle = handle.map_err(|error| failed(error.into()))?;
         let mut left = ENTRIES_MAX;
@@ -125,6 +116,20 @@ impl RunUser {
         let (uid, gid) = (rustix::fs::Uid::from_raw(self.user.uid), rustix::fs::Gid::from_raw(self.user.gid));
         Ok(rustix::fs::fchown(file, Some(uid), Some(gid))?)
     }
+}
+
+/// Lets other users pass through the parent of this directory, if the agent owns it.
+pub(super) fn open_passage(dir: &Path) -> io::Result<()> {
+    // The checks and the change use the same handle, so nobody can replace the directory in between.
+    if let Some(parent) = dir.parent()
+        && let Ok(handle) = rustix::fs::open(parent, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty())
+        && let Ok(about) = rustix::fs::fstat(&handle)
+        && about.st_uid == rustix::process::geteuid().as_raw()
+        && about.st_mode & 0o001 == 0
+    {
+        rustix::fs::fchmod(&handle, Mode::from_raw_mode(about.st_mode & 0o7777 | 0o011))?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -138,6 +138,47 @@ impl Environment {
         base
     }
 
+    /// The environment of Terraform. `state`: the variables of the backend.
+    pub(super) fn of_terraform(
+        &self,
+        secrets: &RunSecrets,
+        work: &TerraformWork,
+        state: &BTreeMap<String, String>,
+    ) -> Vec<(String, String)> {
+        // As in CTS, providers take credentials from the environment of the agent. Variables that would change the run
+        // are left out.
+        let base = self.of_run(&secrets.spec, secrets).into_iter();
+        let base = base.filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?)));
+        let mut env = terraform::env::env_for(&secrets.settings, work, &secrets.spec.working_dir, state, base);
+        // Variables that the operator sets for runs are never left out, and replace others of the same name.
+        env.retain(|(name, _)| !secrets.set.contains_key(name));
+        env.extend(secrets.set.clone());
+        env
+    }
+
+    /// Reads only what `init` needs to reach registries and repositories, and no secret of a device or a backend.
+    pub(super) async fn read_for_init(
+        &self,
+        spec: &TaskSpec,
+        settings: &terraform::Settings,
+    ) -> Result<Arc<RunSecrets>, Stopped> {
+        let RunTexts { task, settings, set, .. } = self.texts(spec, settings);
+        let is_needed = |(name, text): &(String, String)| {
+            ["TF_TOKEN_", "TF_CLI_", "GIT_", "SSH_", "SSL_"].iter().any(|start| name.starts_with(start))
+                || name.to_ascii_uppercase().ends_with("_PROXY")
+                || !terraform::template::is_template_variable(text)
+        };
+        let set = settings.providers.into_iter().flat_map(|it| it.task_env).chain(set).filter(is_needed).collect();
+        let values = self.fill_in.fill(&RunTexts { task, set, ..RunTexts::default() }).await;
+        let RunValues { filled, leases, .. } = values.map_err(Stopped::Failed)?;
+        let required_providers = settings.required_providers;
+        let (spec, settings) = unfilled(spec, &terraform::Settings { required_providers, ..Default::default() });
+        let (set, mut secrets) = (filled.texts.set, filled.secrets);
+        secrets.extend(named_secrets(&settings, &set));
+        let (mask, account) = (Mask::of(&secrets).map_err(Stopped::failed)?, account_of(&spec).await?);
+        Ok(Arc::new(RunSecrets { settings, spec, set, mask, account, stable: None, leases }))
+    }
+
     /// Reads the secrets of a run. Do this once for each attempt.
     pub(super) async fn read_secrets(
         &self,
@@ -146,16 +187,7 @@ impl Environment {
         revision: Option<&RunRevision>,
         interruption: &Interruption,
     ) -> Result<Arc<RunSecrets>, Stopped> {
-        let account = match &start.spec.run.run_as {
-            Some(run_as) => {
-                let run_as = run_as.clone();
-                // The lookup of a user may wait for a directory service, so it runs on a thread that may block.
-                let found = tokio::task::spawn_blocking(move || RunUser::find(&run_as)).await;
-                let found = found.unwrap_or_else(|error| Err(error.to_string()));
-                Some(found.map_err(|why| Stopped::Failed(format!("task {:?} cannot run: {why}", start.task)))?)
-            }
-            None => None,
-        };
+        let account = account_of(&start.spec).await?;
         let mut texts = self.texts(&start.spec, settings);
         if let Some(revision) = revision {
             revision.constrain(&mut texts.settings);
@@ -212,6 +244,15 @@ impl Environment {
         };
         RunTexts { task: spec.name.to_string(), settings, variables, set: self.env_of(spec).set }
     }
+}
+
+/// The user of a task's runs; `None`: that of the agent.
+async fn account_of(spec: &TaskSpec) -> Result<Option<RunUser>, Stopped> {
+    let Some(run_as) = spec.run.run_as.clone() else { return Ok(None) };
+    // The lookup of a user may wait for a directory service, so it runs on a thread that may block.
+    let found = tokio::task::spawn_blocking(move || RunUser::find(&run_as)).await;
+    let found = found.unwrap_or_else(|error| Err(error.to_string()));
+    found.map(Some).map_err(|why| Stopped::Failed(format!("task {:?} cannot run: {why}", spec.name)))
 }
 
 /// The task and the settings as far as they are known without reading secrets. The values of templates are missing.

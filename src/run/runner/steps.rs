@@ -3,6 +3,7 @@
 use tracing::{debug, warn};
 
 use super::fingerprint::InputHasher;
+use super::first_run::{FirstRun, Verdict};
 use super::review::{PlanReview, Review, ReviewDecision};
 use super::state_location::StateLocation;
 use super::state_migration::{Migration, StateMigration};
@@ -20,6 +21,7 @@ pub(super) struct Steps<'a> {
     pub(super) states: StateMigration<'a>,
     pub(super) review: PlanReview<'a>,
     pub(super) hasher: InputHasher<'a>,
+    pub(super) first_run: Option<&'a FirstRun<'a>>,
 }
 
 impl Steps<'_> {
@@ -69,13 +71,7 @@ impl Steps<'_> {
                     debug!(task = task.as_str(), "another task creates its workspace");
                     run.pause(time).await?;
                 }
-                Action::Review => match self.review.decide(steps.plan(), std::mem::take(&mut json), reviewed).await? {
-                    ReviewDecision::Apply => steps.apply_plan(),
-                    ReviewDecision::Waits(text) => {
-                        waits = Some(text);
-                        steps.leave_plan();
-                    }
-                },
+                Action::Review => waits = self.decide(&mut steps, std::mem::take(&mut json), reviewed).await?,
                 Action::Exec(step) => {
                     if !step.kind.is_setup() {
                         Box::pin(location.keep(migration)).await?;
@@ -108,6 +104,37 @@ impl Steps<'_> {
         Ok((outcome, plan.map(TrialResult::Plan)))
     }
 
+    /// Tells `steps` what becomes of their plan. Returns the description of a plan that waits.
+    async fn decide(
+        &self,
+        steps: &mut terraform::Run,
+        json: Vec<u8>,
+        reviewed: Option<Review<'_>>,
+    ) -> Result<Option<String>, Stopped> {
+        let verdict = match self.first_run {
+            Some(first_run) => Box::pin(first_run.judge(&json)).await?,
+            None => Verdict::Passes,
+        };
+        let doubt = match verdict {
+            Verdict::Passes => None,
+            Verdict::Waits(why) => Some(why),
+            Verdict::PlanAgain => {
+                steps.plan_again();
+                return Ok(None);
+            }
+        };
+        match self.review.decide(steps.plan(), json, reviewed, doubt).await? {
+            ReviewDecision::Apply => {
+                steps.apply_plan();
+                Ok(None)
+            }
+            ReviewDecision::Waits(text) => {
+                steps.leave_plan();
+                Ok(Some(text))
+            }
+        }
+    }
+
     async fn begin(
         &self,
         migration: Migration,
@@ -115,7 +142,8 @@ impl Steps<'_> {
         reviewed: Option<Review<'_>>,
     ) -> Result<terraform::Run, Stopped> {
         let (workspace, run) = (self.workspace, self.workspace.run);
-        let mut steps = workspace.steps(!workspace.is_initialised || migration.init_needed, migration.is_copy);
+        let init_needed = migration.init_needed || !workspace.skips_init().await?;
+        let mut steps = workspace.steps(init_needed, migration.is_copy);
         if migration.is_pushed {
             steps = steps.with_earlier_state();
         }

@@ -11,7 +11,7 @@ use super::processes::{OutputKind, ProcessResult, end_span, join_trace};
 use super::progress::{Listener, ProgressTable};
 use super::run_context::RunContext;
 use super::state_access::OpenState;
-use super::stopped::Stopped;
+use super::stopped::{Stopped, blocking};
 use super::terraform_tools::TerraformTools;
 use crate::guardian::{Exit, Spawn, Stream};
 use crate::state::CONTENT_MAX;
@@ -19,7 +19,8 @@ use crate::state::holds::mebibytes;
 use crate::task::RunKind;
 use crate::task::plan_filter::PlanFilter;
 use crate::terraform::directory::Directory;
-use crate::terraform::{self, Chosen, StepKind};
+use crate::terraform::revision::{Program, Providers};
+use crate::terraform::{self, Chosen, StepKind, initialised, last_backend};
 
 /// The JSON of a plan is kept whole up to this size, which the guardian can pass to a policy.
 const JSON_MAX: usize = 7 << 20;
@@ -35,7 +36,7 @@ pub(super) struct Workspace<'a> {
     /// `None`: another backend than the cluster has the state.
     pub(super) in_cluster: Option<OpenState<'a>>,
     pub(super) binary: terraform::Binary,
-    pub(super) program: terraform::revision::Program,
+    pub(super) program: Program,
     pub(super) env: Vec<(String, String)>,
     pub(super) handlers: Vec<terraform::handler::Handler>,
     pub(super) is_initialised: bool,
@@ -70,6 +71,11 @@ impl Workspace<'_> {
         if let Some(revision) = revision {
             revision.note_init();
         }
+        if step.kind == Init
+            && let Some(ended) = Box::pin(self.init_offline(step.clone(), env)).await?
+        {
+            return Ok(ended);
+        }
         // Only a draft may get other providers, and only those that a changed constraint demands.
         let may_unlock = step.kind == Init && revision.is_none_or(|revision| revision.id().is_none());
         loop {
@@ -86,6 +92,41 @@ impl Workspace<'_> {
             let Ok(Some(unlocked)) = tokio::task::spawn_blocking(unlock).await else { return Ok(ended) };
             self.run.note(&format!("the version constraints have changed: choosing a new version of {unlocked}"));
         }
+    }
+
+    /// Runs `init` with the providers that this agent has fetched ahead. `None`: it must ask the registries, and the
+    /// directory is ready for that.
+    async fn init_offline(
+        &self,
+        mut step: terraform::Step,
+        env: &[(String, String)],
+    ) -> Result<Option<ProcessResult>, Stopped> {
+        let providers = self.run.revision.as_ref().and_then(|revision| revision.providers());
+        if let Some(arguments) = providers.map(Providers::arguments).filter(|arguments| !arguments.is_empty()) {
+            step.argv.extend(arguments);
+            let ended = self.process(step, env, &mut Vec::new()).await?;
+            if ended.exit == Exit::Code(0) || !ended.said().contains("provider") {
+                return Ok(Some(ended));
+            }
+            self.run.note("the providers that this agent has prepared are not enough: asking their sources");
+        }
+        let (dir, program) = (self.run.dir().to_owned(), self.program.clone());
+        blocking(move || Providers::unlink(&dir, &program)).await?;
+        self.run.chown_directory().await.map(|()| None)
+    }
+
+    /// Whether the steps can begin without `init`. For a prepared revision whose state is in the cluster, `init` would
+    /// only note the backend, so this does that.
+    pub(super) async fn skips_init(&self) -> Result<bool, Stopped> {
+        let is_prepared = self.run.revision.as_ref().is_some_and(|revision| revision.is_prepared());
+        if self.is_initialised || !(is_prepared && self.is_kept() && self.program.has_usual_data_dir()) {
+            return Ok(self.is_initialised);
+        }
+        let (dir, binary) = (self.run.dir().to_owned(), self.binary.clone());
+        let noted =
+            blocking(move || last_backend::note_cluster(&dir).and_then(|()| initialised::remember(&dir, &binary)));
+        let is_noted = noted.await.is_ok();
+        self.run.chown_directory().await.map(|()| is_noted)
     }
 
     /// Runs a command of a person, and returns its output. Only the caller gets that: it may show the state, and a log

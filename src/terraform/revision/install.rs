@@ -130,7 +130,7 @@ impl Installation<'_> {
                 None => modules.has_copy(key, package),
             };
             if !is_there {
-                let packed = content.ok_or(InstallError::NeedsContent)?.packages.get(key);
+                let packed = content.ok_or(InstallError::NeedsContent)?.packages.get(key).filter(|_| package.is_stored);
                 is_current = false;
                 replace(&modules, key, package, link, packed)?;
                 unpacked.extend(packed.filter(|_| link.is_none()).map(|_| key.clone()));

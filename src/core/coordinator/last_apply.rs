@@ -1,0 +1,19 @@
+//! Stores the revision and the inputs of each successful apply of a module, for the first run on another agent.
+
+use quorate_proto::message::{Entry, VALUE_MAX};
+
+use super::state::State;
+use crate::cluster::version::Feature;
+use crate::records::{LAST_APPLY, LastApply};
+use crate::task::{Inputs, RunId, TaskName};
+
+/// An apply has succeeded, and has its event. The inputs of an adopted one are unknown.
+pub(super) fn record(task: &TaskName, run: RunId, inputs: Option<Inputs>, state: &mut State) {
+    let event = state.tasks.kept(task).and_then(|kept| kept.events.front());
+    let Some(revision) = event.and_then(|event| event.revision) else { return };
+    let fits = |entry: &Entry| entry.value.as_ref().is_some_and(|value| value.len() <= VALUE_MAX / 2);
+    if state.view.version.allows(Feature::ExtensibleRecords) {
+        let entry = inputs.map(|inputs| LAST_APPLY.put(task, &LastApply::new(run, revision, inputs))).filter(fits);
+        state.recorder.write([entry.unwrap_or_else(|| LAST_APPLY.delete(task))]);
+    }
+}

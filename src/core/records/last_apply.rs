@@ -1,0 +1,35 @@
+//! The revision and the inputs with which a module was last applied.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::revision::RevisionId;
+use crate::task::{Data, Inputs, Query, RunId};
+
+/// See the module. Another agent plans with it, to tell a real removal from a module that differs there. Each successful
+/// apply replaces the whole record.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct LastApply {
+    /// The run.
+    pub run: RunId,
+    /// Its revision.
+    pub revision: RevisionId,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    members: Option<Value>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    data: Vec<(Query, Arc<Data>)>,
+}
+
+impl LastApply {
+    /// For a run that has succeeded.
+    pub fn new(run: RunId, revision: RevisionId, inputs: Inputs) -> Self {
+        Self { run, revision, members: inputs.members, data: inputs.data.into_iter().collect() }
+    }
+
+    /// The inputs of that run.
+    pub fn inputs(&self) -> Inputs {
+        Inputs { members: self.members.clone(), data: self.data.iter().cloned().collect() }
+    }
+}

@@ -1,0 +1,60 @@
+//! Judges the first plan of a revision in a new place. The same revision with the same inputs should change nothing.
+//!
+//! A plan is given as its `resource_changes`, in the JSON of Terraform.
+
+use std::collections::BTreeSet;
+
+use serde_json::Value;
+
+/// The resources that a plan deletes and does not replace.
+pub fn deleted(changes: &Value) -> BTreeSet<&str> {
+    // A deposed object is the rest of an earlier replacement.
+    addresses(changes, |it| it["change"]["actions"] == serde_json::json!(["delete"]) && it["deposed"].is_null())
+}
+
+/// The resources that a plan changes because a module has another path. Each of `paths` is a value of `path.module`, with
+/// its end that is the same on all agents.
+pub fn moved<'a>(changes: &'a Value, paths: &[(String, String)]) -> BTreeSet<&'a str> {
+    addresses(changes, |resource| {
+        // Each agent writes its own local files.
+        let is_file = resource["type"].as_str().is_some_and(|name| name.starts_with("local_"));
+        !is_file && has_moved(&resource["change"]["before"], &resource["change"]["after"], paths)
+    })
+}
+
+fn addresses(changes: &Value, is_it: impl Fn(&Value) -> bool) -> BTreeSet<&str> {
+    let resources = changes.as_array().into_iter().flatten().filter(|it| it["mode"] != "data" && is_it(it));
+    resources.filter_map(|resource| resource["address"].as_str()).collect()
+}
+
+fn has_moved(before: &Value, after: &Value, paths: &[(String, String)]) -> bool {
+    match (before, after) {
+        (Value::String(before), Value::String(after)) => {
+            paths.iter().any(|(here, end)| after.contains(here) && !before.contains(here) && before.contains(end))
+        }
+        (Value::Array(before), Value::Array(after)) => before.iter().zip(after).any(|(a, b)| has_moved(a, b, paths)),
+        (Value::Object(before), _) => before.iter().any(|(name, value)| has_moved(value, &after[name], paths)),
+        _ => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_plain_deletions_and_changed_paths_are_found() {
+        let replaced = |before, after| json!({"actions": ["delete", "create"], "before": {"a": [before]}, "after": {"a": [after]}});
+        let changes = json!([
+            {"address": "gone", "change": {"actions": ["delete"], "before": {"a": "/old/part"}}},
+            {"address": "rest", "deposed": "1a", "change": {"actions": ["delete"]}},
+            {"address": "clock", "change": replaced("/new/part/1", "/new/part/2")},
+            {"address": "zip", "change": replaced("/old/part/x.zip", "/new/part/x.zip")},
+            {"address": "file", "type": "local_file", "change": replaced("/old/part/x", "/new/part/x")},
+        ]);
+        assert_eq!(deleted(&changes), ["gone"].into());
+        assert_eq!(moved(&changes, &[("/new/part".to_owned(), "part".to_owned())]), ["zip"].into());
+    }
+}

@@ -1,0 +1,151 @@
+//! Checks the first apply of a revision in a new place: from a stored copy, or on another agent if the module depends on
+//! its path.
+//!
+//! A module may read something that no revision has. So that run plans before it applies. If the plan deletes a resource,
+//! a second plan with the last applied inputs shows whether the inputs are the reason. If not, a person must approve.
+
+use std::collections::BTreeSet;
+use std::sync::OnceLock;
+
+use tracing::{debug, warn};
+
+use super::fingerprint::for_module;
+use super::stopped::{Stopped, blocking};
+use super::workspace::Workspace;
+use crate::guardian::Exit;
+use crate::records::{LAST_APPLY, LastApply};
+use crate::revision::first_run::{deleted, moved};
+use crate::task::Inputs;
+use crate::terraform::revision::Placement;
+use crate::terraform::{StepKind, plan_json, steps, workspace};
+
+/// The most resources that a message names. The plan has all.
+const NAMED_MAX: usize = 3;
+
+/// What follows a plan.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Verdict {
+    /// The review of the task decides.
+    Passes,
+    /// It waits for approval, for this reason.
+    Waits(String),
+    /// The second plan has replaced it, and its data sources may have written files. Plan again and ask again.
+    PlanAgain,
+}
+
+/// See the module.
+pub(super) struct FirstRun<'a> {
+    workspace: &'a Workspace<'a>,
+    last: LastApply,
+    /// See [`Placement::exposed_paths`].
+    paths: Vec<(String, String)>,
+    /// What the plan with the last applied inputs deletes, once it is made.
+    deleted_anyway: OnceLock<BTreeSet<String>>,
+}
+
+impl<'a> FirstRun<'a> {
+    /// `None`: this run needs no check.
+    pub(super) async fn of(workspace: &'a Workspace<'a>) -> Result<Option<Self>, Stopped> {
+        let run = workspace.run;
+        let Some(revision) = run.revision.as_ref().filter(|it| run.start.kind.applies() && it.id().is_some()) else {
+            return Ok(None);
+        };
+        let look = |it: &Placement| {
+            let (applied_by, paths) = (it.applied_by(), it.exposed_paths());
+            let is_new_copy = applied_by.is_none() && it.copies().next().is_some();
+            (is_new_copy || !paths.is_empty() || it.uses_outside()).then_some((applied_by, paths))
+        };
+        let Some((applied_by, paths)) = revision.with_placement(&workspace.program, look).await? else {
+            return Ok(None);
+        };
+        let key = LAST_APPLY.register.key(&run.start.task);
+        let stored = run.wait_for(workspace.terraform.revisions.replica.get(&key)).await?.map_err(Stopped::failed)?;
+        let last = tokio::task::spawn_blocking(move || LAST_APPLY.decode(&stored?)).await.map_err(Stopped::failed)?;
+        let last = last.filter(|last| Some(last.revision) == revision.id() && applied_by != Some(last.run.to_string()));
+        Ok(last.map(|last| Self { workspace, last, paths, deleted_anyway: OnceLock::new() }))
+    }
+
+    /// `json`: the plan as Terraform prints it.
+    pub(super) async fn judge(&self, json: &[u8]) -> Result<Verdict, Stopped> {
+        let run = self.workspace.run;
+        let plan = plan_json::read(json).map_err(Stopped::Failed)?;
+        let changes = &plan.changes["resource_changes"];
+        let (moved, mut deleted) = (moved(changes, &self.paths), deleted(changes));
+        if !moved.is_empty() {
+            return Ok(self.waits("change", &moved, "because a nested module has another path there"));
+        }
+        if !deleted.is_empty() && self.last.inputs() != run.start.inputs {
+            let Some(anyway) = self.deleted_anyway.get() else {
+                let anyway = self.plan_last_inputs().await?;
+                self.deleted_anyway.get_or_init(|| anyway);
+                return Ok(Verdict::PlanAgain);
+            };
+            deleted.retain(|address| anyway.contains(*address));
+        }
+        let why = "even with the inputs that were applied last: the module may read files that this agent lacks";
+        Ok(if deleted.is_empty() { Verdict::Passes } else { self.waits("delete", &deleted, why) })
+    }
+
+    fn waits(&self, verb: &str, resources: &BTreeSet<&str>, why: &str) -> Verdict {
+        let run = self.workspace.run;
+        let mut named = resources.iter().take(NAMED_MAX).copied().collect::<Vec<_>>().join(", ");
+        if resources.len() > NAMED_MAX {
+            named = format!("{named} and {} more", resources.len() - NAMED_MAX);
+        }
+        let text = run.mask().hide_text(&format!("the first run on {} would {verb} {named} {why}", run.me));
+        warn!(task = run.start.task.as_str(), "{text}");
+        run.note(&text);
+        Verdict::Waits(text)
+    }
+
+    /// The resources that a plan with the last applied inputs deletes. None if that plan fails: it may look up an instance
+    /// that is gone.
+    async fn plan_last_inputs(&self) -> Result<BTreeSet<String>, Stopped> {
+        let run = self.workspace.run;
+        run.note(
+            "this first run here deletes resources: checking with the last applied inputs; that plan is not applied",
+        );
+        let planned = self.plan_with(&self.last.inputs()).await;
+        self.write(&run.start.inputs).await?;
+        match planned {
+            Err(Stopped::Failed(why)) => {
+                warn!(task = run.start.task.as_str(), reason = why, "the deletions of a first run cannot be checked");
+                run.note("the last applied inputs cannot be planned, so the run goes on without that check");
+                Ok(BTreeSet::new())
+            }
+            planned => planned,
+        }
+    }
+
+    async fn plan_with(&self, inputs: &Inputs) -> Result<BTreeSet<String>, Stopped> {
+        let (workspace, mut json) = (self.workspace, Vec::new());
+        self.write(inputs).await?;
+        for kind in [StepKind::SavePlan, StepKind::ShowPlan] {
+            let step = steps::step(&workspace.binary, &workspace.run.start.task, kind);
+            let ended = workspace.step(step, &workspace.env, &mut json).await?;
+            match (kind, ended.exit) {
+                (StepKind::SavePlan, Exit::Code(0)) => return Ok(BTreeSet::new()),
+                (_, Exit::Code(0 | 2)) => {}
+                _ => return Err(Stopped::Failed(ended.with_tail(kind.as_str()))),
+            }
+        }
+        let plan = plan_json::read(&json).map_err(Stopped::Failed)?;
+        Ok(deleted(&plan.changes["resource_changes"]).into_iter().map(str::to_owned).collect())
+    }
+
+    async fn write(&self, inputs: &Inputs) -> Result<(), Stopped> {
+        let (run, inputs) = (self.workspace.run, for_module(inputs));
+        let secrets = run.secrets.clone();
+        blocking(move || workspace::write_inputs(&secrets.spec.working_dir, &secrets.spec, &inputs)).await?;
+        run.chown_directory().await
+    }
+}
+
+/// This run has applied the revision, so the next one in this place is no first run.
+pub(super) async fn note_applied(workspace: &Workspace<'_>) {
+    let (Some(revision), run) = (&workspace.run.revision, workspace.run.start.run) else { return };
+    let noted = revision.with_placement(&workspace.program, move |it| it.note_applied(&run.to_string())).await;
+    if !matches!(noted, Ok(Ok(()))) {
+        debug!(task = workspace.run.start.task.as_str(), ?noted, "the next run is checked as a first run");
+    }
+}

@@ -1,0 +1,196 @@
+//! Prepares the current revision of each task before this agent has to run it, one task at a time.
+//!
+//! Each task has a directory of its own for that, which no run uses and which has no backend. So preparing touches no
+//! state, and a run never waits for it. A run takes the providers and the downloads from there.
+
+mod background;
+mod preparation;
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::Instant;
+use tracing::{debug, info, warn};
+
+use self::preparation::{Preparation, PrepareError};
+use super::Runner;
+use crate::report::health::{Findings, StandbyReport};
+use crate::revision::{Definition, Revision};
+use crate::roster::{self, TaskRevision};
+use crate::run::revisions::Contents;
+use crate::task::TaskName;
+use crate::task::address::hide_credentials;
+use crate::task::spec::{Executor, TaskSpec};
+use crate::terraform::revision::{ProviderStore, Providers, remove_all};
+
+/// The interval at which new revisions are looked for.
+const POLL_PERIOD: Duration = Duration::from_secs(1);
+/// The interval at which this agent's files of a task are compared again. It grows with the number of tasks.
+const CHECK_PERIOD: Duration = Duration::from_secs(5);
+const CHECK_PERIOD_PER_TASK: Duration = Duration::from_millis(50);
+/// After each failed `init` the pause doubles, so many times at most.
+const DOUBLINGS_MAX: u32 = 6;
+
+/// A revision for which `init` has succeeded on this agent.
+#[derive(Debug)]
+pub(super) struct Prepared {
+    pub(super) revision: Arc<Revision>,
+    pub(super) dir: PathBuf,
+    pub(super) providers: Providers,
+}
+
+/// The newest prepared revision of each task.
+#[derive(Debug, Default)]
+pub(super) struct PreparedTasks(Mutex<BTreeMap<TaskName, Arc<Prepared>>>);
+
+impl PreparedTasks {
+    pub(super) fn get(&self, task: &str) -> Option<Arc<Prepared>> {
+        self.all().get(task).cloned()
+    }
+
+    fn all(&self) -> MutexGuard<'_, BTreeMap<TaskName, Arc<Prepared>>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// See the module.
+pub(crate) struct Standby {
+    pub(crate) runner: Arc<Runner>,
+    pub(crate) contents: Arc<Contents>,
+    /// It has a directory for each task, and the providers.
+    pub(crate) dir: PathBuf,
+    /// This agent as one of the members that execute runs. `None`: the leader executes all.
+    pub(crate) executor: Option<Executor>,
+}
+
+/// A revision as this agent would run it.
+#[derive(PartialEq)]
+struct Target {
+    revision: Arc<TaskRevision>,
+    module: Arc<Revision>,
+    spec: TaskSpec,
+    /// That of the module, with this agent's place of a local one.
+    definition: Definition,
+    /// What this agent's configuration lacks for it.
+    lacks: Option<String>,
+}
+
+/// How far one task is.
+struct Entry {
+    target: Target,
+    /// `None`: it was not tried yet.
+    result: Option<Result<(), PrepareError>>,
+    failed_inits: u32,
+    due: Instant,
+}
+
+impl Standby {
+    /// Works until the agent ends, and reports to `findings`.
+    pub(crate) async fn run(self, findings: watch::Sender<Findings>) {
+        let (mut tasks, mut has_leftovers) = (BTreeMap::new(), false);
+        while !findings.is_closed() {
+            has_leftovers |= self.follow(&mut tasks);
+            let report = Arc::new(report(&tasks));
+            if has_leftovers && report.pending == 0 {
+                self.remove_leftovers().await;
+                has_leftovers = false;
+            }
+            findings.send_if_modified(|findings| findings.standby.replace(report.clone()) != Some(report));
+            let period = CHECK_PERIOD.max(CHECK_PERIOD_PER_TASK * u32::try_from(tasks.len()).unwrap_or(u32::MAX));
+            let now = Instant::now();
+            let mut due: Vec<&mut Entry> = tasks.values_mut().filter(|entry| entry.due <= now).collect();
+            due.sort_by_key(|entry| (entry.result.is_some(), entry.due));
+            if due.is_empty() {
+                tokio::time::sleep(POLL_PERIOD).await;
+            }
+            for entry in due {
+                self.attempt(entry, period).await;
+                if now.elapsed() > POLL_PERIOD {
+                    break;
+                }
+            }
+        }
+    }
+
+    /// The current revisions that this agent may have to run.
+    fn targets(&self) -> Vec<Target> {
+        let roster = self.contents.copies.roster().unwrap_or_default();
+        let target = |revision: &Arc<TaskRevision>| {
+            // The first run of a task chooses its versions.
+            let module = revision.module.clone().filter(|it| it.is_validated || !it.providers.is_empty())?;
+            let (spec, definition) = roster::pin(&roster.spec_of(revision), &module, None);
+            let runs_here =
+                self.executor.as_ref().is_none_or(|own| spec.run.run_on.allows(&self.runner.me, &own.labels));
+            // An executor gets the secrets of a task from the leader.
+            let lacks = roster.lacks(&spec.name).filter(|_| self.executor.is_none());
+            (spec.enabled && runs_here).then(|| Target { revision: revision.clone(), module, spec, definition, lacks })
+        };
+        roster.stored().values().filter_map(|task| target(task.current()?)).collect()
+    }
+
+    /// Gives `tasks` the present targets. Returns whether they have changed.
+    fn follow(&self, tasks: &mut BTreeMap<TaskName, Entry>) -> bool {
+        let (mut before, mut is_changed) = (std::mem::take(tasks), false);
+        for target in self.targets() {
+            let known = before.remove(&target.spec.name).filter(|known| known.target == target);
+            is_changed |= known.is_none();
+            let entry = known.unwrap_or(Entry { target, result: None, failed_inits: 0, due: Instant::now() });
+            tasks.insert(entry.target.spec.name.clone(), entry);
+        }
+        is_changed || !before.is_empty()
+    }
+
+    async fn attempt(&self, entry: &mut Entry, period: Duration) {
+        let preparation = Preparation::new(self, &entry.target);
+        let result = Box::pin(preparation.carry_out(matches!(entry.result, Some(Ok(()))))).await;
+        let task = entry.target.spec.name.as_str();
+        match (&entry.result, &result) {
+            (None, Ok(())) => debug!(task, "this agent has prepared the task"),
+            (Some(Err(_)), Ok(())) => info!(task, "this agent is ready for the task again"),
+            (None | Some(Ok(())), Err(why)) => warn!(task, "this agent is not ready for the task: {}", shown(why)),
+            _ => {}
+        }
+        entry.failed_inits = if matches!(result, Err(PrepareError::Init(_))) { entry.failed_inits + 1 } else { 0 };
+        let pause = CHECK_PERIOD * (1 << entry.failed_inits.saturating_sub(1).min(DOUBLINGS_MAX));
+        (entry.due, entry.result) = (Instant::now() + pause.max(period), Some(result));
+    }
+
+    /// Removes the directories of tasks that are gone, and the providers that no task uses.
+    async fn remove_leftovers(&self) {
+        let specs = self.contents.copies.roster().unwrap_or_default().tasks().into_iter();
+        let dirs: BTreeMap<TaskName, PathBuf> = specs.map(|it| (it.name, it.working_dir)).collect();
+        self.runner.terraform.revisions.prepared.all().retain(|task, _| dirs.contains_key(task));
+        let base = self.dir.clone();
+        let remove = move || {
+            for entry in std::fs::read_dir(&base)?.flatten() {
+                if entry.file_name().to_str().is_some_and(|name| !name.starts_with('.') && !dirs.contains_key(name)) {
+                    remove_all(&entry.path())?;
+                }
+            }
+            let used: Vec<PathBuf> = dirs.into_iter().flat_map(|(task, dir)| [base.join(task.as_str()), dir]).collect();
+            ProviderStore::remove_unused(&base, &used)
+        };
+        if let Err(error) = background::work(remove).await.flatten() {
+            debug!(%error, "the files of earlier revisions stay in {}", self.dir.display());
+        }
+    }
+}
+
+fn report(tasks: &BTreeMap<TaskName, Entry>) -> StandbyReport {
+    let mut report = StandbyReport::default();
+    for (task, entry) in tasks {
+        match &entry.result {
+            None => report.pending += 1,
+            Some(Ok(())) => report.ready += 1,
+            Some(Err(why)) => drop(report.failed.insert(task.to_string(), shown(why))),
+        }
+    }
+    report
+}
+
+fn shown(why: &PrepareError) -> String {
+    hide_credentials(&why.to_string())
+}

@@ -1,0 +1,208 @@
+//! One attempt to prepare one revision: installs its modules, and lets `init -backend=false` get the rest.
+
+use std::ffi::OsString;
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::{Prepared, Standby, Target, background};
+use crate::revision::Revision;
+use crate::run::runner::revision::constrain;
+use crate::run::runner::run_user::open_passage;
+use crate::run::runner::secrets::RunSecrets;
+use crate::task::spec::{TaskSpec, Work};
+use crate::terraform::binary::BinaryError;
+use crate::terraform::directory::{Directory, DirectoryError};
+use crate::terraform::revision::{
+    InstallError, Installation, MovedModule, Program, ProviderStore, Providers, remove_all,
+};
+use crate::terraform::workspace::{self, WorkspaceError};
+use crate::terraform::{Binary, Chosen};
+
+/// The other tasks wait for an `init`, so it must end.
+const INIT_TIMEOUT: Duration = Duration::from_mins(10);
+/// The part of its error that is reported, in bytes.
+const ERROR_MAX: usize = 600;
+/// The directory into which it downloads providers. In the operator's cache it would make the `init` of runs wait.
+const DOWNLOADS: &str = "downloads";
+
+/// Why this agent is not ready for a task. It tries again.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum PrepareError {
+    #[error("`init` fails: {0}")]
+    Init(String),
+    /// Terraform, the stored files, a secret or the user of the runs.
+    #[error("{0}")]
+    Unavailable(String),
+    #[error(transparent)]
+    Binary(#[from] BinaryError),
+    #[error(transparent)]
+    Install(#[from] InstallError),
+    #[error(transparent)]
+    Moved(#[from] MovedModule),
+    #[error(transparent)]
+    Workspace(#[from] WorkspaceError),
+    #[error(transparent)]
+    Directory(#[from] DirectoryError),
+    #[error("its files cannot be written: {0}")]
+    Io(#[from] io::Error),
+}
+
+/// See the module.
+pub(super) struct Preparation<'a> {
+    standby: &'a Standby,
+    target: &'a Target,
+    dir: PathBuf,
+}
+
+impl<'a> Preparation<'a> {
+    pub(super) fn new(standby: &'a Standby, target: &'a Target) -> Self {
+        Self { standby, target, dir: standby.dir.join(target.spec.name.as_str()) }
+    }
+
+    /// `was_ready`: the last attempt has succeeded, so probably nothing is to do.
+    pub(super) async fn carry_out(&self, was_ready: bool) -> Result<(), PrepareError> {
+        let (runner, task) = (&self.standby.runner, &self.target.spec.name);
+        if runner.terraform.found().is_none() {
+            // The probe of Terraform downloads it, at its own rate.
+            runner.terraform.check(&runner.environment.own, false).await.map_err(PrepareError::Unavailable)?;
+        }
+        let binary = runner.terraform.binary(&runner.environment.own).await?;
+        let all = &runner.terraform.revisions.prepared;
+        let known = all.get(task).filter(|it| it.revision.id() == self.target.module.id() && it.providers.exist());
+        if was_ready && known.is_some() && self.on_disk(&binary, |it, rev| Ok(it.install(rev, None)?)).await.is_ok() {
+            return Ok(());
+        }
+        let content = self.standby.contents.of(&self.target.revision).await;
+        let content = content.map_err(|why| PrepareError::Unavailable(why.to_string()))?;
+        let of_runs = self.target.spec.working_dir.clone();
+        let install = move |it: &Installation<'_>, revision: &Revision| {
+            Directory::open(it.dir)?;
+            it.install(revision, Some(&content))?;
+            // After an apply here, the state has this agent's paths.
+            let has_applied =
+                || Installation { dir: &of_runs, ..*it }.placement().is_ok_and(|it| it.applied_by().is_some());
+            Ok(it.placement()?.check_paths(&content).or_else(|moved| if has_applied() { Ok(()) } else { Err(moved) }))
+        };
+        let paths = self.on_disk(&binary, install).await?;
+        if known.is_none() {
+            let providers = self.fetch(&binary).await;
+            // The values of the variables need not stay on this disk.
+            self.on_disk(&binary, |it, _| Ok(remove_all(&it.dir.join("variables.auto.tfvars"))?)).await?;
+            let prepared =
+                Prepared { revision: self.target.module.clone(), dir: self.dir.clone(), providers: providers? };
+            all.all().insert(task.clone(), Arc::new(prepared));
+        }
+        paths?;
+        self.target.lacks.clone().map_or(Ok(()), |why| Err(PrepareError::Unavailable(why)))
+    }
+
+    /// Runs `init` with the providers that this agent has and, if they are not enough, with the registries.
+    async fn fetch(&self, binary: &Binary) -> Result<Providers, PrepareError> {
+        let (secrets, env) = self.write_root(binary).await?;
+        let store = ProviderStore::new(&self.standby.dir, secrets.account.as_ref().map(|account| account.user.uid));
+        let (kept, of_runs) = (store.clone(), self.target.spec.working_dir.clone());
+        let link_known = move |it: &Installation<'_>, _: &Revision| {
+            let found = kept.find(it.dir, &of_runs)?;
+            Ok(found.link(it.dir, it.program).map(|()| found)?)
+        };
+        let known = self.on_disk(binary, link_known.clone()).await?.arguments();
+        let providers = if !known.is_empty() && self.init(binary, &secrets, &env, known).await.is_ok() {
+            // The lock file may have changed.
+            self.on_disk(binary, link_known).await?
+        } else {
+            self.on_disk(binary, |it, _| Ok(Providers::unlink(it.dir, it.program)?)).await?;
+            self.init(binary, &secrets, &env, Vec::new()).await?;
+            self.on_disk(binary, move |it, _| Ok(store.take(it.dir, DOWNLOADS)?)).await?
+        };
+        let finish = move |it: &Installation<'_>, revision: &Revision| {
+            providers.link(it.dir, it.program)?;
+            remove_all(&it.dir.join(DOWNLOADS))?;
+            it.verify(revision).and_then(|()| it.mark(revision))?;
+            Ok(providers)
+        };
+        self.on_disk(binary, finish).await
+    }
+
+    /// Writes a root module without a backend, inputs and values of providers. Returns what `init` is started with.
+    async fn write_root(&self, binary: &Binary) -> Result<(Arc<RunSecrets>, Vec<(String, String)>), PrepareError> {
+        let (runner, spec) =
+            (&self.standby.runner, TaskSpec { working_dir: self.dir.clone(), ..self.target.spec.clone() });
+        let Work::Terraform(work) = &spec.work else { unreachable!("only the task of a module is prepared") };
+        let mut settings = runner.terraform.settings.clone();
+        constrain(&self.target.definition, &mut settings);
+        let secrets = runner.environment.read_for_init(&spec, &settings).await;
+        let secrets = secrets.map_err(|why| PrepareError::Unavailable(why.text().to_owned()))?;
+        let work = secrets.work(work).clone();
+        let mut env = runner.environment.of_terraform(&secrets, &work, &std::collections::BTreeMap::new());
+        env.retain(|(name, _)| {
+            name != "TF_DATA_DIR" && name != "TF_WORKSPACE" && !name.starts_with("TF_PLUGIN_CACHE_")
+        });
+        env.push(("TF_PLUGIN_CACHE_DIR".to_owned(), self.dir.join(DOWNLOADS).to_string_lossy().into_owned()));
+        let (shared, program) = (secrets.clone(), binary.clone());
+        let write = move |it: &Installation<'_>, _: &Revision| {
+            Ok(workspace::prepare(it.dir, &shared.spec, &work, &program, &shared.settings, &Chosen::default())?)
+        };
+        self.on_disk(binary, write).await?;
+        Ok((secrets, env))
+    }
+
+    async fn init(
+        &self,
+        binary: &Binary,
+        secrets: &Arc<RunSecrets>,
+        env: &[(String, String)],
+        arguments: Vec<OsString>,
+    ) -> Result<(), PrepareError> {
+        let (owner, base) = (secrets.clone(), self.standby.dir.clone());
+        let make_room = move |it: &Installation<'_>, _: &Revision| {
+            remove_all(&it.dir.join(DOWNLOADS))?;
+            Directory::open(&it.dir.join(DOWNLOADS))?;
+            if it.is_shared {
+                open_passage(&base)?;
+            }
+            owner.chown_directory().map_err(PrepareError::Unavailable)
+        };
+        self.on_disk(binary, make_room).await?;
+        let mut command = tokio::process::Command::new(&binary.path);
+        command.args(["init", "-no-color", "-input=false", "-backend=false"]).args(arguments);
+        command.current_dir(&self.dir).env_clear().envs(env.iter().cloned());
+        if let Some(account) = &secrets.account {
+            command.uid(account.user.uid).gid(account.user.gid);
+        }
+        let ended = background::process(command, INIT_TIMEOUT).await;
+        let ended = ended.map_err(|error| PrepareError::Init(error.to_string()))?;
+        if ended.status.success() {
+            return Ok(());
+        }
+        let said = secrets.mask.hide_text(&String::from_utf8_lossy(&ended.stderr));
+        let words = said.split_once("Error: ").map_or(&*said, |(_, error)| error).replacen("\n\n", ". ", 1);
+        let line = words.split_whitespace().collect::<Vec<_>>().join(" ");
+        // A whole word is cut off, so that the credentials in an address are still recognised.
+        let end = if line.len() > ERROR_MAX {
+            line[..line.floor_char_boundary(ERROR_MAX)].rfind(' ')
+        } else {
+            Some(line.len())
+        };
+        Err(PrepareError::Init(
+            end.filter(|end| *end > 0).map_or_else(|| ended.status.to_string(), |end| line[..end].to_owned()),
+        ))
+    }
+
+    /// Works on the directory, with a low priority.
+    async fn on_disk<T: Send + 'static>(
+        &self,
+        binary: &Binary,
+        work: impl FnOnce(&Installation<'_>, &Revision) -> Result<T, PrepareError> + Send + 'static,
+    ) -> Result<T, PrepareError> {
+        let (dir, task, definition) = (self.dir.clone(), self.target.spec.name.clone(), self.target.definition.clone());
+        let (sources, revision) = (self.standby.contents.copies.sources.clone(), self.target.module.clone());
+        let (is_shared, program) = (self.target.spec.run.run_as.is_some(), Program::new(binary.kind, &[]));
+        let work = move || {
+            let (dir, task, definition, sources, program) = (&dir, &task, &definition, &sources, &program);
+            work(&Installation { dir, task, definition, sources, is_shared, program }, &revision)
+        };
+        background::work(work).await?
+    }
+}
