@@ -10,6 +10,7 @@ use quorate_proto::identity::AgentRole;
 use serde::{Deserialize, Serialize};
 
 mod access;
+mod deployments;
 mod executors;
 mod health;
 mod holds;
@@ -30,6 +31,7 @@ mod tasks;
 pub use self::access::{
     AccessBody, TokenBody, TokenMade, TokenRevoked, TokenRole, TokenSelf, TokenText, TokenWanted, Tokens,
 };
+pub use self::deployments::{DefinitionChange, DeployRequest, DeploymentBody, ListedRevision, SentModule, TaskHistory};
 pub use self::executors::{DrainWanted, Drained, ExecutorBody, Executors};
 pub use self::health::{Check, Health, Liveness, Readiness, Reason, StandbyBody};
 pub use self::holds::HoldBody;

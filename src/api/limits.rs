@@ -69,6 +69,9 @@ pub(super) const BODY: Body = Body { bytes: 1 << 20, within: Duration::from_secs
 /// The limits for a request about a Terraform state that is sent to the leader as one message.
 pub(super) const STATE_BODY: Body = Body { bytes: crate::state::WHOLE_MAX, within: Duration::from_mins(1) };
 
+/// The limits for a task with its module in base64.
+pub(super) const DEPLOY_BODY: Body = Body { bytes: crate::revision::FILES_SIZE_MAX / 3 * 4 + BODY.bytes, ..STATE_BODY };
+
 /// The limits for a new Terraform state.
 pub(super) const STATE_CONTENT: Body = Body { bytes: crate::state::CONTENT_MAX, within: Duration::from_mins(5) };
 

@@ -30,10 +30,10 @@ use self::route::{
 pub(crate) use self::route::{Handler, Streamed, WithoutLeader};
 use super::handlers::state_resources;
 use super::handlers::{
-    agent, approve, cancel, cluster, events, executors, health, hidden, inventories, keyring, manual, members, patch,
-    pause, peers, refusal, runs, snapshot, state, state_move, status, tasks, tokens, upgrade,
+    agent, approve, cancel, cluster, deploy, events, executors, health, hidden, history, inventories, keyring, manual,
+    members, patch, pause, peers, refusal, runs, snapshot, state, state_move, status, tasks, tokens, upgrade,
 };
-use super::limits::{SNAPSHOT_BODY, STATE_BODY, STATE_CALL_BODY, STATE_CONTENT};
+use super::limits::{DEPLOY_BODY, SNAPSHOT_BODY, STATE_BODY, STATE_CALL_BODY, STATE_CONTENT};
 use super::ui;
 use crate::agent::access::USED_PATH;
 use crate::agent::driver::files::DIFFERENCES_PATH;
@@ -169,6 +169,27 @@ routes! {
             .answers::<PlanDecided>(200, "A majority has stored the decision.")
             .fails(&[404, 409, 500]);
     // It brings other code into the task, as creating one does.
+    POST "/v1/tasks/{name}/deploy", DEPLOY_TASK => leader async deploy::deploy, ADMIN_TASK,
+        [slashes, body(DEPLOY_BODY), audit("task.deploy")] =>
+        describe("deployTask", "Create a task, or change it in place; an addition to CTS")
+            .about(
+                "With run=inspect the answer has what differs and the plan, and nothing changes. With plan the task gets \
+                 exactly that revision and runs; the answer comes at the end of the run. Without either, both happen.")
+            .flag("force", "true: run although the cluster is paused.")
+            .one_of("run", &["inspect"], "inspect: only plan.")
+            .text("plan", "Id of the plan; 409 if the task, its inputs, its state or the leader has changed since.")
+            .takes::<DeployRequest>()
+            .answers::<DeploymentBody>(200, "The plan, or what was deployed.")
+            .fails(&[404, 409, 500]);
+    POST "/v1/tasks/{name}/rollback", ROLL_BACK_TASK => leader async deploy::rollback, ADMIN_TASK,
+        [slashes, audit("task.rollback")] =>
+        describe("rollBackTask", "Deploy an earlier revision of a task again; an addition to CTS")
+            .query("revision", json!({"type": "integer", "minimum": 1}), "Its number; default: the last valid one.")
+            .flag("force", "true: run although the cluster is paused.")
+            .one_of("run", &["inspect"], "inspect: only plan.")
+            .text("plan", "Id of the plan; 409 if the task, its inputs, its state or the leader has changed since.")
+            .answers::<DeploymentBody>(200, "The plan, or what was deployed.")
+            .fails(&[404, 409, 500]);
     POST "/v1/tasks/{name}/upgrade", UPGRADE_TASK => leader async upgrade::upgrade, ADMIN_TASK,
         [slashes, audit("task.upgrade")] =>
         describe("upgradeTask", "Give a task the newest module and providers that it allows; an addition to CTS")
@@ -208,6 +229,11 @@ routes! {
             .answers::<DestroyResult>(200, "The plan, and whether it was applied.")
             .fails(&[404, 409, 500]);
     // A plan shows values of the task's variables and resources.
+    GET "/v1/tasks/{name}/history", GET_TASK_HISTORY => leader fn history::list, READ_TASK,
+        [stale, audit("task.history")] =>
+        describe("getTaskHistory", "The last revisions of a task; an addition to CTS")
+            .ok::<TaskHistory>()
+            .fails(&[404]);
     GET "/v1/tasks/{name}/plan", GET_PLAN => leader async approve::show, OPERATE_TASK, [slashes, read_timeout] =>
         describe("showPlan", "The plan that waits for approval; an addition to CTS")
             .about(
@@ -242,6 +268,8 @@ routes! {
     ANY "/v1/tasks/{name}/run" => leader fn refusal::unsupported_task, OPERATE_TASK;
     ANY "/v1/tasks/{name}/cancel" => leader fn refusal::unsupported_task, OPERATE_TASK;
     ANY "/v1/tasks/{name}/approve" => leader fn refusal::unsupported_task, OPERATE_TASK;
+    ANY "/v1/tasks/{name}/deploy" => leader fn refusal::unsupported_task, ADMIN_TASK;
+    ANY "/v1/tasks/{name}/rollback" => leader fn refusal::unsupported_task, ADMIN_TASK;
     ANY "/v1/tasks/{name}/upgrade" => leader fn refusal::unsupported_task, ADMIN_TASK;
     ANY "/v1/tasks/{name}/reject" => leader fn refusal::unsupported_task, OPERATE_TASK;
     ANY "/v1/tasks/{name}" => leader fn refusal::unsupported_task, ADMIN_TASK, [slashes];

@@ -59,6 +59,7 @@ const FILES: &[File] = &[
     file!("live.js", SCRIPT),
     file!("rights.js", SCRIPT),
     file!("run.js", SCRIPT),
+    file!("history.js", SCRIPT),
     file!("inputs.js", SCRIPT),
     file!("state.js", SCRIPT),
     file!("task.js", SCRIPT),

@@ -5,8 +5,10 @@ mod batch;
 mod cancel;
 mod change;
 mod create;
+mod deploy;
 mod follow;
 mod hidden;
+mod history;
 mod inputs;
 mod logs;
 mod manual;
@@ -56,6 +58,15 @@ pub(super) enum TaskCommand {
     /// Create a task from a file, after showing its plan
     #[command(override_usage = "quorate task create [-help] [options] -task-file=<task config>")]
     Create(create::CreateArgs),
+    /// Create a task or change it in place, after showing what differs and the plan
+    #[command(override_usage = "quorate task deploy [-help] [options] (-task-file=<task config> | <task name>)")]
+    Deploy(deploy::DeployArgs),
+    /// List the last revisions of a task
+    #[command(override_usage = "quorate task history [-help] [options] <task name>")]
+    History(history::HistoryArgs),
+    /// Deploy an earlier revision of a task again, after showing the plan
+    #[command(override_usage = "quorate task rollback [-help] [options] <task name> [number]")]
+    Rollback(deploy::RollbackArgs),
     /// Enable a task, after showing its plan
     #[command(override_usage = "quorate task enable [-help] [options] <task name>")]
     Enable(change::ApproveArgs),
@@ -122,6 +133,9 @@ pub(super) fn run(command: TaskCommand, program: Program) -> Result<(), Failure>
         TaskCommand::List(args) => list(&args),
         TaskCommand::Show(args) => show(&args),
         TaskCommand::Create(args) => create::create(&args),
+        TaskCommand::Deploy(args) => deploy::deploy(&args),
+        TaskCommand::History(args) => history::history(&args),
+        TaskCommand::Rollback(args) => deploy::rollback(&args),
         TaskCommand::Enable(args) => change::enable(&args),
         TaskCommand::Disable(args) => change::disable(&args),
         TaskCommand::Delete(args) => change::delete(&args),

@@ -1,9 +1,9 @@
-//! Converts the file of `task create -task-file` to a task object of the API.
+//! Converts the file of `task create` or `task deploy` to a task object of the API.
 //!
 //! The client reads the files with variables. The path of a module is sent unchanged; the server resolves it.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use serde_json::{Value, json};
@@ -18,11 +18,25 @@ use super::source;
 use super::span::{Format, SourceFile};
 use super::task_object::whole;
 use super::{Diagnostic, Report, hcl1, json as json_text, repeated};
+use crate::task::TaskSpec;
 use crate::terraform;
 
-/// Reads a file with one task. Returns the task object, and warnings about the text. `Err`: the errors as text.
+/// The task of a file.
+#[derive(Debug)]
+pub struct TaskFile {
+    /// Its object for the API.
+    pub object: Value,
+    /// Its definition, with the paths of this machine.
+    pub spec: TaskSpec,
+    /// The files from which its variables were read.
+    pub variable_files: Vec<PathBuf>,
+    /// Warnings about the text.
+    pub warnings: Vec<Diagnostic>,
+}
+
+/// Reads a file with one task. `Err`: the errors as text.
 /// Relative paths start at `cwd`.
-pub fn task_file(path: &Path, cwd: &Path) -> Result<(Value, Vec<Diagnostic>), String> {
+pub fn task_file(path: &Path, cwd: &Path) -> Result<TaskFile, String> {
     let mut problems = Problems::default();
     let files = if path == "-" {
         source::standard_input(&mut problems)
@@ -79,7 +93,9 @@ pub fn task_file(path: &Path, cwd: &Path) -> Result<(Value, Vec<Diagnostic>), St
     if task.buffer_period.as_ref().is_some_and(|it| it.value.enabled.as_ref().is_some_and(|enabled| !enabled.value)) {
         object["buffer_period"] = json!({"enabled": false});
     }
-    Ok((object, odd))
+    let variable_files =
+        task.variable_files.iter().flat_map(|files| &files.value).map(|it| cwd.join(&it.value)).collect();
+    Ok(TaskFile { object, spec, variable_files, warnings: odd })
 }
 
 fn parse(file: &Arc<SourceFile>) -> Result<super::tree::Object, Diagnostic> {
@@ -145,7 +161,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("t.hcl"), text).unwrap();
         std::fs::write(dir.path().join("v.tfvars"), "n = 8080\n").unwrap();
-        task_file(Path::new("t.hcl"), dir.path()).map(|(object, _)| object)
+        task_file(Path::new("t.hcl"), dir.path()).map(|file| file.object)
     }
 
     #[test]

@@ -31,7 +31,7 @@ pub use self::offers::{Agents, Files, Offers, Standing};
 pub use self::own_files::{ModuleCopies, ModuleCopy, OwnFiles, ToRead};
 pub use self::record::{Changed, Hash, Origin, Record, Schedule, TaskId, hash, is_hash_of};
 pub use self::submissions::{Source, Submission};
-pub use self::supplied::{Machine, Providers, Secrets, pin, plain_variables};
+pub use self::supplied::{Machine, Providers, Secrets, module_directory, pin, plain_variables};
 pub use self::task::{REVISIONS_MAX, Task};
 pub use self::task_revision::{Rejection, TaskRevision};
 use crate::revision;

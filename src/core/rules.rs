@@ -45,6 +45,10 @@ pub enum Rule {
     RestoreServesTicks,
     /// W4: no run is skipped because of a success before a restore.
     RestoreEndsSkips,
+    /// W5: a new task waits if it would do what a removed task with resources did.
+    RenameWaits,
+    /// W5: one with another condition or other variables does not wait.
+    OtherTasksRun,
     /// V1: a run takes no key of its task from the files of the leader.
     WholeRevision,
     /// V2: files count when they change, not because they differ.

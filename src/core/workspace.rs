@@ -88,6 +88,9 @@ pub struct Workspace {
     /// The task has created resources before the cluster stored locations.
     #[serde(default, skip_serializing_if = "is_default")]
     is_unlocated: bool,
+    /// `task destroy` has succeeded, and no run has used the state since.
+    #[serde(default, skip_serializing_if = "is_default")]
+    is_destroyed: bool,
     #[serde(flatten)]
     unknown: UnknownFields,
 }
@@ -142,6 +145,7 @@ impl Workspace {
     /// Whether a run may go on with the state that it has found. `None`: it has found none.
     pub fn accepts(&self, found: Option<&StateVersion>) -> bool {
         match &self.version {
+            _ if self.is_destroyed && found.is_none() => true,
             Some(known) => found.is_some_and(|found| found.continues(known)),
             None => found.is_some() || !self.is_unlocated,
         }
@@ -156,10 +160,21 @@ impl Workspace {
 
     /// A run is about to use this backend. If that is a new one, every other may have an outdated copy from now on.
     pub fn note_used(&mut self, access: &Access) {
+        self.is_destroyed = false;
         if !self.is_at(access) {
             self.forget_location();
             (self.location, self.addresses) = (Some(access.location.clone()), vec![access.address.clone()]);
         }
+    }
+
+    /// The resources of the task are destroyed.
+    pub fn note_destroyed(&mut self) {
+        self.is_destroyed = true;
+    }
+
+    /// Whether the state is known to have no resources.
+    pub fn is_destroyed(&self) -> bool {
+        self.is_destroyed
     }
 
     /// Whether a run should read the version of the state, so that other agents can recognise the state.

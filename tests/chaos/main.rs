@@ -7,17 +7,21 @@
 //! has seen ([`history`]). At first there is one fault at a time, later several. At the end all faults are repaired and everything
 //! must be well: no overlap, no acknowledged change lost, one leader for all, no process left.
 //!
+//! A [`deployer`] deploys, rolls back and renames a module during the faults. [`restores`] come last.
+//!
 //! Needs root, iproute2, nftables and, for clock jumps, libfaketime; Consul; terraform or tofu on the PATH.
 #![expect(clippy::disallowed_methods, reason = "it measures on the real clocks and draws a seed when none is given")]
 #![expect(clippy::print_stdout, reason = "the report is printed")]
 
 mod clients;
+mod deployer;
 mod faults;
 mod history;
 mod keys;
 mod options;
 mod recorder;
 mod report;
+mod restores;
 mod watch;
 mod worker;
 mod workload;

@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use crate::clients::Ledger;
+use crate::deployer::{DEPLOYMENTS, RENAMES, ROLLBACKS};
 use crate::keys::{STEPS, Steps};
 use crate::options::Options;
 use crate::recorder::Record;
@@ -45,7 +46,7 @@ impl Report<'_> {
         }
         if let Some(progress) = &self.progress {
             failures.extend(progress.findings.iter().take(10).cloned());
-            for kind in [CHANGES, REQUESTS, NAMES] {
+            for kind in [CHANGES, REQUESTS, NAMES, DEPLOYMENTS, ROLLBACKS, RENAMES] {
                 if !progress.done.contains_key(kind) {
                     failures.push(format!("there were no {kind}: the run proved nothing"));
                 }

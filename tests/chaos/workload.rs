@@ -4,7 +4,7 @@
 //! a lost one: the client waits for ever, and [`Workload::end`] reports that.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -19,6 +19,7 @@ use test_support::net::{self, Net};
 use test_support::{ApiClient, eventually};
 
 use crate::clients::{call, call_within};
+use crate::deployer::Deployer;
 use crate::history::{self, History};
 use crate::recorder::Recorder;
 
@@ -91,7 +92,9 @@ pub(crate) struct Progress {
 
 /// What the threads share.
 #[derive(Debug)]
-struct Shared {
+pub(crate) struct Shared {
+    /// A directory that all agents can read.
+    pub(crate) dir: PathBuf,
     agents: Vec<ApiClient>,
     consul: ApiClient,
     recorder: Recorder,
@@ -117,9 +120,11 @@ impl Workload {
         consul: &Consul,
         recorder: &Recorder,
         command: Vec<String>,
+        dir: &Path,
         seed: u64,
     ) -> Self {
         let shared = Arc::new(Shared {
+            dir: dir.to_owned(),
             agents,
             consul: consul.api_client.clone(),
             recorder: recorder.clone(),
@@ -133,7 +138,12 @@ impl Workload {
             let (shared, mut rng) = (shared.clone(), StdRng::from_rng(&mut seeds));
             std::thread::spawn(move || work(&shared, &mut rng))
         };
-        let clients = vec![spawn(Shared::change_services), spawn(Shared::request_runs), spawn(Shared::reuse_name)];
+        let clients = vec![
+            spawn(Shared::change_services),
+            spawn(Shared::request_runs),
+            spawn(Shared::reuse_name),
+            spawn(|shared, rng| Deployer::work(shared, rng)),
+        ];
         let observers = [spawn(Shared::read_history), spawn(Shared::release_holds)];
         Self { shared, clients, observers }
     }
@@ -166,33 +176,39 @@ impl Workload {
 }
 
 impl Shared {
-    fn progress(&self) -> MutexGuard<'_, Progress> {
+    pub(crate) fn progress(&self) -> MutexGuard<'_, Progress> {
         self.progress.lock().expect("the progress")
     }
 
-    fn agent(&self, rng: &mut StdRng) -> &ApiClient {
+    pub(crate) fn agent(&self, rng: &mut StdRng) -> &ApiClient {
         self.agents.choose(rng).expect("an agent")
     }
 
     /// Pauses. Returns whether more work of this kind is wanted. Each kind is done once, if need be after the faults.
-    fn goes_on(&self, kind: &str, rng: &mut StdRng, longest_ms: u64) -> bool {
+    pub(crate) fn goes_on(&self, kind: &str, rng: &mut StdRng, longest_ms: u64) -> bool {
         std::thread::sleep(Duration::from_millis(rng.random_range(0..longest_ms)));
         let end = if self.progress().done.contains_key(kind) { &self.is_ending } else { &self.is_over };
         !end.load(Ordering::Relaxed)
     }
 
-    /// Waits until `lacking` names nothing.
-    fn await_effect(&self, kind: &'static str, mut lacking: impl FnMut() -> Option<String>) {
+    /// Waits until `lacking` names nothing, and counts that as one piece of work.
+    pub(crate) fn await_effect(&self, kind: &'static str, lacking: impl FnMut() -> Option<String>) {
+        if self.wait(kind, lacking) {
+            *self.progress().done.entry(kind).or_default() += 1;
+        }
+    }
+
+    /// Waits until `lacking` names nothing. `false`: the test has ended first.
+    pub(crate) fn wait(&self, kind: &'static str, mut lacking: impl FnMut() -> Option<String>) -> bool {
         while let Some(what) = lacking() {
             self.progress().awaited.insert(kind, what);
             if self.is_over.load(Ordering::Relaxed) {
-                return;
+                return false;
             }
             std::thread::sleep(Duration::from_millis(300));
         }
-        let mut progress = self.progress();
-        progress.awaited.remove(kind);
-        *progress.done.entry(kind).or_default() += 1;
+        self.progress().awaited.remove(kind);
+        true
     }
 
     /// Changes the service once or twice, and waits until the stored state has exactly its instances.

@@ -17,12 +17,13 @@ use crate::keys::Operator;
 use crate::options::Options;
 use crate::recorder::{self, Recorder};
 use crate::report::Report;
+use crate::restores;
 use crate::watch::{self, Watch};
 use crate::workload::{CONSUL_IP, Consul, Workload};
 
-const HOSTS: usize = 5;
+pub(crate) const HOSTS: usize = 5;
 /// A repaired cluster must have a leader within this time, also on a busy machine.
-const HEALED: Duration = Duration::from_mins(1);
+pub(crate) const HEALED: Duration = Duration::from_mins(1);
 /// An agent must know a leader at the end of one of so many rounds in a row.
 const ROUNDS_APART_MAX: u32 = 8;
 /// Each run replaces the resource, so each run has something to lose.
@@ -66,7 +67,8 @@ pub(crate) fn run(options: &Options) -> Vec<String> {
     let api_clients = || (0..HOSTS).map(|host| site[host].api_client()).collect::<Vec<_>>();
     let (watch, clients) = (Watch::start(api_clients()), Clients::start(api_clients(), 3, options.seed));
     let operator = Operator::start(api_clients(), options.seed);
-    let workload = Workload::start(api_clients(), &consul, &recorder, work(&recorder, 1_500), options.seed);
+    let workload =
+        Workload::start(api_clients(), &consul, &recorder, work(&recorder, 1_500), site.path(), options.seed);
     watch.faults(&[], HOSTS);
     let begun = Instant::now();
     let mut kinds: BTreeMap<&'static str, u64> = BTreeMap::new();
@@ -128,6 +130,11 @@ pub(crate) fn run(options: &Options) -> Vec<String> {
     let ledger = if healthy { Some(clients.end(HEALED)) } else { None };
     let rotations = if healthy { Some(operator.end(HEALED)) } else { None };
     let progress = healthy.then(|| workload.end(HEALED * 2));
+    // One restore, and one more for every three minutes.
+    for _ in (0..=options.length.as_secs() / 180).filter(|_| healthy) {
+        failures.extend(restores::go_back(&mut site, &recorder, &mut rng));
+        *kinds.entry("restore").or_default() += 1;
+    }
     let report = Report { options, length: begun.elapsed(), rounds, kinds, gaps, ledger, rotations, progress };
     failures.extend(report.print(&recorder.record()));
     drop(consul);
@@ -209,7 +216,7 @@ fn rest(site: &Site, recorder: &Recorder) {
     settle(recorder);
 }
 
-fn site_leader(site: &Site) -> Option<usize> {
+pub(crate) fn site_leader(site: &Site) -> Option<usize> {
     (0..HOSTS).find(|host| site[*host].leads())
 }
 

@@ -19,6 +19,7 @@ mod approval;
 mod auto_reload;
 mod cancel;
 mod delegation;
+mod deploy;
 mod disk;
 mod drift;
 mod failover;

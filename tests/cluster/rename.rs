@@ -84,6 +84,10 @@ fn a_state_moves_between_the_workspaces_of_another_backend() {
     let backend = "driver \"terraform\" {\n  backend \"local\" { workspace_dir = \"DIR/states\" }\n}\n";
     let mut net = Net::found_with("", backend);
     let backend = backend.replace("DIR", &net.site.path().display().to_string());
+    // The task leaves with one reload, and comes back with a later one.
+    net.site.shape.more.clone_from(&backend);
+    net.site.configure(0);
+    assert!(net.site.command(0, &["reload"]).status.success());
     rename(&mut net, "edge", &[0], &backend);
     wait_held(&net, "edge", "net");
     net.refused("state move nte edge", "no state of 'nte'");
@@ -91,6 +95,9 @@ fn a_state_moves_between_the_workspaces_of_another_backend() {
     wait_applied(&net, "edge");
     assert_eq!(net.record(), "made a\n");
     assert!(!net.site.path().join("states/net").exists());
+    net.ok("task destroy -auto-approve -delete edge");
+    rename(&mut net, "fresh", &[0], &backend);
+    wait_applied(&net, "fresh");
     net.site.end();
 }
 

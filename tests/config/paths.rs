@@ -70,7 +70,7 @@ fn a_named_file_is_read_or_gets_a_warning() {
 fn a_task_file_says_what_it_leaves_out() {
     let task = "task { name = \"t\" command = [\"true\"] }";
     let dir = directory(&[("t.HCL", &format!("{task}\nterraform_provider \"fw\" {{}}")), ("t.txt", task)]);
-    let (object, warnings) = config::task_file("t.HCL".as_ref(), dir.path()).unwrap();
+    let config::TaskFile { object, warnings, .. } = config::task_file("t.HCL".as_ref(), dir.path()).unwrap();
     assert_eq!(object["name"], "t");
     assert_eq!(warnings[0].message, "`terraform_provider` is not sent: only the task is");
     let skipped = config::task_file("t.txt".as_ref(), dir.path()).unwrap_err();

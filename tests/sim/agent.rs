@@ -155,6 +155,8 @@ fn removing_any_rule_of_the_agent_breaks_a_promise() {
         (Rule::DecideOnce, &Scenario::OPERATED, &["approval"]),
         (Rule::PlanKeepsBasis, &Scenario::EDITS, &["outdated plan"]),
         (Rule::DisableBeforeDestroy, &Scenario::OPERATED, &["destroy"]),
+        (Rule::RenameWaits, &Scenario::RENAMES, &["state"]),
+        (Rule::OtherTasksRun, &Scenario::RENAMES, &["rename"]),
         (Rule::StateLocation, &Scenario::BACKENDS, &["state location"]),
         (Rule::RestoreKeepsHolds, &Scenario::RESTORES_SINGLE, &["restored holds"]),
         (Rule::RestoreServesTicks, &Scenario::RESTORES_SINGLE, &["tick"]),
@@ -162,7 +164,7 @@ fn removing_any_rule_of_the_agent_breaks_a_promise() {
         (Rule::DrainOutlivesLeader, &Scenario::DELEGATED, &["drain"]),
     ];
     let mut unnoticed = Vec::new();
-    for (rule, scenario, breaks) in mutations {
+    for (rule, scenario, breaks) in mutations.into_iter().filter(|it| wanted().is_none_or(|name| name == it.1.name)) {
         let run_without = |seed| run(scenario, Rules::without(rule), seed, false);
         let band = run_band(scenario.name, 1..1_500, run_without, |found| breaks.contains(&found.invariant));
         let Some(found) = band.failures.iter().find(|found| breaks.contains(&found.violation.invariant)) else {

@@ -198,11 +198,10 @@ impl Site {
 
     /// Runs `quorate WORDS.. -http-addr` against an agent.
     pub fn command(&self, number: usize, words: &[&str]) -> std::process::Output {
-        quorate(words)
-            .arg("-http-addr")
-            .arg(format!("http://{}", self.agents[number].addr))
-            .output()
-            .expect("run quorate")
+        let api = self.agents[number].api_client();
+        let run =
+            || quorate(words).arg("-http-addr").arg(format!("http://{}", api.addr)).output().expect("run quorate");
+        api.namespace.as_ref().map_or_else(run, |namespace| crate::net::inside(namespace, run))
     }
 
     /// Kills the leader among the agents 0 and 1, and starts it again when the other one leads and `witnesses` know that.

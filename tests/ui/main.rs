@@ -7,6 +7,7 @@
 mod approval;
 mod browser;
 mod delegation;
+mod history;
 mod live;
 mod overview;
 mod pages;

@@ -11,6 +11,7 @@ use super::{access, cancel, patch};
 use crate::access::{Need, Role, Scope};
 use crate::agent::handle::{ApiResponse, AskError, Plan, Request};
 use crate::api::bodies::{Deleted, RequestId, TaskObject, TaskResponse, TasksResponse, TrialPlan};
+use crate::task::TaskSpec;
 
 /// `GET /v1/tasks`.
 pub(crate) fn list(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
@@ -30,18 +31,7 @@ pub(crate) fn get(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
 pub(crate) async fn create(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
     let AtLeader { handle, roles, .. } = *at;
     let run = patch::run_mode(values(call.query, "run"))?;
-    // Other requests share this thread, and a large task takes its time.
-    let (bytes, objects) = (call.body.to_vec(), handle.objects.clone());
-    let read = tokio::task::spawn_blocking(move || {
-        let mut body = schema::parse(&bytes)?;
-        remove_unset(&mut body);
-        schema::check(&body, "TaskRequest")?;
-        let spec = objects
-            .read(&body["task"])
-            .map_err(|text| ApiError::invalid(format!("error with task configuration: {text}")))?;
-        ApiResult::Ok((body, spec))
-    });
-    let (body, spec) = read.await.map_err(|_| AskError::Stopping)??;
+    let (body, spec) = read(at, call.body.to_vec()).await?;
     let task = &body["task"];
     let need = Need::new(Role::Admin, Scope::Task(spec.name.to_string()));
     access::allow(&call.caller.identity, roles, &need)?;
@@ -52,6 +42,22 @@ pub(crate) async fn create(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
     let (status, task) = if plan.is_some() { (StatusCode::OK, task.clone()) } else { (StatusCode::CREATED, shown) };
     let run = plan.map(|plan| TrialPlan { plan: plan.text, changes_present: plan.changes_present });
     Ok(json(status, &TaskResponse { request_id: call.id(), task: TaskObject(task), run }))
+}
+
+/// A checked body with a task, and the definition of that task.
+pub(super) async fn read(at: &AtLeader<'_>, bytes: Vec<u8>) -> ApiResult<(Value, TaskSpec)> {
+    // Other requests share this thread, and a large task takes its time.
+    let objects = at.handle.objects.clone();
+    let read = tokio::task::spawn_blocking(move || {
+        let mut body = schema::parse(&bytes)?;
+        remove_unset(&mut body);
+        schema::check(&body, "TaskRequest")?;
+        let spec = objects
+            .read(&body["task"])
+            .map_err(|text| ApiError::invalid(format!("error with task configuration: {text}")))?;
+        ApiResult::Ok((body, spec))
+    });
+    read.await.map_err(|_| AskError::Stopping)?
 }
 
 /// Removes what CTS's clients send for a value that is not set: `null` for a map of metadata or one of its values, and

@@ -4,22 +4,13 @@ use actix_web::http::StatusCode;
 use chrono::DateTime;
 
 use super::call::{AtLeader, Call};
+use super::deploy::{self, Wanted};
 use super::error::{ApiError, ApiResult, json};
-use super::query::form_pairs;
 use super::time::rfc3339;
-use crate::agent::handle::{Request, RunMode};
 use crate::api::bodies::{RevisionBody, RevisionModule, Upgrade};
 use crate::coordinator::Deployment;
-use crate::revision::{Package, RevisionId};
+use crate::revision::Package;
 use crate::roster::{Source, TaskRevision};
-
-/// What a request asks for.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Wanted {
-    Plan,
-    Planned(RevisionId),
-    Both,
-}
 
 /// Converts a revision for answers. `None`: it has no module, or nothing has fetched that yet.
 pub(super) fn shown(of: &TaskRevision) -> Option<RevisionBody> {
@@ -44,18 +35,12 @@ pub(super) fn shown(of: &TaskRevision) -> Option<RevisionBody> {
 
 pub(crate) async fn upgrade(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
     let (task, wanted) = (call.task()?.to_string(), wanted(call.query)?);
-    let ask = async |revision: Option<RevisionId>| {
-        let mode = if revision.is_some() { RunMode::Now } else { RunMode::Inspect };
-        let (by, task) = (call.by(), task.as_str().into());
-        let request = call.forced(match revision {
-            Some(planned) => Request::SubmitRevision { by, task, planned },
-            None => Request::PlanRevision { by, task, source: Source::Upgrade },
-        });
-        at.handle.ask_without_timeout::<Deployment>(request).await.map_err(|error| ApiError::of_run(mode, error))
+    let mut report = match wanted {
+        Wanted::Planned(id) => deploy::submit(at, call, id).await?,
+        Wanted::Plan | Wanted::Both => deploy::plan(at, call, Source::Upgrade).await?,
     };
-    let mut report = ask(if let Wanted::Planned(id) = wanted { Some(id) } else { None }).await?;
     if wanted == Wanted::Both && report.is_new() {
-        let done = ask(Some(report.id)).await?;
+        let done = deploy::submit(at, call, report.id).await?;
         report = Deployment { plan: report.plan, ..done };
     }
     let upgraded = wanted != Wanted::Plan && report.is_new();
@@ -66,19 +51,8 @@ pub(crate) async fn upgrade(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
     Ok(json(StatusCode::OK, &Upgrade { request_id, task, from, to, changes_present, plan, upgraded, ran }))
 }
 
-/// A mistyped parameter must not turn a plan into a change.
 fn wanted(query: &str) -> ApiResult<Wanted> {
-    let mut pairs = form_pairs(query);
-    pairs.retain(|(key, _)| key != "force");
-    match &pairs[..] {
-        [] => Ok(Wanted::Both),
-        [(key, value)] if key == "run" && value == "inspect" => Ok(Wanted::Plan),
-        [(key, value)] if key == "revision" => value
-            .parse()
-            .map(Wanted::Planned)
-            .map_err(|why| ApiError::invalid(format!("{value:?} is not the id of a revision: {why}"))),
-        _ => Err(ApiError::invalid("an upgrade takes run=inspect, or revision=ID, or no parameter")),
-    }
+    Wanted::read(query, "revision", &[])
 }
 
 #[cfg(test)]

@@ -31,6 +31,8 @@ const SAFE_TEXT_STATUSES: [u16; 8] = [401, 403, 404, 409, 423, 429, 503, 504];
 enum Change {
     /// Nothing.
     None,
+    /// Nothing, but the request gets a line. Like refusals, these lines are limited for each client.
+    Read,
     /// An unknown path or method.
     Unknown,
     /// A known change.
@@ -131,7 +133,10 @@ impl Draft {
     /// written, so refuse the request with this answer.
     pub(crate) async fn begin(&mut self, body: &[u8]) -> Result<(), ApiResponse> {
         // Unknown requests are recorded too, because they may change something.
-        let Some(inner) = self.0.as_mut().filter(|inner| inner.change != Change::None) else { return Ok(()) };
+        let Some(inner) = self.0.as_mut().filter(|inner| matches!(inner.change, Change::Known | Change::Unknown))
+        else {
+            return Ok(());
+        };
         inner.add_from_body(body).await;
         if inner.trail.is_required() {
             let asked = Line { stage: Stage::Asked, time: clock::utc(), ..inner.line.clone() };
@@ -149,7 +154,7 @@ impl Draft {
         let Some(mut inner) = self.0.take() else { return };
         let refused = REFUSALS.contains(&answer.status);
         let counts = match inner.change {
-            Change::Known => true,
+            Change::Known | Change::Read => true,
             Change::Unknown => refused || inner.begun || answer.status < 400,
             Change::None => refused,
         };
@@ -158,7 +163,7 @@ impl Draft {
         }
         // The request did nothing, and a client can repeat it without end. Such refusals must not fill the file and
         // displace other lines.
-        if refused && !inner.begun {
+        if (refused || inner.change == Change::Read) && !inner.begun {
             let Some(unwritten) = inner.trail.counts_refusal(inner.client, clock::now().mono) else { return };
             inner.line.unwritten = unwritten;
         }
@@ -244,19 +249,27 @@ impl Inner {
 /// The kind of change that a request asks for, and the name of the action.
 fn change(operation: &Operation, flags: &[&str]) -> (Change, &'static str) {
     match operation.action() {
-        Some("task.create" | "task.update" | "task.destroy") if flags.contains(&"run=inspect") => {
+        Some("task.create" | "task.update" | "task.destroy" | "task.deploy" | "task.rollback")
+            if flags.contains(&"run=inspect") =>
+        {
             (Change::Known, "task.inspect")
         }
+        Some(action @ "task.history") => (Change::Read, action),
         Some(action) => (Change::Known, action),
         None if operation.reads => (Change::None, "read"),
         None => (Change::Unknown, "unknown"),
     }
 }
 
-/// Adds the token, key or exit code that only the answer names.
+/// Adds the token, key, revision or exit code that only the answer names.
 fn add_from_response(line: &mut Line, answer: &[u8]) {
     if let ("task.terraform", Some(after)) = (line.action.as_str(), &mut line.after) {
         after["exit_code"] = serde_json::from_slice::<Value>(answer).unwrap_or_default()["exit_code"].take();
+    }
+    if matches!(line.action.as_str(), "task.deploy" | "task.rollback") {
+        let answer = serde_json::from_slice::<Value>(answer).unwrap_or_default();
+        [line.before, line.after] =
+            ["from", "to"].map(|key| answer.get(key).map(|number| object!({"revision": number})));
     }
     let is_of_token = matches!(line.action.as_str(), "token.create" | "token.bootstrap");
     if !is_of_token && !line.action.starts_with("keyring.") {

@@ -27,6 +27,11 @@ export async function sure(title, text, button) {
   return answer === "yes";
 }
 
+/** Shows a plan, and asks the user to confirm it. */
+export async function sureAfter(title, content, button) {
+  return await open(title, h("div", { class: "said" }, content), [["", "No, go back", "quiet"], ["yes", button, "strong"]]) === "yes";
+}
+
 /** Shows a result. */
 export function tell(title, ...content) {
   return open(title, h("div", { class: "said" }, content), [["", "Close", "strong"]]);

@@ -4,6 +4,7 @@ import { badge, brief, facts, h, link, moment, notice, say, span, table, to, whe
 import { change, get, part } from "./api.js";
 import { confirmed, sure, tell } from "./ask.js";
 import { gist, ofTask, problemList } from "./attention.js";
+import { historySection } from "./history.js";
 import { inputsView } from "./inputs.js";
 import { changeCounts, planText, resourceList, resourcesIn, summaryText, summaryView } from "./resources.js";
 import { because, guarded, rights } from "./rights.js";
@@ -93,7 +94,7 @@ function planDetail(id, { text, resources = [] }) {
   return { id, list: once(list), text: once(planText(text, `text ${id}`)), why: "" };
 }
 
-const CAUSES = { first: "made", definition: "redefined", edit: "edited", upgrade: "upgraded" };
+const CAUSES = { first: "made", definition: "redefined", edit: "edited", upgrade: "upgraded", deploy: "deployed", rollback: "rolled back" };
 
 /** The module and the providers that every agent runs. */
 function revision(of) {
@@ -133,6 +134,7 @@ async function inspect(name, busy) {
 }
 
 export function taskPage(name, context) {
+  const revisions = historySection(name, () => context.again());
   let inspecting = false;
   let open = false;
   let currentInputs = { body: null, error: "" };
@@ -205,13 +207,15 @@ export function taskPage(name, context) {
         context.get(path, signal),
         context.get(`v1/runs?limit=100&task=${part(name)}`, signal),
       ]);
-      const why = (await rights(signal))("operate", name);
+      const refusal = await rights(signal);
+      const why = refusal("operate", name);
       const now = answer.tasks.find((one) => one.name === name);
       if (!now) {
         context.show(h("p", {}, `${name} is defined, but nothing is known about its runs yet.`), definition(task));
         return;
       }
       if (now.plan) await read(now.plan, signal);
+      await revisions.load(JSON.stringify([task, now.revision]), signal);
       if (open && !why) await feed(signal);
       const running = runs.find((run) => run.state === "running");
       const changed = now.changed ? `${now.changed.what} ${moment(now.changed.at)} by ${now.changed.by}` : null;
@@ -238,6 +242,7 @@ export function taskPage(name, context) {
         plan(name, now, detail, act, why),
         drift(now),
         inputs(why),
+        revisions.view(refusal("admin", name)),
         h("h2", {}, "Runs"),
         runs.length > 1 ? h("p", {}, h("a", { href: `#/runs?task=${part(name)}` }, "Filter these runs")) : null,
         plot(runs),

@@ -1,6 +1,6 @@
 //! `quorate task create`: creates a task from a file. It shows the plan first, then creates the task and runs it.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 use serde::Deserialize;
@@ -17,7 +17,7 @@ use super::super::interrupt::during_run;
 use super::super::output::{Failure, pretty, print_stderr, print_stdout};
 use super::super::pause::Force;
 use crate::api::endpoints::CREATE_TASK;
-use crate::config::task_file;
+use crate::config::{TaskFile, task_file};
 use crate::task::spec::HIDDEN;
 use crate::terraform::template::is_template;
 
@@ -66,12 +66,7 @@ pub(super) fn create(args: &CreateArgs) -> Result<(), Failure> {
         let stray = clean(&args.stray.join(", "));
         print_stderr(&format!("==> Warning: this command takes no arguments, these are ignored: {stray}"));
     }
-    let (task, odd) = task_file(file, &Environment::read().cwd)
-        .map_err(|why| Failure::with(Exit::Config, format!("unable to read task file\n{why}")))?;
-    for finding in odd {
-        let help = finding.help.as_ref().map(|help| format!(" ({help})")).unwrap_or_default();
-        print_stderr(&format!("==> {finding}{help}"));
-    }
+    let task = read_task_file(file)?.object;
     let name = task.get("name").and_then(Value::as_str).unwrap_or_default().to_owned();
     let shown = clean(&name);
     let request = json!({"task": &task});
@@ -111,6 +106,17 @@ pub(super) fn create(args: &CreateArgs) -> Result<(), Failure> {
     });
     let created: Created = answer.and_then(|value| client.typed(&value)).map_err(|error| failed("create", &error))?;
     print_stdout(&format!("==> Task '{shown}' created\n    Request ID: '{}'\n", clean(&created.request_id)))
+}
+
+/// Reads a file with one task, and prints its warnings.
+pub(super) fn read_task_file(file: &Path) -> Result<TaskFile, Failure> {
+    let task = task_file(file, &Environment::read().cwd)
+        .map_err(|why| Failure::with(Exit::Config, format!("unable to read task file\n{why}")))?;
+    for finding in &task.warnings {
+        let help = finding.help.as_ref().map(|help| format!(" ({help})")).unwrap_or_default();
+        print_stderr(&format!("==> {finding}{help}"));
+    }
+    Ok(task)
 }
 
 /// The task as it may be shown. A template only names its secret.

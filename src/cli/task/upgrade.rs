@@ -44,7 +44,7 @@ pub(super) fn upgrade(args: &UpgradeArgs) -> Result<(), Failure> {
     let name = one_name(&args.names, "upgrade")?;
     let (client, shown) = (Client::without_timeout(&args.address)?, clean(name));
     let post = |endpoint: Endpoint| -> Result<Value, Failure> {
-        let answer = post_when_free(&client, name, &args.force.on(endpoint.of(name)));
+        let answer = when_free(&client, name, || client.call(args.force.on(endpoint.clone().of(name))));
         answer.map_err(|error| Failure::new(format!("unable to upgrade '{shown}'\n{error}")))
     };
     if args.json {
@@ -80,7 +80,11 @@ pub(super) fn upgrade(args: &UpgradeArgs) -> Result<(), Failure> {
 }
 
 /// A task that has a run refuses the request, so this waits for the end of that run.
-fn post_when_free(client: &Client, name: &str, endpoint: &Endpoint) -> Result<Value, ClientError> {
+pub(super) fn when_free(
+    client: &Client,
+    name: &str,
+    request: impl Fn() -> Result<Value, ClientError>,
+) -> Result<Value, ClientError> {
     let is_busy = || {
         let tasks = client.call(GET_CLUSTER_TASKS.with("task", name));
         let tasks =
@@ -91,7 +95,7 @@ fn post_when_free(client: &Client, name: &str, endpoint: &Endpoint) -> Result<Va
         while is_busy() {
             std::thread::sleep(POLL_INTERVAL);
         }
-        let answer = during_run(name, || client.call(endpoint.clone()));
+        let answer = during_run(name, &request);
         if !matches!(&answer, Err(ClientError::Refusal { status: StatusCode::CONFLICT, .. })) || !is_busy() {
             return answer;
         }

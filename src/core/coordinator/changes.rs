@@ -36,6 +36,7 @@ struct Trial {
 enum Next {
     ShowPlan,
     ShowRevision,
+    CheckPlan(RevisionId),
     Create(Caller),
     Enable(Caller),
 }
@@ -120,6 +121,11 @@ impl Changes {
             }),
             Request::Drain { by, member, drained } => cx.drain(&member, drained, &by).map(done),
             Request::PlanRevision { by, task, source } => self.plan_revision(id, &task, source, &by, &mut cx),
+            Request::CheckPlan { task, planned } => {
+                cx.state.revisions.planned(&task, planned).cloned().and_then(|(submission, _)| {
+                    self.try_submission(id, submission, RunKind::Inspect, Next::CheckPlan(planned), &mut cx)
+                })
+            }
             Request::SubmitRevision { by, task, planned } => self.submit_revision(id, &task, planned, &by, &mut cx),
             Request::ChangeHolds { task, changes } => cx.state.check_decodable(&task).map(|()| {
                 for change in &changes {
@@ -231,7 +237,7 @@ impl Changes {
         by: &Caller,
         cx: &mut Context<'_>,
     ) -> Result<Progress, ChangeError> {
-        let submission = cx.state.revisions.planned(task, planned)?.clone();
+        let submission = cx.state.revisions.planned(task, planned)?.0.clone();
         if cx.tenure.is_handing_over() {
             return Err(ChangeError::NotLeading);
         }
@@ -370,6 +376,7 @@ impl Changes {
         let result = ChangeError::of_trial(outcome).and_then(|()| match next {
             Next::ShowPlan => Ok(Answer::Plan(plan)),
             Next::ShowRevision => Ok(Answer::Deployment(revisions::note_planned(submission?, plan, cx.state))),
+            Next::CheckPlan(id) => revisions::check_plan(id, &submission?, &plan, cx.state).map(|()| Answer::Done),
             Next::Create(_) => cx.create(&submission?).map(|()| Answer::Done),
             Next::Enable(_) if is_outdated => Err(ChangeError::Conflict(format!(
                 "task '{task}' was changed while it was inspected, so it was not enabled: try again"

@@ -125,6 +125,7 @@ impl Waiting {
         }
         let (ManualRun::Destroy { deletes_task, .. }, task) = (&self.run, &self.task) else { return Ok(()) };
         info!(task = task.as_str(), by = self.by.kept(), "the resources of the task are destroyed");
+        super::workspaces::note_destroyed(task, cx.state);
         match (deletes_task, self.is_outdated) {
             (true, false) => cx.delete(task, &self.by),
             (true, true) if cx.state.roster.has(task) => Err(ChangeError::Conflict(format!(

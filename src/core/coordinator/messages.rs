@@ -113,6 +113,8 @@ pub enum Request {
     Drain { by: Caller, member: MemberId, drained: bool },
     /// Plan a new revision of a task, which need not exist. Nothing changes.
     PlanRevision { by: Caller, task: TaskName, source: Source },
+    /// Plan a planned revision again, and refuse it if its inputs or the planned actions have changed.
+    CheckPlan { task: TaskName, planned: RevisionId },
     /// Store the planned revision with this [`Deployment::id`], and run the task. The answer waits for the run.
     SubmitRevision { by: Caller, task: TaskName, planned: RevisionId },
     /// Change the holds of a task, which need not exist. Without changes this only asks whether it is held.

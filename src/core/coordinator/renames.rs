@@ -1,11 +1,12 @@
-//! A task that is renamed in the files would create all its resources again, so it waits for a person.
+//! A renamed task would create all its resources again, so it waits for a person (docs/protocol.md, W5).
 //!
-//! A task is a suspect if it comes with a reload or a take-over while the files have lost one with the same module. That is
-//! stored before the new task is. The suspect starts nothing until the driver has read the states. It is held if the former
-//! task has resources and it has none, until their state is moved or deleted.
+//! A new task is a suspect if it would do what a removed one did. That is stored before the new task is. The suspect starts
+//! nothing until the driver has read the states. It is held if the former task has resources and it has none, until their
+//! state is moved or deleted. A task that a client creates as in CTS is no suspect.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use std::sync::Arc;
 
 use super::Output;
 use super::context::{Context, forget};
@@ -13,7 +14,8 @@ use super::definitions;
 use super::state::State;
 use crate::hold::{Change, Hold, Reason, dismiss_command};
 use crate::records::{FormerTask, RENAME, Rename};
-use crate::roster::Task;
+use crate::roster::{Task, TaskRevision, plain_variables};
+use crate::rules::{Rule, Rules};
 use crate::task::report::CutShort;
 use crate::task::{ObstacleKind, SavedHistory, TaskName, Trigger};
 
@@ -22,23 +24,48 @@ const READING: &str = "for a look at the state of a removed task with the same m
 /// Notes the tasks that these new ones may continue. `stored`: the histories, at a take-over.
 pub(super) fn note_added(added: &[TaskName], stored: Option<&BTreeMap<TaskName, SavedHistory>>, state: &mut State) {
     let history = |name: &TaskName| stored.and_then(|all| all.get(name)).or_else(|| state.tasks.kept(name));
+    if added.is_empty() || !state.settings.rules.keep(Rule::RenameWaits) {
+        return;
+    }
+    let former = |(name, task): &(&TaskName, &Arc<Task>)| {
+        let was_used = || {
+            task.revisions.last().is_some_and(|last| !last.is_draft())
+                && !state.workspaces.get(*name).is_some_and(|it| it.is_destroyed())
+        };
+        FormerTask { name: (*name).clone(), has_applied: history(name).map_or_else(was_used, has_applied) }
+    };
+    let gone: Vec<_> = state.roster.stored().iter().filter(|(_, task)| task.wanted().is_none()).collect();
     let suspect = |name: &TaskName| {
-        let module = Path::new(state.roster.revision(name)?.spec.module()?);
-        let is_same = |known: &str| {
-            Path::new(known) == module || module.is_absolute() && Path::new(known).file_name() == module.file_name()
-        };
-        let has_module = |task: &Task| match task.revisions.last() {
-            Some(last) => last.spec.module().is_some_and(is_same),
-            // The records of earlier releases name no module.
-            None => !task.record.deleted && task.record.module.as_deref().is_none_or(is_same),
-        };
-        let gone = state.roster.stored().iter().filter(|(_, task)| task.wanted().is_none() && has_module(task));
-        let former =
-            |name: &TaskName| FormerTask { name: name.clone(), has_applied: history(name).is_some_and(has_applied) };
-        let from: Vec<_> = gone.map(|(name, _)| former(name)).collect();
-        (!from.is_empty() && !state.renames.contains_key(name)).then(|| (name.clone(), Rename { from, is_held: false }))
+        let new = state.roster.revision(name).filter(|_| !state.renames.contains_key(name))?;
+        let from: Vec<_> =
+            gone.iter().filter(|(_, task)| continues(new, task, state.settings.rules)).map(former).collect();
+        (!from.is_empty()).then(|| (name.clone(), Rename { from, is_held: false }))
     };
     note(added.iter().filter_map(suspect).collect(), state);
+}
+
+/// Whether a new task would do what a removed one did. What is unknown, such as the value of a secret, counts as equal.
+fn continues(new: &TaskRevision, removed: &Task, rules: Rules) -> bool {
+    let Some(source) = new.spec.module() else { return false };
+    let Some(last) = removed.revisions.last() else {
+        // Earlier releases have stored only the source of the module, or nothing.
+        return !removed.record.deleted
+            && removed.record.module.as_deref().is_none_or(|known| may_be_same(known, source));
+    };
+    let contents = |it: &TaskRevision| Some(it.module.as_ref()?.packages.get(it.spec.name.as_str())?.digest);
+    let has_module = last.spec.module().is_some_and(|known| match contents(last).zip(contents(new)) {
+        Some((was, is)) => was == is || Path::new(known) == Path::new(source),
+        None => may_be_same(known, source),
+    });
+    let has_arguments =
+        || last.spec.condition == new.spec.condition && plain_variables(&last.spec) == plain_variables(&new.spec);
+    has_module && (has_arguments() || !rules.keep(Rule::OtherTasksRun))
+}
+
+/// Compares two sources. Each agent may have its local modules in another directory.
+fn may_be_same(one: &str, other: &str) -> bool {
+    let (one, other) = (Path::new(one), Path::new(other));
+    one == other || one.is_absolute() && other.is_absolute() && one.file_name() == other.file_name()
 }
 
 /// Whether a run since the last destruction has got further than its plan.
@@ -163,13 +190,45 @@ fn settle(task: &TaskName, mut rename: Rename, state: &mut State) {
 fn hold(task: &TaskName, from: &[FormerTask], is_in_cluster: bool) -> Hold {
     let (former, dismiss) = (&from[0].name, dismiss_command(task));
     let others: Vec<&str> = from[1..].iter().take(5).map(|it| it.name.as_str()).collect();
-    let others = if others.is_empty() { String::new() } else { format!(" (so has {})", others.join(", ")) };
+    let others = if others.is_empty() { String::new() } else { format!(" (like {})", others.join(", ")) };
     let delete =
         if is_in_cluster { format!("`quorate state delete {former}` forgets them, and ") } else { String::new() };
     let text = format!(
-        "it would create the resources of '{former}' again, which has the same module and has left the files{others}. If \
-         it is another task, {delete}`{dismiss}` keeps that state and lets it run. Otherwise make sure that it is \
-         '{former}' under a new name"
+        "it would create the resources of '{former}' again, a removed task with the same module, condition and \
+         variables{others}. If it is another task, {delete}`{dismiss}` keeps that state and lets it run. \
+         Otherwise make sure that it is '{former}' under a new name"
     );
     Hold { command: format!("quorate state move {former} {task}"), ..Hold::new(task, Reason::Renamed, text) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::revision::{Digest, Package, Packed};
+    use crate::roster::Providers;
+    use crate::task::TaskSpec;
+    use crate::task::spec::{Condition, TerraformWork, Work};
+
+    fn revision(name: &str, module: &str, contents: &str, tenant: &str) -> TaskRevision {
+        let variables = BTreeMap::from([("tenant".to_owned(), tenant.to_owned())]);
+        let work =
+            TerraformWork { module: module.to_owned(), version: String::new(), providers: Vec::new(), variables };
+        let packages =
+            BTreeMap::from([(name.to_owned(), Package { digest: Digest::of(&contents), ..Package::default() })]);
+        let revision = TaskRevision::new(&TaskSpec::new(name, Work::Terraform(work)), &Providers::default());
+        revision.with_module(None, Some(&Packed { packages, ..Packed::default() }))
+    }
+
+    #[test]
+    fn a_new_task_continues_one_with_its_condition_its_variables_and_its_module() {
+        let removed = Task { revisions: vec![revision("old", "/a/m", "one", "1").into()], ..Task::default() };
+        let waits = |new: &TaskRevision| continues(new, &removed, Rules::default());
+        assert!(waits(&revision("new", "/a/m/", "edited", "1")), "the same source");
+        assert!(waits(&revision("new", "/a/renamed", "one", "1")), "the same contents");
+        assert!(!waits(&revision("new", "/b/m", "other", "1")), "another module with the same name");
+        assert!(!waits(&revision("new", "/a/m", "one", "2")), "other variables");
+        let mut other = revision("new", "/a/m", "one", "1");
+        other.spec.condition = Condition::Members { use_as_module_input: true };
+        assert!(!waits(&other), "another condition");
+    }
 }

@@ -14,7 +14,7 @@ use super::state::State;
 use super::{ChangeError, Plan};
 use crate::journal::Journal;
 use crate::records::REVISION_CONTENT;
-use crate::revision::{Order, Revision, RevisionId};
+use crate::revision::{Digest, Order, Revision, RevisionId};
 use crate::roster::{ModuleCopy, Standing, Submission, TaskId, TaskRevision, ToRead};
 use crate::rules::Rule;
 use crate::task::{Outcome, RunId, RunKind, SavedHistory, Start, TaskName, TaskSpec};
@@ -70,7 +70,8 @@ pub(super) struct Revisions {
     used: BTreeMap<RunId, Used>,
     /// The submissions whose trial run is not over.
     pub(super) tried: BTreeMap<RunId, Submission>,
-    planned: VecDeque<Submission>,
+    /// Each with the hash of its planned actions.
+    planned: VecDeque<(Submission, Digest)>,
     /// The agent that last ran each task.
     last_agents: BTreeMap<TaskName, MemberId>,
 }
@@ -103,8 +104,8 @@ impl Revisions {
     }
 
     /// The planned revision with this name.
-    pub(super) fn planned(&self, task: &TaskName, id: RevisionId) -> Result<&Submission, ChangeError> {
-        self.planned.iter().rfind(|it| it.spec.name == *task && it.has_id(id)).ok_or_else(|| {
+    pub(super) fn planned(&self, task: &TaskName, id: RevisionId) -> Result<&(Submission, Digest), ChangeError> {
+        self.planned.iter().rfind(|(it, _)| it.spec.name == *task && it.has_id(id)).ok_or_else(|| {
             ChangeError::Conflict(format!(
                 "no revision {id} of task '{task}' is planned under this leader: plan it again"
             ))
@@ -117,12 +118,34 @@ pub(super) fn note_planned(submission: Submission, plan: Plan, state: &mut State
     let (id, from) = (submission.id(), state.roster.entry(&submission.spec.name).newest().cloned());
     let (to, planned) = (submission.revision.clone(), &mut state.revisions.planned);
     planned.drain(..planned.len().saturating_sub(PLANNED_MAX - 1));
-    planned.push_back(submission);
+    planned.push_back((submission, actions(&plan)));
     Deployment { id, from, to, plan: Some(plan), has_run: false }
+}
+
+/// Checks that a second plan of a revision is the one that a person has read.
+pub(super) fn check_plan(id: RevisionId, again: &Submission, plan: &Plan, state: &State) -> Result<(), ChangeError> {
+    let task = &again.spec.name;
+    let (first, planned) = state.revisions.planned(task, id)?;
+    let what = match (first.inputs == again.inputs, *planned == actions(plan)) {
+        (true, true) => return Ok(()),
+        (false, _) => "inputs",
+        (true, false) => "resources",
+    };
+    Err(ChangeError::Conflict(format!(
+        "nothing was deployed, because the {what} of task '{task}' have changed since the plan: plan it again"
+    )))
+}
+
+/// The hash of the lines of a plan that say what happens to each resource. Values may differ with each refresh.
+fn actions(plan: &Plan) -> Digest {
+    Digest::of(&plan.text.lines().filter(|line| line.starts_with("  # ")).collect::<Vec<_>>())
 }
 
 /// An attempt starts. Its task may have got another revision since the scheduler took the definition.
 pub(super) fn begin(start: &Start, state: &mut State) {
+    if let Some(submission) = state.revisions.tried.get_mut(&start.run) {
+        submission.inputs = Some(start.inputs.hash(&start.spec));
+    }
     let (task, roster) = (state.roster.entry(&start.task), &state.roster);
     let is_it = |it: &&Arc<TaskRevision>| TaskSpec { enabled: start.spec.enabled, ..roster.spec_of(it) } == *start.spec;
     let (revision, of) = match state.revisions.tried.get(&start.run) {

@@ -69,6 +69,14 @@ pub(super) fn note_state_gone(former: &TaskName, to: Option<&TaskName>, state: &
     }
 }
 
+/// The resources of a task are destroyed. That stays known when its events are deleted.
+pub(super) fn note_destroyed(task: &TaskName, state: &mut State) {
+    if let Some(mut workspace) = state.workspaces.get(task).map(|workspace| Workspace::clone(workspace)) {
+        workspace.note_destroyed();
+        keep(task, workspace, state);
+    }
+}
+
 /// In mode `alive`, two leaders could store different locations.
 fn are_stored(state: &State) -> bool {
     let (settings, view) = (&state.settings, &state.view);

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::task::TaskName;
 
-/// The tasks with the same module that left the files when this one came.
+/// The removed tasks that did what this one would do.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rename {
     /// Those tasks.
@@ -13,7 +13,7 @@ pub struct Rename {
     pub is_held: bool,
 }
 
-/// A task that has left the files.
+/// A removed task.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FormerTask {
     /// Its name.

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::revision::{Cause, Content, Digest, Packed, Revision, RevisionId};
 use crate::rules::Rule;
-use crate::task::{TaskName, TaskSpec};
+use crate::task::{Fingerprint, TaskName, TaskSpec};
 
 /// The most bytes of a stored revision. The rest of a register is for what its first run adds.
 const REVISION_SIZE_MAX: usize = VALUE_MAX - (1 << 20);
@@ -42,6 +42,8 @@ pub struct Submission {
     pub revision: Arc<TaskRevision>,
     /// Its definition as this agent runs it.
     pub spec: TaskSpec,
+    /// The hash of the inputs of its trial run.
+    pub inputs: Option<Fingerprint>,
     source: Source,
     /// The files of the leader, if it is made of them.
     files: Option<Files>,
@@ -198,9 +200,15 @@ impl Roster {
         self.stamp(&mut revision, leader);
         match self.supply(&revision, &record) {
             (_, Some(missing)) => Err(RosterError::Lacks(name.clone(), missing)),
-            (spec, None) => {
-                Ok(Submission { revision: revision.into(), spec, source, files, copy: None, base: self.base(name) })
-            }
+            (spec, None) => Ok(Submission {
+                revision: revision.into(),
+                spec,
+                source,
+                files,
+                copy: None,
+                inputs: None,
+                base: self.base(name),
+            }),
         }
     }
 

@@ -121,7 +121,7 @@ pub(super) fn set_source(spec: &mut TaskSpec, source: &Definition, variables: Op
 }
 
 /// The directory of a local module.
-pub(super) fn module_directory(spec: &TaskSpec) -> Option<String> {
+pub fn module_directory(spec: &TaskSpec) -> Option<String> {
     Providers::default().definition(spec)?.directory().map(str::to_owned)
 }
 

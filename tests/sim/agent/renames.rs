@@ -11,7 +11,7 @@ use quorate_core::task::TaskName;
 use quorate_proto::Epoch;
 
 use super::host::Then;
-use super::scenario::{MODULE, MS, RENAMED};
+use super::scenario::{MODULE, MS, RENAMED, UNRELATED};
 use super::world::{Life, World};
 
 impl World {
@@ -29,6 +29,13 @@ impl World {
         self.soon(1_500 * MS, Self::move_state);
         let Some(life) = self.leader() else { return };
         let shown = self.process(life).unwrap().shown.clone().unwrap_or_default();
+        if shown
+            .tasks
+            .iter()
+            .any(|task| task.name == UNRELATED && task.holds.iter().any(|it| it.reason == Reason::Renamed))
+        {
+            return self.fail("rename", format!("{UNRELATED} is held, although it continues no task"));
+        }
         if !shown.tasks.iter().flat_map(|task| &task.holds).any(|hold| hold.reason == Reason::Renamed) {
             return;
         }

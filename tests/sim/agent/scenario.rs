@@ -26,6 +26,8 @@ pub(super) const MODULE: &str = "net";
 pub(super) const BACKUP: &str = "backup";
 /// A command that runs only on request.
 pub(super) const MANUAL: &str = "manual";
+/// A task with the same module and another condition, which comes together with [`RENAMED`].
+pub(super) const UNRELATED: &str = "tenant";
 /// The later name of [`MODULE`], if it is renamed.
 pub(super) const RENAMED: &str = "network";
 /// A module whose plans wait for approval, with drift checks.
@@ -361,6 +363,7 @@ pub(super) fn files(scenario: &Scenario, module_name: &str, host: &Host) -> Vec<
         files.extend(operated(scenario.has_edits() && has_extra));
     }
     files.extend(scenario.has_editions().then(|| editions::task(host.edition)));
+    files.extend((module_name == RENAMED).then(|| module(UNRELATED, Condition::None)));
     files.extend((scenario.name == Scenario::BACKENDS.name).then(|| module(EXTERNAL, on_consul())));
     files.extend(site);
     files.extend(has_extra.then(|| command("extra", on_consul())));

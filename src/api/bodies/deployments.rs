@@ -1,0 +1,105 @@
+//! Bodies about deployments and roll-backs, and about the revisions that a task has had.
+
+use serde::{Deserialize, Serialize};
+
+use super::TaskObject;
+
+/// `POST /v1/tasks/{name}/deploy`. Without a task, the files of the leader are deployed.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct DeployRequest {
+    /// The whole definition, as for `POST /v1/tasks`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub task: Option<TaskObject>,
+    /// The files of its local module. Without them, the leader reads the module from its own disk.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub module: Option<SentModule>,
+}
+
+/// A local module as `quorate task deploy` packs it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(inline))]
+pub struct SentModule {
+    /// The hash of its files.
+    pub hash: String,
+    /// Its compressed files, in base64.
+    pub archive: String,
+}
+
+/// A planned or finished deployment or roll-back.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "Deployment"))]
+pub struct DeploymentBody {
+    /// Id of the request.
+    pub request_id: String,
+    /// The task.
+    pub task: String,
+    /// The id of the plan. Send it as the parameter `plan` to deploy exactly this.
+    pub id: String,
+    /// The number of the revision before; absent: the task is new.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub from: Option<u64>,
+    /// The number of the revision afterwards. It is that of `from` if nothing differs.
+    pub to: u64,
+    /// What differs from the revision before.
+    pub changes: Vec<DefinitionChange>,
+    /// Whether the plan has any changes; absent: this request made no plan.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub changes_present: Option<bool>,
+    /// The plan, as Terraform prints it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub plan: Option<String>,
+    /// Whether this request has given the task the revision.
+    pub deployed: bool,
+    /// Whether a run with it has succeeded. With `approval`, the plan of that run may wait.
+    pub ran: bool,
+}
+
+/// One difference between two revisions.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct DefinitionChange {
+    /// A key such as `variables.group`, a file such as `module/main.tf`, or a module or provider with another version.
+    pub name: String,
+    /// The value of a key before, if it was set. Secrets are hidden.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub from: Option<String>,
+    /// Its value afterwards, if it is set.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub to: Option<String>,
+}
+
+/// `GET /v1/tasks/{name}/history`
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct TaskHistory {
+    /// Id of the request.
+    pub request_id: String,
+    /// The task.
+    pub task: String,
+    /// Its last revisions, newest first.
+    pub revisions: Vec<ListedRevision>,
+}
+
+/// One revision in the history of a task.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(inline))]
+pub struct ListedRevision {
+    /// 1 for the first revision of the task.
+    pub number: u64,
+    /// `current`, `candidate` (it is not validated yet), `rejected` or `replaced`.
+    pub status: String,
+    /// The caller that submitted it, or the agent whose files it has.
+    pub by: String,
+    /// When, RFC 3339 in UTC.
+    #[cfg_attr(test, schemars(extend("format" = "date-time")))]
+    pub at: String,
+    /// Why it was made: `first`, `definition`, `edit`, `upgrade`, `deploy` or `rollback`.
+    pub cause: String,
+    /// What differs from the revision before it. Empty for the oldest one.
+    pub changes: Vec<DefinitionChange>,
+    /// Why it was rejected.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+}

@@ -1,0 +1,94 @@
+//! `GET /v1/tasks/{name}/history`: the last revisions of a task, and what each has changed.
+
+use std::cmp::Ordering;
+use std::collections::{BTreeMap, BTreeSet};
+
+use actix_web::http::StatusCode;
+use chrono::DateTime;
+use serde_json::Value;
+
+use super::call::{AtLeader, Call};
+use super::error::{ApiError, ApiResult, json};
+use super::time::rfc3339;
+use crate::api::bodies::{DefinitionChange, ListedRevision, TaskHistory};
+use crate::roster::TaskRevision;
+
+/// A value is shown up to so many bytes.
+const VALUE_MAX: usize = 200;
+/// Keys with a path, which may differ between two machines without being a change.
+const WITH_PATHS: [&str; 2] = ["module", "command"];
+/// The names of changes that the object of a task shows under other keys.
+const SHOWN_OTHERWISE: [&str; 5] = ["retry", "park", "retry_later", "lost_apply", "rollout"];
+
+pub(crate) fn list(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
+    let name = call.task()?;
+    let known = at.tasks.revisions.get(&name).and_then(|task| Some((&task.revisions, task.current()?.number)));
+    let (all, current) = known.ok_or_else(|| ApiError::unknown_task(&name))?;
+    let listed = all.iter().enumerate().rev().map(|(place, revision)| {
+        let before = all[..place].iter().rfind(|before| before.rejection.is_none());
+        let status = match revision.number.cmp(&current) {
+            Ordering::Equal => "current",
+            _ if revision.rejection.is_some() => "rejected",
+            Ordering::Greater => "candidate",
+            Ordering::Less => "replaced",
+        };
+        ListedRevision {
+            number: revision.number,
+            status: status.to_owned(),
+            by: revision.by.clone(),
+            at: rfc3339(DateTime::from_timestamp(revision.at, 0).unwrap_or_default()),
+            cause: revision.cause.as_str().to_owned(),
+            changes: before.map(|before| changes(at, before, revision)).unwrap_or_default(),
+            error: revision.rejection.as_ref().map(|rejection| rejection.why.clone()),
+        }
+    });
+    Ok(json(
+        StatusCode::OK,
+        &TaskHistory { request_id: call.id(), task: name.to_string(), revisions: listed.collect() },
+    ))
+}
+
+/// What differs between two revisions, with the values that the API shows of a task.
+pub(super) fn changes(at: &AtLeader<'_>, from: &TaskRevision, to: &TaskRevision) -> Vec<DefinitionChange> {
+    // A variable that has become sensitive may still have the value that the earlier revision shows.
+    let mut before = from.spec.clone();
+    before.run.sensitive.extend(to.spec.run.sensitive.iter().cloned());
+    let mut before = at.handle.objects.show(&before);
+    before["sensitive_variables"] = from.spec.run.sensitive.iter().cloned().collect();
+    described(&to.changes_from(from), &before, &at.handle.objects.show(&to.spec))
+}
+
+/// `names`: all that differs, also files and keys that the objects lack.
+fn described(names: &[String], from: &Value, to: &Value) -> Vec<DefinitionChange> {
+    let [from, to] = [from, to].map(|object| values("", object));
+    let keys: BTreeSet<&String> = from.keys().chain(to.keys()).filter(|key| from.get(*key) != to.get(*key)).collect();
+    let has_key = |name: &str| keys.iter().any(|key| *key == name || key.split('.').next() == Some(name));
+    let shown = keys.iter().filter(|key| !WITH_PATHS.contains(&key.as_str()) || names.contains(key)).map(|key| {
+        let [from, to] = [&from, &to].map(|values| values.get(*key).map(|text| shortened(text)));
+        DefinitionChange { name: (*key).clone(), from, to }
+    });
+    let others = names.iter().filter(|name| !has_key(name) && !SHOWN_OTHERWISE.contains(&name.as_str()));
+    shown.chain(others.map(|name| DefinitionChange { name: name.clone(), from: None, to: None })).collect()
+}
+
+/// The values in an object that are not empty, by their keys joined with dots.
+fn values(path: &str, value: &Value) -> BTreeMap<String, String> {
+    let text = match value {
+        Value::Object(fields) => {
+            let dot = if path.is_empty() { "" } else { "." };
+            return fields.iter().flat_map(|(key, value)| values(&format!("{path}{dot}{key}"), value)).collect();
+        }
+        Value::String(text) => text.clone(),
+        Value::Array(items) if items.is_empty() => String::new(),
+        other => other.to_string(),
+    };
+    (!text.is_empty()).then(|| (path.to_owned(), text)).into_iter().collect()
+}
+
+fn shortened(text: &str) -> String {
+    if text.len() <= VALUE_MAX {
+        text.to_owned()
+    } else {
+        format!("{}...", &text[..text.floor_char_boundary(VALUE_MAX)])
+    }
+}

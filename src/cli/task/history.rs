@@ -1,0 +1,61 @@
+//! `quorate task history`: lists the last revisions of a task.
+
+use clap::Args;
+
+use super::super::address::Address;
+use super::super::client::Client;
+use super::super::color::{Color, Style, clean};
+use super::super::output::{Failure, pretty, print_stdout};
+use super::super::table::{Table, plain};
+use super::super::time;
+use super::names::one_name;
+use crate::api::bodies::{DefinitionChange, TaskHistory};
+use crate::api::endpoints::GET_TASK_HISTORY;
+use crate::clock;
+
+/// The most changes that are listed for one revision.
+const CHANGES_MAX: usize = 10;
+/// The most lines of one change or error.
+const LINES_MAX: usize = 5;
+
+/// Flags of `task history`.
+#[derive(Debug, Args)]
+pub(in super::super) struct HistoryArgs {
+    #[command(flatten)]
+    address: Address,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+    /// Has no effect; scripts may give the flags of `deploy` and `rollback`
+    #[arg(long = "auto-approve", hide = true)]
+    _auto_approve: bool,
+    /// Name of the task
+    #[arg(value_name = "TASK NAME")]
+    names: Vec<String>,
+}
+
+pub(super) fn history(args: &HistoryArgs) -> Result<(), Failure> {
+    let name = one_name(&args.names, "history")?;
+    let client = Client::new(&args.address)?;
+    let value = client.call(GET_TASK_HISTORY.of(name))?;
+    if args.json {
+        return print_stdout(&pretty(&value));
+    }
+    let (mut table, now) = (Table::new(&["REVISION", "STATUS", "WHEN", "CAUSE", "BY"]), clock::wall().fixed_offset());
+    for revision in client.typed::<TaskHistory>(&value)?.revisions {
+        let when = time::parse(&revision.at, &now).map_or(revision.at, |at| time::moment(at, now));
+        table.row([revision.number.to_string(), revision.status, when, revision.cause, revision.by].map(plain).into());
+        let more = revision.changes.len().saturating_sub(CHANGES_MAX);
+        let more = (more > 0).then(|| format!("and {more} more, which -json lists"));
+        for line in revision.changes.iter().take(CHANGES_MAX).map(change_line).chain(more).chain(revision.error) {
+            table.note(Style::Plain, &line, LINES_MAX);
+        }
+    }
+    print_stdout(&table.render(Color::detect()))
+}
+
+/// `variables.port: 80 -> 8080`, or only the name of a file.
+pub(super) fn change_line(DefinitionChange { name, from, to }: &DefinitionChange) -> String {
+    let [old, new] = [from, to].map(|value| value.as_deref().unwrap_or("(not set)"));
+    clean(&if from.is_none() && to.is_none() { name.clone() } else { format!("{name}: {old} -> {new}") })
+}

@@ -1,0 +1,127 @@
+//! An operator who deploys a module, rolls it back and renames it while the faults go on.
+//!
+//! Each edition has its number in its files and in a variable. The promises: no run mixes two editions, an acknowledged deployment is
+//! applied, and the resource that all editions share keeps its id, also under a new name.
+
+use std::path::Path;
+use std::time::Duration;
+
+use rand::RngExt;
+use rand::rngs::StdRng;
+use serde_json::{Value, json};
+
+use crate::clients::{call, call_within};
+use crate::workload::Shared;
+
+/// The kinds of work.
+pub(crate) const DEPLOYMENTS: &str = "deployments";
+pub(crate) const ROLLBACKS: &str = "roll-backs";
+pub(crate) const RENAMES: &str = "renames";
+/// The prefix of the task's names.
+const PREFIX: &str = "app-";
+/// A deployment is answered at the end of its run.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+const MODULE: &str = r#"
+variable "services" {}
+variable "edition" {}
+resource "terraform_data" "shared" {}
+resource "terraform_data" "edition" { input = "EDITION/${var.edition}" }
+"#;
+
+pub(crate) struct Deployer<'a> {
+    shared: &'a Shared,
+    rng: &'a mut StdRng,
+    name: String,
+    /// The id of the shared resource.
+    resource: Option<Value>,
+}
+
+impl<'a> Deployer<'a> {
+    pub(crate) fn work(shared: &'a Shared, rng: &'a mut StdRng) {
+        let mut deployer = Self { shared, rng, name: format!("{PREFIX}0"), resource: None };
+        let mut edition = 0;
+        let mut revision = deployer.deploy(DEPLOYMENTS, edition);
+        while shared.goes_on(RENAMES, deployer.rng, 6_000) {
+            deployer.deploy(DEPLOYMENTS, edition + 1);
+            deployer.repeat(
+                ROLLBACKS,
+                &format!("tasks/{}/rollback?revision={revision}", deployer.name),
+                &json!({}),
+                &[],
+            );
+            deployer.await_edition(ROLLBACKS, edition);
+            edition += 2;
+            deployer.move_state(format!("{PREFIX}{edition}"));
+            revision = deployer.deploy(RENAMES, edition);
+        }
+    }
+
+    /// Returns the number of the revision.
+    fn deploy(&mut self, kind: &'static str, edition: u64) -> Value {
+        let task = json!({"task": {"name": self.name, "module": module(&self.shared.dir, edition), "grace": "2s",
+            "variables": {"edition": edition.to_string()}, "condition": {}, "policy": {"retry_later": true, "retry_later_cap": "2s"}}});
+        let mut answer = self.repeat(kind, &format!("tasks/{}/deploy", self.name), &task, &[]);
+        self.await_edition(kind, edition);
+        answer["to"].take()
+    }
+
+    fn move_state(&mut self, to: String) {
+        let (shared, from) = (self.shared, std::mem::replace(&mut self.name, to));
+        shared.wait(RENAMES, || {
+            let answer = call(shared.agent(self.rng), "DELETE", &format!("/v1/tasks/{from}"), None);
+            (!matches!(answer, Some((404, _)))).then(|| format!("{from} is not deleted: {answer:?}"))
+        });
+        // 404: a request whose answer was lost has moved it.
+        self.repeat(RENAMES, &format!("cluster/state/{from}/move?to={}", self.name), &json!({}), &[404]);
+    }
+
+    /// Repeats a request until it is acknowledged, or has one of these other answers.
+    fn repeat(&mut self, kind: &'static str, path: &str, body: &Value, others: &[u16]) -> Value {
+        let (shared, mut result) = (self.shared, Value::Null);
+        shared.wait(kind, || {
+            match call_within(shared.agent(self.rng), "POST", &format!("/v1/{path}"), Some(body), PATIENCE) {
+                Some((status, answer)) if status == 200 || others.contains(&status) => {
+                    result = answer;
+                    None
+                }
+                answer => {
+                    std::thread::sleep(Duration::from_millis(self.rng.random_range(0..700)));
+                    Some(format!("POST {path} is answered with {answer:?}"))
+                }
+            }
+        });
+        result
+    }
+
+    fn await_edition(&mut self, kind: &'static str, edition: u64) {
+        let (shared, name) = (self.shared, &self.name);
+        shared.await_effect(kind, || {
+            let Some((200, state)) = call(shared.agent(self.rng), "GET", &format!("/v1/cluster/state/{name}"), None)
+            else {
+                return Some(format!("the state of {name} cannot be read"));
+            };
+            let (applied, id) = (&attributes(&state, "edition")["input"]["value"], &attributes(&state, "shared")["id"]);
+            if *applied != format!("{edition}/{edition}") {
+                return Some(format!("{name} has applied {applied}, and edition {edition} was acknowledged"));
+            }
+            if self.resource.get_or_insert_with(|| id.clone()) != id {
+                shared.progress().findings.insert(format!("{name} has created its resource again"));
+            }
+            None
+        });
+    }
+}
+
+/// Writes the module of an edition, and returns its path.
+fn module(dir: &Path, edition: u64) -> String {
+    let module = dir.join(format!("module-app-{edition}"));
+    std::fs::create_dir_all(&module).expect("make the module's directory");
+    std::fs::write(module.join("main.tf"), MODULE.replace("EDITION", &edition.to_string())).expect("write the module");
+    module.display().to_string()
+}
+
+fn attributes<'a>(state: &'a Value, resource: &str) -> &'a Value {
+    let found = state["resources"].as_array().into_iter().flatten().find(|it| it["name"] == resource);
+    found.map_or(&Value::Null, |it| &it["instances"][0]["attributes"])
+}

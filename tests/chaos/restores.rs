@@ -1,0 +1,70 @@
+//! Takes the cluster back to a snapshot while its tasks run, and kills the leader at some moment of that.
+//!
+//! A restore undoes acknowledged changes, so it comes after the clients have checked theirs. The promises: the tasks are
+//! those of the snapshot, no tick comes again, no resource is created again, and each module runs afterwards.
+
+use std::time::Duration;
+
+use rand::RngExt;
+use rand::rngs::StdRng;
+use serde_json::json;
+use test_support::{Site, within};
+
+use crate::clients::call;
+use crate::recorder::Recorder;
+use crate::world::{HEALED, HOSTS, site_leader};
+
+/// One restore. Returns the errors.
+pub(crate) fn go_back(site: &mut Site, recorder: &Recorder, rng: &mut StdRng) -> Vec<String> {
+    let file = site.path().join("chaos.snap").display().to_string();
+    let (host, restore) = (rng.random_range(0..HOSTS), ["snapshot", "restore", "-force", "-auto-approve", &file]);
+    let api = site[host].api_client();
+    let insist =
+        |site: &Site, words: &[&str]| within(HEALED, &words.join(" "), || site.command(host, words).status.success());
+    let await_tick = || {
+        let ticks = || recorder.record().ended.get("fenced").copied();
+        let before = ticks();
+        within(HEALED, "a tick runs to its end", || ticks() > before);
+    };
+
+    insist(site, &["snapshot", "save", &file]);
+    let later = json!({"task": {"name": "later", "command": ["true"], "condition": {}}});
+    within(HEALED, "a task is created after the snapshot", || {
+        call(&api, "POST", "/v1/tasks", Some(&later));
+        matches!(call(&api, "GET", "/v1/tasks/later", None), Some((200, _)))
+    });
+    await_tick();
+    if let Some(leader) = site_leader(site) {
+        std::thread::scope(|scope| {
+            scope.spawn(|| site.command(host, &restore));
+            std::thread::sleep(Duration::from_millis(rng.random_range(0..1_500)));
+            site[leader].kill();
+        });
+        site[leader].start();
+        site[leader].wait_up();
+    }
+    within(HEALED, "the task that came after the snapshot is gone", || {
+        let Some((200, shown)) = call(&api, "GET", "/v1/cluster/tasks", None) else { return false };
+        let has_it = shown["tasks"].as_array().into_iter().flatten().any(|task| task["name"] == "later");
+        if has_it {
+            site.command(host, &restore);
+        }
+        !has_it && shown.get("stale_since").is_none()
+    });
+
+    let effects = recorder.record().effects.clone();
+    let epoch = (0..HOSTS).filter_map(|host| site.view(host)).map(|view| view.epoch).max();
+    insist(site, &["resume"]);
+    await_tick();
+    within(HEALED, "the module runs after the restore", || {
+        let Some((200, shown)) = call(&api, "GET", "/v1/runs?task=sync", None) else { return false };
+        shown["runs"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .any(|run| run["outcome"] == "success" && run["epoch"].as_u64() >= epoch)
+    });
+    let record = recorder.record();
+    let repeated = effects.iter().filter(|(effect, runs)| record.effects[*effect] != **runs);
+    repeated.map(|(effect, _)| format!("{effect} came again after a restore")).collect()
+}

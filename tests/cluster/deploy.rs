@@ -1,0 +1,111 @@
+//! Deployments and roll-backs through a follower. Needs `terraform` or `tofu` on the PATH. Profile `lan`.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use test_support::{Site, eventually};
+
+use crate::manual::Net;
+
+const MODULE: &str = r#"
+variable "services" {}
+variable "group" {}
+variable "password" {}
+resource "terraform_data" "it" {
+  triggers_replace = ["EDITION", var.group]
+  provisioner "local-exec" { command = "echo EDITION ${var.group} ${length(fileset(path.module, "*"))} >> RECORD" }
+}
+"#;
+
+/// Runs `task deploy` with files that exist only during the command. The module counts its files.
+fn deploy(net: &Net, flags: &str, edition: &str, group: &str) -> crate::manual::Said {
+    let dir = tempfile::tempdir().unwrap();
+    let (path, record) = (dir.path().display(), net.site.path().join("made").display().to_string());
+    let task = format!(
+        "task {{\n name = \"sent\"\n module = \"{path}\"\n variable_files = [\"{path}/values\"]\n \
+         sensitive_variables = [\"password\"]\n grace = \"2s\"\n}}\n"
+    );
+    let files = [
+        ("main.tf", MODULE.replace("EDITION", edition).replace("RECORD", &record)),
+        ("values", format!("group = \"{group}\"\npassword = \"hunter22\"\n")),
+        ("task.hcl", task),
+    ];
+    for (name, text) in files {
+        std::fs::write(dir.path().join(name), text).unwrap();
+    }
+    net.say(&format!("task deploy {flags} -task-file {path}/task.hcl"))
+}
+
+#[test]
+fn a_sent_module_is_changed_in_place_and_the_next_leader_rolls_it_back() {
+    let net = Net::found("");
+    net.write("made", "");
+    let created = deploy(&net, "-auto-approve", "one", "blue");
+    assert!(created.out.contains("1 to add") && created.out.contains("has revision 1; it is applied"), "{created:?}");
+    let planned: Value = serde_json::from_str(&deploy(&net, "-json", "two", "green").out).unwrap();
+    let changes =
+        json!([{"name": "variables.group", "from": "\"blue\"", "to": "\"green\""}, {"name": "module/main.tf"}]);
+    assert_eq!((&planned["changes"], &planned["deployed"]), (&changes, &json!(false)));
+    assert_eq!(deploy(&net, "-auto-approve", "${var.missing}", "red").code, 11);
+    assert_eq!(net.record(), "one blue 1\n", "neither a plan nor an invalid module is applied");
+    let changed = deploy(&net, "-auto-approve", "two", "green");
+    assert!(changed.out.contains("1 to destroy") && changed.out.contains("Revision 1 -> 2"), "{changed:?}");
+
+    let planned: Value = serde_json::from_str(&net.ok("task deploy -json net")).unwrap();
+    let path = format!("/v1/tasks/net/deploy?plan={}", planned["id"].as_str().unwrap());
+    net.write("names", "b");
+    let refused = net.site[2].ask("POST", &path, Duration::from_mins(2)).unwrap();
+    assert!(refused.status == 409 && refused.body.contains("changed since the plan"), "{}", refused.body);
+    net.write("names", "a");
+    assert_eq!(net.site[2].ask("POST", &path, Duration::from_mins(2)).unwrap().status, 200);
+
+    net.site[0].kill();
+    net.site.wait_leader(1, &[1, 2]);
+    eventually("the new leader has the task", || net.task("sent")["activity"]["state"] == "idle");
+    net.refused("task rollback -auto-approve sent 7", "task history sent");
+    net.refused("task rollback sent", "nobody approved");
+    assert!(net.ok("task rollback -auto-approve sent").contains("has revision 3; it is applied"));
+    assert_eq!(net.record(), "one blue 1\ntwo green 1\none blue 1\n");
+    let history = net.ok("task history sent");
+    assert!(history.contains("rollback") && history.contains("variables.group: \"green\" -> \"blue\""), "{history}");
+    assert!(![history, changed.out, net.ok("task history -json sent")].concat().contains("hunter22"));
+    net.site.end();
+}
+
+#[test]
+fn only_a_current_plan_is_deployed_and_the_files_bring_their_task_back() {
+    let mut site = Site::new(1, "calm", "1h", Vec::new());
+    let trail = site.path().join("audit.log");
+    site.shape.more = format!(
+        "audit {{ file = {trail:?} }}\ntask {{\n name = \"note\"\n command = [\"true\"]\n no_new_privs = true\n}}\n"
+    );
+    site.found();
+    site.wait_all_informed(0);
+    let post = |query: &str, body: &Value| {
+        site[0].send("POST", &format!("/v1/tasks/note/deploy{query}"), Some(body)).unwrap().parts()
+    };
+    let task = |name: &str, description: &str| {
+        let command = ["grep", "-q", "NoNewPrivs:.1", "/proc/self/status"];
+        json!({"task": {"name": name, "description": description, "command": command, "condition": {}}})
+    };
+    let plan =
+        |description| format!("?plan={}", post("?run=inspect", &task("note", description)).1["id"].as_str().unwrap());
+    let (first, second) = (plan("first"), plan("second"));
+    let (status, deployed) = post(&second, &json!({}));
+    assert_eq!((status, &deployed["ran"]), (200, &json!(true)), "the run is still confined: {deployed}");
+    assert_eq!(post(&first, &json!({})).0, 409, "another deployment has won");
+    for (query, body) in [("?run=inspekt", json!({})), ("", json!({"taks": {}})), ("", task("other", ""))] {
+        assert_eq!(post(query, &body).0, 400, "{query} {body}");
+    }
+
+    let description = || site[0].get("/v1/tasks/note").unwrap().json::<Value>()["task"]["description"].clone();
+    assert!(site.command(0, &["reload"]).status.success());
+    assert_eq!(description(), "second");
+    assert!(site.command(0, &["task", "deploy", "-auto-approve", "note"]).status.success());
+    assert_eq!(description(), "");
+    assert!(site.command(0, &["task", "history", "note"]).status.success());
+    for part in [r#""before":{"revision":2},"after":{"revision":3}"#, "task.history"] {
+        eventually(part, || std::fs::read_to_string(&trail).unwrap().contains(part));
+    }
+    site.end();
+}
