@@ -174,6 +174,13 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: resources of task {{ $labels.task }} are not as it created them"
           runbook: docs/operations.md#quoratetaskdrifted
+      - alert: QuorateTaskBehind
+        expr: max by (job, task) (time() - quorate_task_behind_since_timestamp_seconds) and on (job, task) quorate_task_needs_attention == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: task {{ $labels.task }} has been behind for {{ $value | humanizeDuration }}; `quorate task show {{ $labels.task }}` says why"
+          runbook: docs/operations.md#quoratetaskbehind
       - alert: QuorateTaskHeld
         expr: quorate_task_held == 1
         for: 1m

@@ -497,6 +497,25 @@ tests:
             exp_annotations:
               summary: "quorate-edge: task web is marked; `quorate task show web` says why, `quorate state dismiss web` removes the mark"
               runbook: docs/operations.md#quoratetaskmarked
+  # a guard stops one task, and a person has disabled another
+  - interval: 30s
+    input_series:
+      - series: 'quorate_task_behind_since_timestamp_seconds{job="quorate-edge", instance="a1", task="web", reason="guard"}'
+        values: '0x10'
+      - series: 'quorate_task_needs_attention{job="quorate-edge", instance="a1", task="web"}'
+        values: '1x10'
+      - series: 'quorate_task_behind_since_timestamp_seconds{job="quorate-edge", instance="a1", task="db", reason="disabled"}'
+        values: '0x10'
+      - series: 'quorate_task_needs_attention{job="quorate-edge", instance="a1", task="db"}'
+        values: '0x10'
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: QuorateTaskBehind
+        exp_alerts:
+          - exp_labels: {severity: warning, job: quorate-edge, task: web}
+            exp_annotations:
+              summary: "quorate-edge: task web has been behind for 3m 0s; `quorate task show web` says why"
+              runbook: docs/operations.md#quoratetaskbehind
   # no member has the label
   - interval: 30s
     input_series:

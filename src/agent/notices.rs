@@ -29,8 +29,8 @@ use crate::peer::replica::Replica;
 use crate::report::metrics::Metrics;
 use crate::report::notify::{self, Kind, Notice, Sender, Subject, Undelivered};
 use crate::report::tasks_snapshot::TasksSnapshot;
-use crate::task::Trigger;
-use crate::task::report::{CutShort, TaskReport};
+use crate::task::report::{RunResult, TaskReport};
+use crate::task::{ObstacleKind, Trigger};
 
 /// Register prefix of the delivered notices.
 const PREFIX: &str = "notified/";
@@ -206,7 +206,9 @@ impl Notifier {
             delivered.add(&notice.id);
             return true;
         }
-        if !self.deliver(lease, &notice).await {
+        let is_wanted = |kind| self.sender.settings().on.contains(&kind);
+        let said_by = said_by(entry).filter(|kind| is_wanted(*kind));
+        if is_wanted(notice.kind) && said_by.is_none() && !self.deliver(lease, &notice).await {
             return false;
         }
         delivered.add(&notice.id);
@@ -215,6 +217,12 @@ impl Notifier {
         }
         if let (Kind::Failure | Kind::Recovery, Subject::Task { task, .. }) = (notice.kind, &notice.subject) {
             delivered.set(&failing(task), notice.kind == Kind::Failure);
+        }
+        if let (Kind::Behind | Kind::InSync, Subject::Task { task, .. }) = (notice.kind, &notice.subject)
+// A recovery follows a failure.
+&& !(said_by == Some(Kind::Failure) && is_wanted(Kind::Recovery))
+        {
+            delivered.set(&behind(task), notice.kind == Kind::Behind);
         }
         self.keep(lease, delivered).await;
         debug!("finished with the notice {}", notice.id);
@@ -230,6 +238,7 @@ impl Notifier {
             let standing = task.drift.clone().map(Happened::Drift).into_iter();
             let standing = standing.chain(task.holds.iter().cloned().map(Happened::Held));
             let standing = standing.chain(tasks.plans.get(&task.name).cloned().map(Happened::Plan));
+            let standing = standing.chain([task.behind.clone().map_or(Happened::InSync, Happened::Behind)]);
             events.extend(standing.map(|what| TaskEvent { task: task.name.clone(), what }));
         }
         events.into_iter().map(|event| Entry { number: 0, at, happened: ClusterEvent::Task(Box::new(event)) }).collect()
@@ -288,7 +297,7 @@ impl Notifier {
     /// is not among the results that a new leader repeats.
     fn lost_recovery(&self, entry: &Entry, delivered: &Delivered) -> Option<About> {
         let ClusterEvent::Task(event) = &entry.happened else { return None };
-        let (task, run) = (&event.task, event.result().filter(|run| run.success && run.cut_short.is_none())?);
+        let (task, run) = (&event.task, event.result().filter(|run| run.result == RunResult::Success)?);
         let is_newest = |it: &Arc<TaskReport>| it.name == *task && it.events.first().is_some_and(|it| it.id == run.id);
         if !delivered.has(&failing(task)) || !self.tasks.borrow().tasks.iter().any(is_newest) {
             return None;
@@ -301,7 +310,8 @@ impl Notifier {
         let cluster = self.cluster.borrow().clone();
         let (kind, id, subject, text, detail) =
             about(entry, epoch, delivered).or_else(|| self.lost_recovery(entry, delivered))?;
-        self.sender.settings().on.contains(&kind).then(|| Notice {
+        let on = &self.sender.settings().on;
+        (on.contains(&kind) || kind == Kind::Behind && on.contains(&Kind::InSync)).then(|| Notice {
             id,
             kind,
             cluster: self.cluster_name.clone(),
@@ -329,6 +339,23 @@ fn failing(task: &str) -> String {
     format!("failing-{task}")
 }
 
+/// The id that is in the list from the notice that a task is behind until the one that it is in sync.
+fn behind(task: &str) -> String {
+    format!("behind-{task}")
+}
+
+/// The kind of notice that has just asked for a person, if this entry would only repeat it.
+fn said_by(entry: &Entry) -> Option<Kind> {
+    let ClusterEvent::Task(event) = &entry.happened else { return None };
+    let Happened::Behind(behind) = &event.what else { return None };
+    match behind.reason.kind {
+        ObstacleKind::Held => Some(Kind::Hold),
+        ObstacleKind::Approval => Some(Kind::Approval),
+        ObstacleKind::Failed if behind.needs_person() => Some(Kind::Failure),
+        _ => None,
+    }
+}
+
 /// Whether this is the end of a run of another epoch.
 fn is_of_former_epoch(entry: &Entry, epoch: u64) -> bool {
     matches!(&entry.happened, ClusterEvent::Task(event) if event.result().is_some_and(|run| run.epoch != epoch))
@@ -340,6 +367,12 @@ type About = (Kind, String, Subject, String, String);
 /// The notice about an entry, if there is one.
 fn about(entry: &Entry, epoch: u64, delivered: &Delivered) -> Option<About> {
     match &entry.happened {
+        ClusterEvent::Task(event) if event.what == Happened::InSync => delivered.has(&behind(&event.task)).then(|| {
+            let task = event.task.to_string();
+            let (id, text) =
+                (format!("in-sync-{task}-{}", entry.at.timestamp_micros()), format!("task {task} is in sync again"));
+            (Kind::InSync, id, Subject::Task { task, run: None }, text, String::new())
+        }),
         ClusterEvent::Task(event) => about_task(event),
         ClusterEvent::Leads { leader, why } => {
             let text = format!("{leader} leads with epoch {epoch}: {why}");
@@ -370,7 +403,7 @@ fn about_task(TaskEvent { task, what }: &TaskEvent) -> Option<About> {
             let (id, subject) = (format!("run-{}", event.id), of_task(Some(event.id.to_string())));
             if event.is_failure() {
                 let error = event.error.clone().unwrap_or_default();
-                let how = if event.cut_short == Some(CutShort::TimedOut) { "timed out" } else { "failed" };
+                let how = if event.result == RunResult::TimedOut { "timed out" } else { "failed" };
                 return Some((Kind::Failure, id, subject, format!("task {task} {how}"), error));
             }
             recovers.then(|| (Kind::Recovery, id, subject, format!("task {task} is successful again"), String::new()))
@@ -397,7 +430,16 @@ fn about_task(TaskEvent { task, what }: &TaskEvent) -> Option<About> {
             let text = format!("task {task} is {how} ({}): {}", hold.reason.as_str(), hold.command);
             Some((Kind::Hold, id, subject, text, hold.line()))
         }
-        Happened::Started(_)
+        Happened::Behind(behind) => {
+            let warning = behind.warning.as_ref()?;
+            let id = format!("behind-{task}-{}-{}", warning.reason, warning.since.time().timestamp_micros());
+            let second = |time: DateTime<chrono::Local>| time.to_utc().to_rfc3339_opts(SecondsFormat::Secs, true);
+            let until = behind.reason.until().map(|end| format!(". It goes on at {}", second(end))).unwrap_or_default();
+            let text = format!("task {task} is behind since {}: {}{until}", second(behind.since), behind.reason);
+            Some((Kind::Behind, id, of_task(None), text, String::new()))
+        }
+        Happened::InSync
+        | Happened::Started(_)
         | Happened::Cancelled(_)
         | Happened::Released(_)
         | Happened::Plan(_)

@@ -99,7 +99,8 @@ answers! {
     Option<Plan>: Answer::Plan(plan) => Some(plan), Answer::Done => None;
     (RunId, ManualResult): Answer::Manual(run, result) => (run, result);
     CancelledReport: Answer::Cancelled(report) => report;
-    PlanView: Answer::Decided(plan) => plan;
+    Option<u64>: Answer::Ticket(ticket) => ticket, Answer::Done => None;
+    (PlanView, Option<u64>): Answer::Decided(plan, ticket) => (plan, ticket);
     Deployment: Answer::Deployment(report) => report;
     Option<String>: Answer::Held(why) => why;
     Option<Arc<Pause>>: Answer::Pause(pause) => pause;

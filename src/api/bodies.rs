@@ -26,6 +26,7 @@ mod resources;
 mod revisions;
 mod runs;
 mod snapshot;
+mod sync;
 mod tasks;
 
 pub use self::access::{
@@ -46,9 +47,11 @@ pub use self::plans::{DriftBody, DriftSeen, PlanBody, PlanDecided, PlanDecision,
 pub use self::resources::{ResourceChangeBody, RunChangesBody, StateOutput, StateResource, StateResources};
 pub use self::revisions::{RevisionBody, RevisionModule, Upgrade};
 pub use self::runs::{
-    ChangedInputsBody, EventBody, EventsBody, InputChanged, LogBody, LogPiece, RunBody, RunText, Runs,
+    CauseBody, ChangedInputsBody, EventBody, EventsBody, InputChanged, LogBody, LogPiece, RunBody, RunRequested,
+    RunText, Runs,
 };
 pub use self::snapshot::{SnapshotChecked, SnapshotHeader, SnapshotRestored};
+pub use self::sync::{ObstacleBody, SyncBody};
 pub use self::tasks::{
     AffectedRuns, Cancelled, CurrentRun, Deleted, PatchResponse, Queued, TaskObject, TaskResponse, TasksResponse,
     TrialPlan,
@@ -455,6 +458,12 @@ pub struct ClusterTaskBody {
     /// Why no member may run it, as text; absent: it does not wait for a member.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unplaced: Option<String>,
+    /// Whether it is in sync; absent: there is no leader, or an older one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sync: Option<SyncBody>,
+    /// All that is in its way, also while it is in sync.
+    #[serde(default)]
+    pub obstacles: Vec<ObstacleBody>,
 }
 
 /// The last change of a task at run time.

@@ -127,7 +127,7 @@ routes! {
     POST "/v1/tasks/{name}/run", RUN_TASK => leader async tasks::run, OPERATE_TASK, [slashes, audit("task.run")] =>
         describe("runTask", "Run a task now; an addition to CTS")
             .flag("force", "true: run although the cluster is paused.")
-            .answers::<RequestId>(202, "It runs, or runs next.")
+            .answers::<crate::api::bodies::RunRequested>(202, "It runs, or runs next.")
             .fails(&[404, 409, 500]);
     POST "/v1/tasks/{name}/cancel", CANCEL_TASK => leader async cancel::cancel, OPERATE_TASK,
         [slashes, audit("task.cancel")] =>
@@ -281,6 +281,7 @@ routes! {
                 "Current runs, and the last 100 runs of each task. Errors of runs are shown to callers with the role \
                  operate for their task.")
             .text("task", "Of this task only.")
+            .text("request", "With task: only the runs that serve the request with this handle.")
             .one_of("outcome", &["running", "success", "failure", "cancelled", "timed-out", "planned", "interrupted"],
                 "With this outcome only; can be repeated.")
             .text("trigger", "With this trigger only; can be repeated.")
@@ -309,12 +310,12 @@ routes! {
         describe("getEvents", "Events of the cluster, as server-sent events; an addition to CTS")
             .about(
                 "The events are run (started, cancelled, ended), member (alive, suspect, down, left, removed), \
-                 leadership (gained, lost), approval, drift and hold, each with an Event as JSON data. With Last-Event-ID \
+                 leadership (gained, lost), approval, drift, hold and sync, each with an Event as JSON data. With Last-Event-ID \
                  (or after) the stream continues after that event, on any agent; otherwise it has only new events. A \
                  new leader repeats the newest results, so compare the ids of runs. The event gap means that earlier \
                  events are missing. Callers get only events of tasks that they may see.")
             .text("task", "Only events of this task; can be repeated.")
-            .text("kind", "Only events of these kinds, separated by commas: run, member, leadership, approval, drift, hold.")
+            .text("kind", "Only events of these kinds, separated by commas: run, member, leadership, approval, drift, hold, sync.")
             .query("after", json!({"type": "string", "pattern": "^[0-9]+-[0-9]+$"}),
                 "Same as the header Last-Event-ID.")
             .one_of("format", &["json"], "Return the existing events, at most 500, instead of a stream.")

@@ -111,9 +111,10 @@ runs {
 }
 
 # Notices about events: to a webhook (signed with secret; format = "slack" for Slack and compatible programs) or to a
-# command, as JSON on standard input. Kinds: failure, recovery, approval, drift, leader, member. Can be repeated.
+# command, as JSON on standard input. Kinds: failure, recovery, approval, drift, hold, behind, in-sync, leader, member.
+# Can be repeated.
 # notify "ops" {
-#   on      = ["failure", "recovery", "approval", "drift", "hold"]
+#   on      = ["failure", "recovery", "approval", "drift", "hold", "behind", "in-sync"]
 #   webhook = "https://hooks.example.com/quorate"
 #   secret  = "what the receiver knows, too"
 # }
@@ -147,6 +148,9 @@ buffer_period {
 
 # The time zone of schedules that name none. Without it, each leader uses its local time.
 # timezone = "Europe/Berlin"
+
+# A notice comes when a task has been behind for this long. A task can have its own value.
+# warn_behind = "10m"
 
 # ---- Terraform
 

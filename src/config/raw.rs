@@ -46,6 +46,7 @@ raw! {
         driver: Labelled = "driver",
         buffer_period: RawBuffer = "buffer_period",
         timezone: String = "timezone",
+        warn_behind: std::time::Duration = "warn_behind",
         high_availability: cluster::RawHighAvailability = "high_availability",
         task: Many<task::RawTask> = "task",
         terraform_provider: Many<Value> = "terraform_provider",

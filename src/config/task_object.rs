@@ -25,7 +25,7 @@ pub use show::to_object;
 pub(super) use show::whole;
 
 /// The fields of a task object: every key of a task, except those that confine its runs or name paths of an agent.
-const FIELDS: [&str; 22] = [
+const FIELDS: [&str; 24] = [
     "name",
     "description",
     "enabled",
@@ -46,6 +46,8 @@ const FIELDS: [&str; 22] = [
     "drift",
     "min_instances",
     "max_change_percent",
+    "warn_behind",
+    "skip_unchanged",
     "terraform_version",
     "terraform_cloud_workspace",
 ];

@@ -256,7 +256,8 @@ impl Coordinator {
     }
 
     /// The queries that fail at the moment, and why, for people.
-    pub fn handle_faults(&mut self, faults: BTreeMap<Query, task::Fault>) {
+    pub fn handle_faults(&mut self, faults: BTreeMap<Query, task::Fault>, time: Time) {
+        self.state.time = time;
         self.state.tasks.handle_faults(faults);
     }
 
@@ -499,6 +500,15 @@ impl Coordinator {
             match output {
                 task::Output::Start(mut start) => {
                     self.recovery.settle(&start.task, state);
+                    if !plans::handle_start(&mut start, state) {
+                        state.tasks.handle_run_finished(
+                            start.run,
+                            task::Outcome::Unchanged,
+                            state.time.now,
+                            state.time.wall,
+                        );
+                        continue;
+                    }
                     start.tick = state.tasks.tick_of(start.run);
                     start.workspace = workspaces::for_run(&start.spec, state);
                     state.recorder.write(state.last_seen.note(&start));
@@ -507,6 +517,9 @@ impl Coordinator {
                 }
                 task::Output::Changed => state.is_outdated = true,
                 task::Output::Served { ticket, task, error } => self.changes.handle_served(ticket, &task, error, state),
+                task::Output::SyncChanged(task) => state.record_sync(&task),
+                task::Output::Behind(task, behind) => state.events.note(&task, Happened::Behind(behind)),
+                task::Output::InSync(task) => state.events.note(&task, Happened::InSync),
                 task::Output::Recorded(task) => state.record_history(&task),
                 task::Output::Tried { run, outcome } if self.sequence.has(run) => {
                     self.sequence.handle_tried(outcome, &self.changes.take_plan(run), state);
@@ -595,7 +608,7 @@ impl Coordinator {
     /// The approved plan that a current run must apply. `Err`: this leader does not know the run at that process.
     pub fn approved_plan(&self, from: &ExecutorProcess, run: RunId) -> Result<Option<ApprovedPlan>, Reply> {
         let task = self.runs.task_at(from, run).ok_or(Reply::NotLeading)?;
-        Ok(plans::approved(task, self.runs.get(run).and_then(|attempt| attempt.review.as_ref()), &self.state))
+        Ok(plans::approved(task, self.runs.get(run).and_then(|attempt| attempt.basis.as_ref()), &self.state))
     }
 }
 

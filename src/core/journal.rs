@@ -131,6 +131,9 @@ pub struct RunInputs {
     /// [`Inputs::hash`](crate::task::Inputs::hash)
     #[serde(with = "extensible::bytes")]
     pub hash: [u8; 32],
+    /// The hashed names of its instances, for the guards of a leader that adopts the run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub instances: Option<BTreeSet<u64>>,
     /// The fields of a later release.
     #[serde(flatten)]
     pub unknown: UnknownFields,
@@ -139,7 +142,7 @@ pub struct RunInputs {
 impl RunInputs {
     /// The record of one attempt.
     pub fn new(run: RunId, attempt: u32, hash: [u8; 32]) -> Self {
-        Self { run, attempt, hash, unknown: UnknownFields::default() }
+        Self { run, attempt, hash, instances: None, unknown: UnknownFields::default() }
     }
 }
 
@@ -183,6 +186,12 @@ pub fn outcome(outcome: Outcome, journalled: Result<(), impl Display>) -> Outcom
 /// W: how long a run with this grace may outlive its authority (docs/protocol.md, "Runs and fencing").
 pub fn wait(grace: Duration) -> Duration {
     grace.mul_f64((1.0 + RATE_BOUND) / (1.0 - RATE_BOUND)) + KILL_LATENCY
+}
+
+/// Whether a run was probably killed, if its guardian reports its end so long after it was told to stop. The leader hears of
+/// that stop a little late.
+pub fn has_used_up(grace: Duration, took: Duration) -> bool {
+    took + (grace / 4).min(KILL_LATENCY) >= grace
 }
 
 /// The runs that may still be alive at the start of the leadership `epoch`.

@@ -65,6 +65,8 @@ pub const OLDER_EVENTS: Record<Vec<RunEvent>> = Record::compressed_json("events/
 pub const APPLIED: Record<Vec<u64>> = Record::binary("applied/", 1).owned_by(Owner::Task);
 /// Names and hashes of the inputs of the newest run.
 pub const INPUT_HASHES: Record<StoredInputHashes> = Record::binary("fed/", 5).owned_by(Owner::Task);
+/// Since when a task is behind.
+pub const SYNC: Record<crate::task::sync::SyncRecord> = Record::json("sync/", 7).owned_by(Owner::Task);
 /// The newest runs of Terraform's own commands. Older agents ignore it.
 pub const TERRAFORM_RUNS: Record<TerraformRuns> = Record::upgraded("terraform-runs/", 6, |it| {
     json::decode(it).or_else(|| legacy::history::decode_terraform_runs(it))
@@ -171,6 +173,7 @@ const CURRENT: &[Register] = &[
     OLDER_EVENTS.register,
     APPLIED.register,
     INPUT_HASHES.register,
+    SYNC.register,
     RENAME.register,
     TERRAFORM_RUNS.register,
     RUN_REQUEST.register,

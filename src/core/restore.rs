@@ -113,7 +113,7 @@ impl Selection {
         // The lost cluster may have carried out a request or an approval after the snapshot.
         let is_order = records::RUN_REQUEST.register.has(key)
             || records::APPROVAL.register.has(key) && records::APPROVAL.decode(&value).is_some_and(|it| it.approved);
-        let is_new = is_among(&[records::PAUSE.register, records::RESTORE_POINT.register], key)
+        let is_new = is_among(&[records::PAUSE.register, records::RESTORE_POINT.register, records::SYNC.register], key)
             || key == crate::cluster::leadership::registers::VERSION_KEY;
         if !is_saved(key) || is_among(OF_MEMBERS, key) || is_own_token || is_order || is_new {
             return None;

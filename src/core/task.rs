@@ -45,6 +45,7 @@ mod run_options;
 mod seen;
 mod slot;
 pub mod spec;
+pub mod sync;
 mod tasks;
 #[cfg(test)]
 mod tests;
@@ -57,7 +58,7 @@ pub use data::{Attribute, Data, Instance};
 pub use document::Document;
 pub use fingerprint::{Fingerprint, MODULE_HASH};
 pub use history::{CancelledRun, SavedHistory};
-pub use input_changes::{ChangedKind, InputChange, InputChanges, InputHashes};
+pub use input_changes::{Cause, Change, ChangedKind, InputChange, InputChanges, InputHashes};
 pub use log_bounds::LogBounds;
 pub use members::MemberInput;
 pub use obstacle::{Ends, Obstacle, ObstacleKind};

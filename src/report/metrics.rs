@@ -227,6 +227,11 @@ impl Metrics {
         self.runs.seconds.get_or_create(&ByTask { task: task.to_owned() }).observe(took.as_secs_f64());
     }
 
+    /// Reports the time from a change to the success that has applied it.
+    pub fn change_applied(&self, took: Duration) {
+        self.runs.time_to_sync.observe(took.as_secs_f64());
+    }
+
     /// Reports how long a durable write took.
     pub fn store_commit(&self, took: Duration) {
         self.store.commit_seconds.observe(took.as_secs_f64());

@@ -28,6 +28,10 @@ pub enum Kind {
     Drift,
     /// A task is held or marked.
     Hold,
+    /// A task is behind, and needs a person or has waited for `warn_behind`.
+    Behind,
+    /// Such a task is in sync again.
+    InSync,
     /// Another agent leads.
     Leader,
     /// A member is down, or back.
@@ -36,8 +40,17 @@ pub enum Kind {
 
 impl Kind {
     /// The words of the configuration.
-    pub const ALL: [Self; 7] =
-        [Self::Failure, Self::Recovery, Self::Approval, Self::Drift, Self::Hold, Self::Leader, Self::Member];
+    pub const ALL: [Self; 9] = [
+        Self::Failure,
+        Self::Recovery,
+        Self::Approval,
+        Self::Drift,
+        Self::Hold,
+        Self::Leader,
+        Self::Member,
+        Self::Behind,
+        Self::InSync,
+    ];
 
     /// The word of the configuration and of the notice.
     pub fn as_str(self) -> &'static str {
@@ -47,6 +60,8 @@ impl Kind {
             Self::Approval => "approval",
             Self::Drift => "drift",
             Self::Hold => "hold",
+            Self::Behind => "behind",
+            Self::InSync => "in-sync",
             Self::Leader => "leader",
             Self::Member => "member",
         }

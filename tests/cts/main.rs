@@ -32,4 +32,5 @@ mod schedule;
 mod secured;
 mod services;
 mod state;
+mod sync;
 mod vault;

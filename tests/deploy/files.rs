@@ -72,6 +72,13 @@ fn every_alert_has_a_case_and_a_place_in_the_runbook() {
 }
 
 #[test]
+fn every_obstacle_has_a_section_in_the_manual() {
+    let page = text_of("docs/troubleshooting.md");
+    let sections: BTreeSet<&str> = page.lines().filter_map(|line| line.strip_prefix("### ")).collect();
+    assert_eq!(sections, quorate_core::task::ObstacleKind::ALL.iter().map(|kind| kind.name()).collect());
+}
+
+#[test]
 fn the_dashboard_is_one_that_grafana_can_read() {
     let dashboard: Value = serde_json::from_str(&text_of("deploy/grafana/dashboard.json")).unwrap();
     let panels = dashboard["panels"].as_array().unwrap();

@@ -11,8 +11,7 @@ use quorate::cluster::member::MemberState;
 use quorate::cluster::settings::LeadershipMode;
 use quorate::cluster::version::{ClusterVersion, NEWEST};
 use quorate::cluster::view::MemberView;
-use quorate::records::UnknownFields;
-use quorate::task::report::{ActiveRun, Activity, RunEvent, Status, TaskReport};
+use quorate::task::report::{ActiveRun, Activity, RunEvent, RunResult, Status, TaskReport};
 use quorate::task::{RunId, Trigger};
 use quorate_proto::identity::AgentRole;
 use quorate_proto::{ClusterId, Epoch, Instance};
@@ -90,25 +89,20 @@ pub(super) fn leaderships() -> Vec<PastLeader> {
 pub(super) fn tasks() -> Arc<[Arc<TaskReport>]> {
     let moment: DateTime<Local> = at("2026-11-23T04:00:00Z").into();
     let event = |success: bool, error: Option<&str>| RunEvent {
-        id: RunId::from_u128(7),
-        success,
-        start_time: moment,
         end_time: moment + chrono::Duration::milliseconds(1500),
         error: error.map(str::to_owned),
-        epoch: 7,
-        trigger: "schedule".to_owned(),
-        cut_short: None,
-        agent: None,
-        exit_code: None,
-        revision: None,
-        unknown: UnknownFields::default(),
-        asked_by: None,
-        resources: None,
-        changed: None,
+        ..RunEvent::new(
+            RunId::from_u128(7),
+            if success { RunResult::Success } else { RunResult::Failure },
+            "schedule",
+            7,
+            moment,
+        )
     };
     let task = |name: &str, enabled, status, events, activity| {
         Arc::new(TaskReport {
             obstacles: Vec::new(),
+            behind: None,
             name: name.into(),
             enabled,
             status,
@@ -122,6 +116,7 @@ pub(super) fn tasks() -> Arc<[Arc<TaskReport>]> {
             deleted: false,
             holds: Vec::new(),
             run: (name == "web").then(|| ActiveRun {
+                tickets: Vec::new(),
                 id: RunId::from_u128(9),
                 start_time: moment,
                 trigger: Trigger::Services,

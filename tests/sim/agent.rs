@@ -8,7 +8,7 @@
 //! `editions` and `renames` each add a task with its operator and its promises. In `unsaved`, applies leave their states in files.
 //! Two agents have a `witness` in Consul, `replacements` changes the voters, and `restores` takes the data back to a snapshot.
 //! `files` gives each run its revision, `revisions` changes and checks those, and `stories` rolls files out step by step.
-//! `events` checks what the leaders tell. The environment is that of `cluster`.
+//! `events` and `sync` check what the leaders tell. The environment is that of `cluster`.
 //!
 //! # Not here
 //!
@@ -38,6 +38,7 @@ mod scenario;
 mod state_handler;
 mod stories;
 mod successes;
+mod sync;
 mod terraform;
 mod unsaved;
 mod witness;
@@ -154,6 +155,8 @@ fn removing_any_rule_of_the_agent_breaks_a_promise() {
         (Rule::PinsFollowState, &Scenario::RENAMES, &["pins"]),
         (Rule::DecideOnce, &Scenario::OPERATED, &["approval"]),
         (Rule::PlanKeepsBasis, &Scenario::EDITS, &["outdated plan"]),
+        (Rule::PlanNamesInputs, &Scenario::OPERATED, &["outdated plan"]),
+        (Rule::CompareInputs, &Scenario::CALM, &["in sync"]),
         (Rule::DisableBeforeDestroy, &Scenario::OPERATED, &["destroy"]),
         (Rule::RenameWaits, &Scenario::RENAMES, &["state"]),
         (Rule::OtherTasksRun, &Scenario::RENAMES, &["rename"]),

@@ -395,7 +395,7 @@ impl EventLoop {
             }
             Update::Health => {
                 if let Some(faults) = self.sources.changed_faults() {
-                    self.coordinator.handle_faults(faults);
+                    self.coordinator.handle_faults(faults, time());
                     self.publish();
                 }
             }
@@ -460,6 +460,9 @@ impl EventLoop {
                 self.published.events.begin(*recap, &self.published.cluster.borrow(), clock::utc());
             }
             Output::Event(event) => {
+                if let Some(took) = event.result().and_then(crate::task::report::RunEvent::time_to_sync) {
+                    self.execution.runner.metrics.change_applied(took);
+                }
                 if let Some(result) = event.result().filter(|result| !self.coordinator.is_open(result.id)) {
                     self.execution.runner.logs.complete(result.id, Epoch(result.epoch));
                 }

@@ -84,5 +84,5 @@ fn waiting(report: TaskReport, active_runs: &BTreeMap<TaskName, String>) -> Task
         None if report.enabled => Activity::Waiting { why: "for a leader".to_owned(), until: None },
         None => Activity::Idle,
     };
-    TaskReport { activity, ..report }
+    TaskReport { activity, obstacles: Vec::new(), ..report }
 }

@@ -69,20 +69,19 @@ pub(super) fn send_approved_plan(
     replica: &Replica,
     reply: oneshot::Sender<Reply>,
 ) {
-    let ApprovedPlan { task, plan: shown, is_outdated } = match approved {
+    let approved = match approved {
         Ok(Some(approved)) => approved,
         Ok(None) => return drop(reply.send(Reply::Plan(None))),
         Err(refusal) => return drop(reply.send(refusal)),
     };
     let replica = replica.clone();
     tokio::spawn(async move {
-        drop(reply.send(match plans::read(&replica, &task).await {
+        drop(reply.send(match plans::read(&replica, &approved.task).await {
             Ok(found) => {
-                let mut record = found.map(|(record, _)| record).filter(|record| record.run == shown.id);
-                if let Some(record) = record.as_mut().filter(|_| is_outdated) {
-                    record.fingerprint = Some(plans::OUTDATED);
-                }
-                let by = shown.decision.as_ref().map(|decision| decision.by.clone());
+                let record = found
+                    .filter(|(record, _)| record.run == approved.plan.id)
+                    .map(|(record, _)| approved.for_run(record));
+                let by = approved.plan.decision.as_ref().map(|decision| decision.by.clone());
                 Reply::Plan(record.and_then(|record| codec::encode(&record).ok()).zip(by))
             }
             Err(why) => Reply::Refused(why.to_string()),

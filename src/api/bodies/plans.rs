@@ -127,4 +127,7 @@ pub struct PlanDecided {
     pub request_id: String,
     /// The plan with the decision.
     pub plan: PlanBody,
+    /// The handle for `GET /v1/runs?task=NAME&request=HANDLE`; absent: there is no run, or not all agents are upgraded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub request: Option<String>,
 }

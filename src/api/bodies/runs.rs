@@ -83,6 +83,18 @@ pub struct RunBody {
     pub changes: Option<RunChangesBody>,
     /// Its log; null: none is kept.
     pub log: Option<LogBody>,
+    /// The handles of the last twenty requests that it serves.
+    #[serde(default)]
+    pub requests: Vec<String>,
+    /// It had nothing to do, and started no process.
+    #[serde(default)]
+    pub skipped: bool,
+    /// Up to twelve instances, keys, members or service names that have changed since the run before.
+    #[serde(default)]
+    pub causes: Vec<CauseBody>,
+    /// How many more there were.
+    #[serde(default)]
+    pub more_causes: u32,
 }
 
 impl RunBody {
@@ -106,8 +118,38 @@ impl RunBody {
             changed: None,
             changes: None,
             log: None,
+            requests: Vec::new(),
+            skipped: false,
+            causes: Vec::new(),
+            more_causes: 0,
         }
     }
+}
+
+/// `POST /v1/tasks/{name}/run`
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct RunRequested {
+    /// Id of the request.
+    pub request_id: String,
+    /// The handle for `GET /v1/runs?task=NAME&request=HANDLE`; absent: there is no run, or not all agents are upgraded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub request: Option<String>,
+}
+
+/// One thing that has changed before a run.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct CauseBody {
+    /// `added`, `removed` or `changed`.
+    pub change: String,
+    /// `service`, `catalog-service`, `key` or `member`.
+    pub kind: String,
+    /// Its name; of an instance, its id.
+    pub name: String,
+    /// The address and port of an instance, for callers with the role operate.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub address: Option<String>,
 }
 
 /// The changed inputs of a run: names and counts, never values.
@@ -180,12 +222,12 @@ pub struct LogPiece {
 pub struct EventBody {
     /// Epoch and number; null: the event comes from the agent that was asked, not from the leader.
     pub id: Option<String>,
-    /// `run`, `member`, `leadership`, `approval`, `drift` or `hold`.
-    #[cfg_attr(test, schemars(extend("enum" = ["run", "member", "leadership", "approval", "drift", "hold"])))]
+    /// `run`, `member`, `leadership`, `approval`, `drift`, `hold` or `sync`.
+    #[cfg_attr(test, schemars(extend("enum" = ["run", "member", "leadership", "approval", "drift", "hold", "sync"])))]
     pub kind: String,
     /// For a run: `started`, `cancelled` or `ended`. For a member: its state, or `removed`. For leadership: `gained` or
     /// `lost`. For a plan: `waits`, `approved`, `rejected` or `gone`. For drift: `found` or `gone`. For a
-    /// hold: `held`, `marked` or `released`.
+    /// hold: `held`, `marked` or `released`. For sync: `behind` or `in-sync`.
     pub what: String,
     /// RFC 3339 in UTC.
     #[cfg_attr(test, schemars(extend("format" = "date-time")))]

@@ -6,16 +6,17 @@ use super::time::{nanos, rfc3339};
 use super::{approve, upgrade};
 use crate::agent::handle::TasksSnapshot;
 use crate::api::bodies::{
-    ActiveRunBody, Activity as ActivityBody, ClusterTaskBody, DriftBody, DriftSeen, HoldBody, Progress as ProgressBody,
-    ScheduleBody, TaskChange,
+    ActiveRunBody, Activity as ActivityBody, ClusterTaskBody, DriftBody, DriftSeen, HoldBody, ObstacleBody,
+    Progress as ProgressBody, ScheduleBody, SyncBody, TaskChange,
 };
 use crate::clock;
 use crate::hold::Hold;
 use crate::roster::Changed;
 use crate::task::cron::Upcoming;
 use crate::task::drift::DriftState;
-use crate::task::duration;
 use crate::task::report::{Activity, RunEvent, TaskReport};
+use crate::task::sync::Behind;
+use crate::task::{Ends, Obstacle, duration};
 
 fn drift_body(drift: &DriftState) -> DriftBody {
     let found = drift.found.as_ref();
@@ -88,13 +89,41 @@ pub(super) fn now_body(task: &TaskReport, tasks: &TasksSnapshot) -> ClusterTaskB
         plan: plan.map(|plan| approve::shown(plan)),
         agent: task.agent.as_ref().map(ToString::to_string),
         unplaced: task.unplaced.clone(),
+        sync: tasks.leading.then(|| sync_body(task.behind.as_ref())),
+        obstacles: task.obstacles.iter().map(obstacle_body).collect(),
+    }
+}
+
+fn sync_body(behind: Option<&Behind>) -> SyncBody {
+    SyncBody {
+        state: if behind.is_some() { "behind" } else { "in-sync" }.to_owned(),
+        since: behind.map(|it| nanos(it.since)),
+        reason: behind.map(|it| obstacle_body(&it.reason)),
+        needs_person: behind.is_some_and(Behind::needs_person),
+        overdue: behind.is_some_and(|it| it.is_overdue),
+    }
+}
+
+fn obstacle_body(obstacle: &Obstacle) -> ObstacleBody {
+    let ends = match obstacle.ends {
+        Ends::At(_) => "at",
+        Ends::ByItself => "by-itself",
+        Ends::ByPerson { .. } => "by-person",
+    };
+    ObstacleBody {
+        name: obstacle.kind.name().to_owned(),
+        text: obstacle.text.clone(),
+        ends: ends.to_owned(),
+        until: obstacle.until().map(nanos),
+        command: obstacle.command().map(str::to_owned),
+        chosen: obstacle.is_chosen(),
     }
 }
 
 fn run_body(event: &RunEvent) -> ActiveRunBody {
     ActiveRunBody {
         id: event.id.to_string(),
-        success: event.success,
+        success: event.is_success(),
         outcome: event.outcome().to_owned(),
         start_time: nanos(event.start_time),
         end_time: nanos(event.end_time),

@@ -64,9 +64,12 @@ pub(crate) async fn reject(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
 
 async fn decide(handle: &Handle, call: &Call<'_>, approved: bool) -> ApiResult {
     let request = Request::Decide { by: call.by(), task: call.task()?, plan: plan_in(call.query)?, approved };
-    let plan = handle.ask(call.forced(request)).await?;
+    let (plan, ticket): (PlanView, Option<u64>) = handle.ask(call.forced(request)).await?;
     let status = if approved { StatusCode::ACCEPTED } else { StatusCode::OK };
-    Ok(json(status, &PlanDecided { request_id: call.id(), plan: shown(&plan) }))
+    Ok(json(
+        status,
+        &PlanDecided { request_id: call.id(), plan: shown(&plan), request: ticket.map(|it| it.to_string()) },
+    ))
 }
 
 /// The id of the plan, which is required, so that nobody approves a plan without having read it.

@@ -18,7 +18,7 @@ use crate::coordinator::{Happened, TaskEvent};
 /// Maximum number of events in one answer.
 const BATCH: usize = 500;
 /// All kinds of events.
-const KINDS: [&str; 6] = ["run", "member", "leadership", "approval", "drift", "hold"];
+const KINDS: [&str; 7] = ["run", "member", "leadership", "approval", "drift", "hold", "sync"];
 
 /// The events that a client wants.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -122,8 +122,8 @@ fn of_task(known: &AtLeader<'_>, TaskEvent { task, what }: &TaskEvent, head: Eve
     };
     let of_run = |run: RunBody, body: EventBody| EventBody { run: Some(run), ..body };
     match what {
-        Happened::Started(run) => of_run(runs::active(task, run, known.cluster), body("run", "started")),
-        Happened::Cancelled(run) => of_run(runs::active(task, run, known.cluster), body("run", "cancelled")),
+        Happened::Started(run) => of_run(runs::active(task, run, known), body("run", "started")),
+        Happened::Cancelled(run) => of_run(runs::active(task, run, known), body("run", "cancelled")),
         Happened::Ended { event, .. } => of_run(runs::of_event(task, event, known.roles), body("run", "ended")),
         Happened::Drift(state) => EventBody {
             why: state.found.as_ref().map(|found| found.text.clone()),
@@ -137,6 +137,8 @@ fn of_task(known: &AtLeader<'_>, TaskEvent { task, what }: &TaskEvent, head: Eve
             let what = plan.decision.as_ref().map_or("waits", |it| if it.approved { "approved" } else { "rejected" });
             EventBody { plan: Some(approve::shown(plan)), ..body("approval", what) }
         }
+        Happened::Behind(behind) => EventBody { why: Some(behind.reason.to_string()), ..body("sync", "behind") },
+        Happened::InSync => body("sync", "in-sync"),
         Happened::PlanGone(plan) => EventBody { plan: Some(approve::shown(plan)), ..body("approval", "gone") },
     }
 }

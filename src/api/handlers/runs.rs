@@ -13,13 +13,12 @@ use super::error::{ApiError, ApiResult, json};
 use super::query::{form_pairs, number};
 use super::time::{nanos, rfc3339};
 use crate::access::{Role, ScopedRoles};
-use crate::agent::handle::ClusterSnapshot;
-use crate::api::bodies::{ChangedInputsBody, InputChanged, LogBody, LogPiece, RunBody, RunText, Runs};
+use crate::api::bodies::{CauseBody, ChangedInputsBody, InputChanged, LogBody, LogPiece, RunBody, RunText, Runs};
 use crate::peer::at_rest::Unreadable;
 use crate::run::logs::{LogReader, LogState, NoLog};
 use crate::task::report::{ActiveRun, RunEvent};
 use crate::task::resource_changes::{ResourceChanges, Summary};
-use crate::task::{InputChange, InputChanges, RunId, TaskName};
+use crate::task::{Cause, Change, InputChange, InputChanges, RunId, TaskName};
 
 /// Maximum and default number of runs in an answer.
 const LIMIT_MAX: usize = 1000;
@@ -68,11 +67,15 @@ pub(crate) async fn list(known: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
             _ => {}
         }
     }
+    let request = call.value("request").map(|text| text.parse::<u64>().ok().filter(|_| wanted.is_some()));
+    let wrong =
+        || ApiError::invalid("request needs the parameter task, and the handle from the answer to a request for a run");
+    let request = request.map(|handle| handle.ok_or_else(wrong)).transpose()?;
     let sees = |task: &str| known.tasks.tasks.iter().any(|report| report.name == task);
     let mut runs: Vec<RunBody> = Vec::new();
     for report in known.tasks.tasks.iter().filter(|report| wanted.as_ref().is_none_or(|task| report.name == *task)) {
         let run = report.run.as_ref().filter(|run| filter.keeps("running", run.trigger.as_str(), None));
-        runs.extend(run.map(|run| active(&report.name, run, known.cluster)));
+        runs.extend(run.map(|run| active(&report.name, run, known)));
     }
     let reader = known.handle.logs.as_deref();
     let ended: BTreeMap<TaskName, VecDeque<RunEvent>> = match reader {
@@ -89,9 +92,14 @@ pub(crate) async fn list(known: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
     ended.retain(|(_, event)| !active.contains(&event.id));
     ended.retain(|(_, event)| filter.keeps(event.outcome(), &event.trigger, event.resources.as_deref()));
     ended.sort_by_key(|(task, event)| (Reverse(event.start_time), *task));
-    runs.truncate(limit);
-    ended.truncate(limit - runs.len());
+    if request.is_none() {
+        ended.truncate(limit);
+    }
     runs.extend(ended.into_iter().map(|(task, event)| of_event(task, event, known.roles)));
+    if let Some(handle) = request {
+        keep_serving(handle, &mut runs);
+    }
+    runs.truncate(limit);
     if let Some(reader) = reader {
         add_logs(reader, &mut runs).await?;
     }
@@ -139,7 +147,7 @@ async fn find(known: &AtLeader<'_>, id: RunId) -> Result<Option<RunBody>, Unread
     };
     let log = found.as_ref().and_then(|run| run.log.as_ref()).map(log_body);
     if let Some((task, run)) = now {
-        return Ok(Some(RunBody { log, ..active(task, run, known.cluster) }));
+        return Ok(Some(RunBody { log, ..active(task, run, known) }));
     }
     let is_shown = |task: &str| known.tasks.tasks.iter().any(|report| report.name == task);
     let Some(found) = found.filter(|run| is_shown(&run.task)) else { return Ok(None) };
@@ -210,7 +218,8 @@ fn log_body(log: &LogState) -> LogBody {
     LogBody { bytes: log.bytes, left_out: log.left_out, open: log.open }
 }
 
-pub(crate) fn active(task: &str, run: &ActiveRun, cluster: &ClusterSnapshot) -> RunBody {
+pub(crate) fn active(task: &str, run: &ActiveRun, known: &AtLeader<'_>) -> RunBody {
+    let cluster = known.cluster;
     RunBody {
         state: "running".to_owned(),
         start_time: Some(nanos(run.start_time)),
@@ -219,9 +228,44 @@ pub(crate) fn active(task: &str, run: &ActiveRun, cluster: &ClusterSnapshot) -> 
         error: run.cancelled_by.clone(),
         // Without delegation, the leader executes the runs.
         agent: run.agent.as_ref().or(cluster.leading.then_some(&cluster.view.observer)).map(ToString::to_string),
-        changed: run.changed.as_deref().map(changed),
-        ..RunBody::of(&run.id.to_string(), task)
+        ..with_reasons(run.id, task, &run.tickets, run.changed.as_deref(), known.roles)
     }
+}
+
+/// A run with the requests and changes that have caused it. Addresses are inputs, which need the role operate.
+fn with_reasons(
+    id: RunId,
+    task: &str,
+    tickets: &[u64],
+    changes: Option<&InputChanges>,
+    roles: &ScopedRoles,
+) -> RunBody {
+    let shown = |cause: &Cause| CauseBody {
+        change: match cause.change {
+            Change::Added => "added",
+            Change::Removed => "removed",
+            Change::Changed => "changed",
+        }
+        .to_owned(),
+        kind: cause.kind.as_str().to_owned(),
+        name: cause.name.clone(),
+        address: cause.address.clone().filter(|_| roles.allow_task(Role::Operate, task)),
+    };
+    RunBody {
+        requests: tickets.iter().map(u64::to_string).collect(),
+        causes: changes.iter().flat_map(|it| &it.causes).map(shown).collect(),
+        more_causes: changes.map_or(0, |it| it.more_causes),
+        changed: changes.map(changed),
+        ..RunBody::of(&id.to_string(), task)
+    }
+}
+
+/// Keeps the runs of one task that have served a request. A run serves all earlier requests too, and a new leader knows only the last.
+fn keep_serving(handle: u64, runs: &mut Vec<RunBody>) {
+    let serves = |run: &RunBody| run.requests.iter().any(|it| it.parse::<u64>().is_ok_and(|it| it >= handle));
+    runs.retain(serves);
+    let last = runs.iter().rposition(|run| run.outcome.as_deref() != Some("interrupted"));
+    runs.drain(..last.unwrap_or_default());
 }
 
 fn changed(all: &InputChanges) -> ChangedInputsBody {
@@ -256,7 +300,7 @@ pub(crate) fn of_event(task: &str, event: &RunEvent, roles: &ScopedRoles) -> Run
         agent: event.agent.as_ref().map(ToString::to_string),
         exit_code: event.exit_code,
         revision: event.revision.map(String::from),
-        changed: event.changed.as_deref().map(changed),
-        ..RunBody::of(&event.id.to_string(), task)
+        skipped: event.is_skipped,
+        ..with_reasons(event.id, task, &event.tickets, event.changed.as_deref(), roles)
     }
 }

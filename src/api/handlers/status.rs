@@ -163,7 +163,7 @@ fn status_body(task: &TaskReport, events: bool) -> TaskStatus {
 fn event_body(task: &TaskReport, event: &RunEvent) -> Event {
     Event {
         id: event.id.to_string(),
-        success: event.success,
+        success: event.is_success(),
         start_time: nanos(event.start_time),
         end_time: nanos(event.end_time),
         task_name: task.name.to_string(),

@@ -10,7 +10,7 @@ use super::schema;
 use super::{access, cancel, patch};
 use crate::access::{Need, Role, Scope};
 use crate::agent::handle::{ApiResponse, AskError, Plan, Request};
-use crate::api::bodies::{Deleted, RequestId, TaskObject, TaskResponse, TasksResponse, TrialPlan};
+use crate::api::bodies::{Deleted, RunRequested, TaskObject, TaskResponse, TasksResponse, TrialPlan};
 use crate::task::TaskSpec;
 
 /// `GET /v1/tasks`.
@@ -93,6 +93,6 @@ pub(crate) async fn delete(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
 
 /// `POST /v1/tasks/{name}/run`, an addition to CTS.
 pub(crate) async fn run(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
-    at.handle.ask::<()>(call.forced(Request::Run { by: call.by(), task: call.task()? })).await?;
-    Ok(json(StatusCode::ACCEPTED, &RequestId { request_id: call.id() }))
+    let ticket: Option<u64> = at.handle.ask(call.forced(Request::Run { by: call.by(), task: call.task()? })).await?;
+    Ok(json(StatusCode::ACCEPTED, &RunRequested { request_id: call.id(), request: ticket.map(|it| it.to_string()) }))
 }

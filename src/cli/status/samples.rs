@@ -78,6 +78,8 @@ pub(in crate::cli) fn sample_tasks() -> ClusterTasksBody {
         revision: None,
     };
     let task = |name: &str, status: &str, enabled, state: &str, events| ClusterTaskBody {
+        sync: None,
+        obstacles: Vec::new(),
         name: name.to_owned(),
         status: status.to_owned(),
         enabled,

@@ -50,6 +50,8 @@ raw! {
         run_on: RawRunOn = "run_on",
         min_instances: u32 = "min_instances",
         max_change_percent: u8 = "max_change_percent",
+        warn_behind: Duration = "warn_behind",
+        skip_unchanged: bool = "skip_unchanged",
         services: Vec<Spanned<String>> = "services",
         source: String = "source",
         source_input: Many<Labelled> = "source_input",

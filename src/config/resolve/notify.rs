@@ -78,7 +78,8 @@ fn one(entry: &Entry, world: &ConfigContext<'_>, problems: &mut Problems) -> Opt
 /// The kinds of notices. The default is everything that needs attention.
 fn kinds(entry: &Entry, raw: &RawNotify, problems: &mut Problems) -> BTreeSet<Kind> {
     let Some(on) = &raw.on else {
-        return [Kind::Failure, Kind::Recovery, Kind::Approval, Kind::Drift, Kind::Hold].into();
+        return [Kind::Failure, Kind::Recovery, Kind::Approval, Kind::Drift, Kind::Hold, Kind::Behind, Kind::InSync]
+            .into();
     };
     let words = Kind::ALL.map(Kind::as_str);
     let mut found = BTreeSet::new();

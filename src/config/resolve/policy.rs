@@ -106,3 +106,14 @@ pub(super) fn guards(task: &RawTask, queries: &[Query], problems: &mut Problems)
         max_change_percent: percent.map(|it| it.value),
     }
 }
+
+/// `warn_behind`, of a task or of all tasks in the files.
+pub(super) fn warn_behind(raw: Option<&Spanned<Duration>>, problems: &mut Problems) -> Option<Duration> {
+    let raw = raw?;
+    if raw.value.is_zero() {
+        let diagnostic = Diagnostic::error("`warn_behind` must be more than zero")
+            .at(&raw.span, "every change would cause a notice");
+        problems.add(diagnostic.help("to get no such notices, leave \"behind\" out of `on` in the `notify` block"));
+    }
+    Some(raw.value)
+}

@@ -101,7 +101,11 @@ pub(in crate::config) fn one(
         name: name.into(),
         condition,
         inputs,
-        run: RunOptions { retry_later, ..run_options::task(task, &work, problems) },
+        run: RunOptions {
+            retry_later,
+            warn_behind: policy::warn_behind(task.warn_behind.as_ref().or(raw.warn_behind.as_ref()), problems),
+            ..run_options::task(task, &work, problems)
+        },
         work,
     }
 }

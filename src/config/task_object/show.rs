@@ -80,6 +80,8 @@ fn run_keys(spec: &TaskSpec) -> Map<String, Value> {
         "timeout": (spec.timeout != Some(timeout)).then(|| duration::show(spec.timeout.unwrap_or_default())),
         "min_instances": spec.guards.min_instances,
         "max_change_percent": spec.guards.max_change_percent,
+        "warn_behind": spec.run.warn_behind.map(duration::show),
+        "skip_unchanged": spec.run.applies_unchanged.then_some(false),
         "drift": drift,
         "policy": Some(policy(spec)).filter(|policy| !policy.is_empty()),
     }))

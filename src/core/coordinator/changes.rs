@@ -97,7 +97,11 @@ impl Changes {
             Request::Create { by, spec, run } => self.create(id, *spec, run, by, &mut cx),
             Request::Delete { by, task } => cx.delete(&task, &by).map(|()| self.outdate(&task)).map(done),
             Request::SetEnabled { by, task, enabled, run } => self.set_enabled(id, &task, enabled, run, by, &mut cx),
-            Request::Run { by, task } => cx.task(&task).and_then(|_| self.request_run(&task, &by, &mut cx)).map(done),
+            Request::Run { by, task } => cx
+                .task(&task)
+                .and_then(|_| self.request_run(&task, &by, &mut cx))
+                .map(Answer::Ticket)
+                .map(Progress::Changed),
             Request::Manual { by, task, run } => {
                 self.manual.begin(id, task, run, by, &mut cx).map(|()| Progress::WaitsForRun)
             }
@@ -114,10 +118,8 @@ impl Changes {
                 cx.cancel(&task, by, force).map(Answer::Cancelled).map(Progress::Changed)
             }
             Request::Decide { by, task, plan, approved } => cx.decide(&task, plan, approved, &by).and_then(|decided| {
-                if approved {
-                    self.request_run(&task, &by, &mut cx)?;
-                }
-                Ok(Progress::Changed(Answer::Decided(decided)))
+                let ticket = if approved { self.request_run(&task, &by, &mut cx)? } else { None };
+                Ok(Progress::Changed(Answer::Decided(decided, ticket)))
             }),
             Request::Drain { by, member, drained } => cx.drain(&member, drained, &by).map(done),
             Request::PlanRevision { by, task, source } => self.plan_revision(id, &task, source, &by, &mut cx),
@@ -200,7 +202,7 @@ impl Changes {
             return Ok(Progress::Changed(Answer::Done));
         }
         let time = cx.state.time;
-        let ticket = cx.state.tasks.trigger_by(task, Some(by.kept()), time.now, time.wall)?;
+        let ticket = cx.state.tasks.trigger_confirmed(task, Some(by.kept()), time.now, time.wall)?;
         self.waiting.insert(ticket, (id, task.clone()));
         cx.waive(task, ticket);
         Ok(Progress::WaitsForRun)
@@ -262,8 +264,8 @@ impl Changes {
         if !runs {
             return Ok(Progress::Changed(Answer::Deployment(deployment)));
         }
-        self.request_run(task, by, cx)?;
-        let ticket = self.stored.get(task).and_then(BTreeSet::last).copied().unwrap_or_default();
+        let ticket = cx.state.tasks.trigger_confirmed(task, Some(by.kept()), time.now, time.wall)?;
+        self.store_request(task, ticket, by, cx);
         self.waiting.insert(ticket, (id, task.clone()));
         self.deployments.insert(ticket, deployment);
         Ok(Progress::WaitsForRun)
@@ -271,15 +273,19 @@ impl Changes {
 
     // Requested runs.
 
-    fn request_run(&mut self, task: &TaskName, by: &Caller, cx: &mut Context<'_>) -> Result<(), ChangeError> {
-        let state = &mut *cx.state;
-        let by = Some(by.kept());
-        let ticket = state.tasks.trigger_by(task, by.clone(), state.time.now, state.time.wall)?;
+    /// Returns the ticket, if events can name it.
+    fn request_run(&mut self, task: &TaskName, by: &Caller, cx: &mut Context<'_>) -> Result<Option<u64>, ChangeError> {
+        let ticket = cx.state.tasks.trigger_by(task, Some(by.kept()), cx.state.time.now, cx.state.time.wall)?;
+        self.store_request(task, ticket, by, cx);
+        Ok(cx.state.view.version.allows(Feature::ExtensibleRecords).then_some(ticket))
+    }
+
+    fn store_request(&mut self, task: &TaskName, ticket: u64, by: &Caller, cx: &mut Context<'_>) {
+        let (state, by) = (&mut *cx.state, Some(by.kept()));
         self.stored.entry(task.clone()).or_default().insert(ticket);
         state.recorder.write([RUN_REQUEST.put(task, &RunRequest { ticket, by })]);
         state.recorder.write(state.tasks.accepted(task).map(|loss| ACCEPTED.put(task, &(ticket, loss.clone()))));
         cx.waive(task, ticket);
-        Ok(())
     }
 
     /// The run with this ticket has ended, with all its attempts, or will not start.

@@ -199,7 +199,7 @@ impl Context<'_> {
         if approved {
             plans::check_guards(&spec, state)?;
         }
-        if approved && state.tasks.is_busy(task) {
+        if approved && (state.tasks.has_run(task) || state.tasks.is_busy(task) && !plans::is_current(&spec, state)) {
             return Err(ChangeError::Conflict(format!(
                 "task '{task}' has a current or waiting run, which may make a new plan: check again (quorate task plan {task})"
             )));

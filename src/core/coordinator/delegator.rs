@@ -197,6 +197,7 @@ impl Delegator {
             if has_ended || self.adopting.contains(&run) || is_former && recovery.is_none() {
                 undecided.push(query.run);
             } else {
+                runs.note_heard(run, state.time.now.mono);
                 attempts.push(from.attempt(run, query.attempt));
             }
         }
@@ -225,22 +226,23 @@ impl Delegator {
         self.delegations.adopt(assignment(&task, run, query.attempt, from.clone(), grace), lasts, now.mono);
         let trigger = Trigger::parse(&query.trigger).unwrap_or(Trigger::TakeOver);
         let (kind, executor) = (RunKind::of(trigger), Some(from.clone()));
-        let (since, success, review, inputs) = (now.mono, None, None, None);
+        let (since, success, basis) = (now.mono, None, None);
         let attempt = Attempt {
             task: task.clone(),
             epoch,
             kind,
             grace,
-            review,
-            inputs,
+            basis,
             success,
             executor,
             module_inputs: None,
             since,
+            heard: since,
             entry: journal::JournalEntry { epoch, finished: false, interrupted: false, ..former.run.clone() },
             is_entered: true,
         };
         runs.begin(run, attempt);
+        let stored = former.run.inputs.filter(|stored| stored.attempt == query.attempt);
         let adopted = AdoptedRun {
             task: task.clone(),
             run,
@@ -249,7 +251,8 @@ impl Delegator {
             began: Local.timestamp_micros(query.began).single().unwrap_or(wall),
             attempt: query.attempt,
             tickets: query.tickets.clone(),
-            inputs: former.run.inputs.filter(|stored| stored.attempt == query.attempt).map(|stored| stored.hash),
+            inputs: stored.as_ref().map(|stored| stored.hash),
+            instances: stored.and_then(|stored| stored.instances),
         };
         let is_adopted = state.tasks.adopt(adopted, epoch, now, wall);
         super::revisions::adopt_run(&task, run, revision, state);
@@ -331,6 +334,11 @@ impl Delegator {
         self.report_members(state);
         for Assignment { task, run, .. } in self.delegations.process_ended(id, *boot) {
             warn!(task = task.as_str(), %run, member = %id, "the run ended because the process of its agent ended");
+            let was_killed =
+                |it: &Attempt| journal::has_used_up(it.grace, state.time.now.mono.saturating_sub(it.heard));
+            if runs.get(run).is_some_and(|it| it.kind.applies() && it.is_entered && was_killed(it)) {
+                state.note_lost_apply(&task, run, id);
+            }
             runs.end_unseen(run, format!("the process of {id} has ended"), state);
         }
     }

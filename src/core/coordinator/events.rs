@@ -20,11 +20,11 @@ use quorate_proto::{Epoch, MemberId};
 use super::Snapshot;
 use crate::cluster::member::MemberState;
 use crate::cluster::view::MemberChange;
-use crate::extensible::UnknownFields;
 use crate::hold::Hold;
 use crate::records::plans::PlanView;
 use crate::task::drift::DriftState;
-use crate::task::report::{ActiveRun, CutShort, EVENTS_SHOWN, RunEvent};
+use crate::task::report::{ActiveRun, EVENTS_SHOWN, RunEvent, RunResult};
+use crate::task::sync::Behind;
 use crate::task::{Outcome, RunId, SavedHistory, TaskName, TaskReport, Tasks, Trigger};
 
 /// Limit of the ends that a new leader tells again.
@@ -66,6 +66,10 @@ pub enum Happened {
     Plan(Arc<PlanView>),
     /// The plan is gone: it was applied, a run found that nothing needs approval, or its task has another review.
     PlanGone(Arc<PlanView>),
+    /// The task is behind, and needs a person or has waited for `warn_behind`.
+    Behind(Behind),
+    /// Such a task is in sync again.
+    InSync,
 }
 
 impl TaskEvent {
@@ -85,7 +89,7 @@ impl Happened {
     /// `before`: the runs before it, newest first.
     fn ended<'a>(event: &RunEvent, before: impl IntoIterator<Item = &'a RunEvent>) -> Self {
         // A waiting plan is no success yet, and an interrupted run says nothing about the task.
-        let is_good = |event: &RunEvent| event.success && event.cut_short.is_none();
+        let is_good = |event: &RunEvent| event.result == RunResult::Success;
         let last = || before.into_iter().find(|event| event.is_failure() || is_good(event));
         Self::Ended { event: event.clone(), recovers: is_good(event) && last().is_some_and(RunEvent::is_failure) }
     }
@@ -281,33 +285,23 @@ impl Open {
     fn end(self, epoch: Epoch, now: DateTime<Local>) -> TaskEvent {
         let Self { task, run, last } = self;
         let (outcome, exit_code) = last.unwrap_or_else(|| (Outcome::Interrupted("the task is gone".to_owned()), None));
-        let (error, cut_short) = match (outcome, run.cancelled_by) {
+        let (result, error) = match (outcome, run.cancelled_by) {
             (Outcome::Unchanged, _) if run.trigger == Trigger::Destroy => {
-                (Some("nothing was destroyed".to_owned()), Some(CutShort::Cancelled))
+                (RunResult::Cancelled, Some("nothing was destroyed".to_owned()))
             }
-            (Outcome::Success | Outcome::Unchanged | Outcome::Drifted(_), _) => (None, None),
-            (Outcome::Planned(_), _) => (None, Some(CutShort::Planned)),
-            (Outcome::Cancelled(by), _) | (_, Some(by)) => (Some(by), Some(CutShort::Cancelled)),
-            (Outcome::Failure(why), None) => (Some(why), None),
-            (Outcome::TimedOut(why), None) => (Some(why), Some(CutShort::TimedOut)),
-            (Outcome::Interrupted(why), None) => (Some(why), Some(CutShort::Interrupted)),
+            (Outcome::Failure(_) | Outcome::TimedOut(_) | Outcome::Interrupted(_), Some(by)) => {
+                (RunResult::Cancelled, Some(by))
+            }
+            (outcome, _) => outcome.result(),
         };
         let event = RunEvent {
-            id: run.id,
-            success: error.is_none(),
-            start_time: run.start_time,
             end_time: now,
             error,
-            epoch: epoch.0,
-            trigger: run.trigger.as_str().to_owned(),
-            cut_short,
-            asked_by: None,
-            resources: None,
+            tickets: run.tickets,
             changed: run.changed,
             agent: run.agent,
             exit_code,
-            revision: None,
-            unknown: UnknownFields::default(),
+            ..RunEvent::new(run.id, result, run.trigger.as_str(), epoch.0, run.start_time)
         };
         TaskEvent { task, what: Happened::Ended { event, recovers: false } }
     }

@@ -162,8 +162,10 @@ pub enum Answer {
     Manual(RunId, ManualResult),
     /// To [`Request::Cancel`].
     Cancelled(CancelledReport),
-    /// To [`Request::Decide`].
-    Decided(PlanView),
+    /// To [`Request::Run`]: the ticket that its run will name. `None`: the cluster version does not store that.
+    Ticket(Option<u64>),
+    /// To [`Request::Decide`], with the ticket of an approval.
+    Decided(PlanView, Option<u64>),
     /// To [`Request::PlanRevision`] and [`Request::SubmitRevision`].
     Deployment(Deployment),
     /// To [`Request::ChangeHolds`]: why the task is held afterwards, if it is.

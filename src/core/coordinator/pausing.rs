@@ -119,14 +119,14 @@ impl Pausing {
             pause.forced.insert(task.clone(), ticket);
             state.recorder.write([PAUSE.put("", pause)]);
         }
-        state.tasks.force(task, ticket, passes);
+        state.tasks.force(task, ticket, &passes);
     }
 
     /// The tasks have their lease. The forced runs that the former leader has not finished start.
     pub(super) fn continue_forced(state: &mut State) {
         let Some(pause) = state.pause.current.clone() else { return };
         for (task, ticket) in &pause.forced {
-            state.tasks.force(task, *ticket, vec![ObstacleKind::Paused]);
+            state.tasks.force(task, *ticket, &[ObstacleKind::Paused]);
         }
     }
 

@@ -1,12 +1,9 @@
 //! The plans that wait for a person, and what makes one of them out of date.
 //!
-//! A run compares the inputs of its task with those of the approved plan, and Terraform compares the serial of the state.
-//! Neither sees two other changes, so the [`Basis`] of a plan is stored with it:
+//! A plan is made for one revision, one set of inputs, one state and one review: its [`Basis`]. While these are the same, it
+//! stays with its id, and an approval applies it. If one differs or is unknown, the next run makes a new plan.
 //!
-//! - The task has another `approval` or `policy`. The plan is deleted, and the next run is not skipped.
-//! - A person has replaced the state, maybe by one with the same serial.
-//!
-//! If such a plan stays, its approval makes a new one.
+//! The run also compares its fingerprint, which has the secrets of its agent, and Terraform compares the serial of the state.
 
 use std::sync::Arc;
 
@@ -14,11 +11,13 @@ use tracing::info;
 
 use super::ChangeError;
 use super::state::State;
+use crate::cluster::Feature;
 use crate::records::PLAN_BASIS;
 use crate::records::plans::{self, Basis, PlanView, Record};
 use crate::rules::Rule;
+use crate::task::report::RunResult;
 use crate::task::review::{Approval, Review};
-use crate::task::{Fingerprint, Outcome, TaskName, TaskSpec};
+use crate::task::{Inputs, Outcome, RunId, RunKind, Start, TaskName, TaskSpec, Trigger};
 
 /// The plan that a run must apply.
 #[derive(Debug, Clone)]
@@ -27,20 +26,89 @@ pub struct ApprovedPlan {
     pub task: TaskName,
     /// The plan with its decision.
     pub plan: Arc<PlanView>,
-    /// It was made for another state or under another review, so the run must make a new plan.
-    pub is_outdated: bool,
+    comparison: Comparison,
 }
 
-/// Stores the plan of a run that had this review and these inputs. Both are unknown if the run is adopted. Then no policy
-/// is known to have seen the plan.
-pub(super) fn keep(
-    task: &TaskName,
-    record: &Record,
-    review: Option<Review>,
-    inputs: Option<Fingerprint>,
-    state: &mut State,
-) {
-    let review = review.unwrap_or_else(|| Review { policy: Vec::new(), ..present_review(task, state) });
+impl ApprovedPlan {
+    /// The stored plan in the form for the run, which then asks [`Record::fits`].
+    pub fn for_run(&self, record: Record) -> Record {
+        match (self.comparison, record.fingerprint) {
+            (Comparison::Same, _) | (Comparison::Unknown, Some(_)) => record,
+            (Comparison::Changed, _) | (Comparison::Unknown, None) => {
+                Record { fingerprint: Some(plans::OUTDATED), ..record }
+            }
+        }
+    }
+}
+
+/// What the leader knows about the basis of a plan and that of a run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Comparison {
+    Same,
+    Changed,
+    Unknown,
+}
+
+/// The basis of a plan that this run would make now, without its revision.
+pub(super) fn basis_of(run: RunId, spec: &TaskSpec, inputs: &Inputs) -> Basis {
+    let (inputs, data) = spec.module().map(|_| (inputs.hash(spec), inputs.data_hash(spec))).unzip();
+    Basis { plan: run, review: spec.run.review.clone(), inputs, data, revision: None, is_state_replaced: false }
+}
+
+/// The name of the revision that a run has, or would get. Names change with the step to cluster version 7.
+fn revision(task: &TaskName, run: RunId, state: &State) -> Option<String> {
+    let revision = state.revisions.of_run(run).or_else(|| state.roster.revision(task))?;
+    state.view.version.allows(Feature::ExtensibleRecords).then(|| revision.digest().short().into())
+}
+
+/// The basis of a run that a former leader has started.
+fn unknown_basis(plan: RunId, review: Review) -> Basis {
+    Basis { plan, review, inputs: None, data: None, revision: None, is_state_replaced: false }
+}
+
+fn compare(task: &TaskName, now: &Basis, state: &State) -> Comparison {
+    let Some(then) = basis(task, state) else { return Comparison::Unknown };
+    let has_other_revision = then.revision.is_some() && then.revision != revision(task, now.plan, state);
+    match then.data.zip(now.data) {
+        _ if then.is_state_replaced || then.review != now.review || has_other_revision => Comparison::Changed,
+        _ if !state.settings.rules.keep(Rule::PlanNamesInputs) => Comparison::Same,
+        Some((then, now)) if then != now => Comparison::Changed,
+        Some(_) if then.revision.is_some() => Comparison::Same,
+        // This hash includes the definition.
+        _ if then.inputs.is_some() && then.inputs == now.inputs => Comparison::Same,
+        _ => Comparison::Unknown,
+    }
+}
+
+/// Whether the plan of a task is known to be for its present revision, inputs and state.
+pub(super) fn is_current(spec: &TaskSpec, state: &State) -> bool {
+    let now = |plan: &Arc<PlanView>| basis_of(plan.id, spec, &state.tasks.inputs_for(spec));
+    state.plans.get(&spec.name).is_some_and(|plan| compare(&spec.name, &now(plan), state) == Comparison::Same)
+}
+
+/// A run is about to start. Returns whether it is needed: it is not, if it would only make the waiting plan again.
+pub(super) fn handle_start(start: &mut Start, state: &mut State) -> bool {
+    if start.kind == RunKind::Terraform && start.writes_state() {
+        note_state_replaced(&start.task, state);
+    }
+    let Some(plan) = state.plans.get(&start.task).filter(|_| start.kind == RunKind::Apply) else { return true };
+    let comparison = compare(&start.task, &basis_of(start.run, &start.spec, &start.inputs), state);
+    start.unless.take_if(|_| comparison == Comparison::Changed);
+    let may_stay = match &plan.decision {
+        // Only the run sees whether these have brought other secrets or files.
+        None => !matches!(start.trigger, Trigger::TakeOver | Trigger::Reload),
+        Some(decision) => !decision.approved && start.trigger.is_of_condition(),
+    };
+    let newest = state.tasks.kept(&start.task).and_then(|kept| kept.events.front());
+    let is_repeat =
+        start.tickets.is_empty() && start.attempt == 0 && newest.is_some_and(|it| it.result == RunResult::Planned);
+    !(comparison == Comparison::Same && may_stay && is_repeat)
+}
+
+/// Stores the plan of a run with this basis. That of an adopted run is unknown, so no policy is known to have seen its plan.
+pub(super) fn keep(task: &TaskName, record: &Record, basis: Option<Basis>, state: &mut State) {
+    let basis = basis
+        .unwrap_or_else(|| unknown_basis(record.run, Review { policy: Vec::new(), ..present_review(task, state) }));
     // If only the answer was lost, there may already be a decision about the plan.
     if state.plans.get(task).is_some_and(|kept| kept.id == record.run) {
         return;
@@ -49,7 +117,8 @@ pub(super) fn keep(
     state.plan_parts.extend(record.parts().map(|parts| (task.clone(), parts)));
     state.recorder.write(plans::keep(task, record));
     state.set_plan(task, record.shown(None));
-    record_basis(task, Basis { plan: record.run, review, inputs, is_state_replaced: false }, state);
+    // The run may have completed its revision since its start.
+    record_basis(task, Basis { revision: revision(task, record.run, state), ..basis }, state);
 }
 
 /// Deletes the plan of a task, if it has one.
@@ -60,19 +129,18 @@ pub(super) fn forget(task: &TaskName, state: &mut State) {
     }
 }
 
-/// The plan of a task, if it is approved. `review`: that of the run that asks, if it is known.
-pub(super) fn approved(task: &TaskName, review: Option<&Review>, state: &State) -> Option<ApprovedPlan> {
+/// The plan of a task, if it is approved. `now`: the basis of the run that asks, if it is known.
+pub(super) fn approved(task: &TaskName, now: Option<&Basis>, state: &State) -> Option<ApprovedPlan> {
     let plan = state.plans.get(task).filter(|plan| plan.decision.as_ref().is_some_and(|it| it.approved))?;
-    let review = review.cloned().unwrap_or_else(|| present_review(task, state));
-    let is_outdated = basis(task, state).is_some_and(|basis| basis.is_state_replaced || basis.review != review);
-    Some(ApprovedPlan { task: task.clone(), plan: plan.clone(), is_outdated })
+    let now = now.cloned().unwrap_or_else(|| unknown_basis(plan.id, present_review(task, state)));
+    Some(ApprovedPlan { task: task.clone(), plan: plan.clone(), comparison: compare(task, &now, state) })
 }
 
 /// Refuses an approval that would overrule the guards of a task for other inputs than those of its plan.
 pub(super) fn check_guards(spec: &TaskSpec, state: &State) -> Result<(), ChangeError> {
     let task = &spec.name;
     let Some(guard) = state.tasks.refusal(task) else { return Ok(()) };
-    if basis(task, state).and_then(|basis| basis.inputs) == Some(state.tasks.inputs_for(spec).hash(spec)) {
+    if is_current(spec, state) {
         return Ok(());
     }
     Err(ChangeError::Conflict(format!(
@@ -80,12 +148,12 @@ pub(super) fn check_guards(spec: &TaskSpec, state: &State) -> Result<(), ChangeE
     )))
 }
 
-/// A person is about to replace or delete the state of a task.
+/// A person is about to change or delete the state of a task. Neither its last success nor its plan is for the new one.
 pub(super) fn note_state_replaced(task: &TaskName, state: &mut State) {
+    state.forbid_skip(task);
     let Some(plan) = state.plans.get(task).filter(|_| !state.undecodable.contains_key(task)) else { return };
-    let (review, inputs) =
-        basis(task, state).map_or_else(|| (present_review(task, state), None), |it| (it.review.clone(), it.inputs));
-    record_basis(task, Basis { plan: plan.id, review, inputs, is_state_replaced: true }, state);
+    let known = basis(task, state).cloned().unwrap_or_else(|| unknown_basis(plan.id, present_review(task, state)));
+    record_basis(task, Basis { is_state_replaced: true, ..known }, state);
 }
 
 /// A reload has changed this task. Call it before the task is triggered.
@@ -99,6 +167,7 @@ pub(super) fn handle_reload(task: &TaskName, state: &mut State) {
 /// then apply without a person.
 pub(super) fn take_over(state: &mut State) {
     for (task, plan) in state.plans.clone() {
+        state.show_plan(&task);
         // Only the check of a first run lets a plan wait that needs no approval. This agent makes its own check.
         let is_of_first_run = basis(&task, state).is_some_and(|it| it.review.approval == Approval::Never);
         let is_harmless = |spec: TaskSpec| {

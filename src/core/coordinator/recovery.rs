@@ -26,7 +26,6 @@ use crate::cluster::leadership::{PastLeaders, Released};
 use crate::cluster::member::MemberState;
 use crate::delegation::calls::ExecutorProcess;
 use crate::delegation::{self, Inherited};
-use crate::extensible::UnknownFields;
 use crate::hold::Hold;
 use crate::journal::{self, EndedProcesses, Journal, JournalEntry};
 use crate::parts::PartSet;
@@ -36,7 +35,7 @@ use crate::records::{self, Cancellation, Owner, RunRequest, SteppedDown, Values,
 use crate::records::{CANCELLATION, DRAINED, RUN_REQUEST, STEPPED_DOWN};
 use crate::roster::ModuleCopies;
 use crate::rules::Rule;
-use crate::task::report::{CutShort, RunEvent};
+use crate::task::report::{RunEvent, RunResult};
 use crate::task::spec::Executor;
 use crate::task::{self, Accepted, RunId, SavedHistory, TaskName, Trigger};
 use crate::workspace::Workspace;
@@ -321,6 +320,10 @@ impl Recovery {
             if it.run.agent == *by && is_over(&it.run) && it.until > now.mono {
                 it.until = now.mono;
                 let epoch = it.run.epoch;
+                let took = now.mono.saturating_sub(self.since) + self.leaderships.over_for(epoch, self.since);
+                if changes_resources(&it.run) && journal::has_used_up(Duration::from_millis(it.run.grace_ms), took) {
+                    state.note_lost_apply(task, it.run.run, by);
+                }
                 info!(task = task.as_str(), %epoch, member = %by, agent = %by, "the interrupted run has ended, as its agent reports");
                 state.tasks.handle_unfinished_over(task, now, state.time.wall);
             }
@@ -363,7 +366,7 @@ impl Recovery {
             Some(placed) => self.ended.contains(&(agent.clone(), placed.boot)),
             None => self.released.contains(&(*epoch, agent.clone())),
         };
-        if !finished && !was_ended && !run.only_looks() {
+        if !finished && !was_ended && changes_resources(run) {
             state.note_lost_apply(task, run.run, agent);
         }
     }
@@ -371,6 +374,12 @@ impl Recovery {
     pub(super) fn poll_timeout(&self) -> Option<Duration> {
         self.former.values().map(|it| it.until).min()
     }
+}
+
+/// Whether a run applies or destroys.
+fn changes_resources(run: &JournalEntry) -> bool {
+    !run.only_looks()
+        || run.begun.as_ref().is_some_and(|begun| Trigger::parse(&begun.trigger) == Some(Trigger::Destroy))
 }
 
 /// Whether a run is for a tick or a request from before its task was created again, enabled or given another schedule.
@@ -390,9 +399,8 @@ fn newest_apply(run: Option<&JournalEntry>, history: Option<&SavedHistory>) -> O
     let entered = run.filter(|run| !run.only_looks()).map(|run| run.run);
     let Some((newest, events)) = history.and_then(|it| Some((it.events.front()?, &it.events))) else { return entered };
     // A run that is cancelled early has an event and no journal entry. The journal then has one of the runs before it.
-    let is_later = |entered: &RunId| {
-        newest.cut_short == Some(CutShort::Cancelled) && events.iter().any(|event| event.id == *entered)
-    };
+    let is_later =
+        |entered: &RunId| newest.result == RunResult::Cancelled && events.iter().any(|event| event.id == *entered);
     entered.filter(|entered| !is_later(entered)).or(Some(newest.id))
 }
 
@@ -429,7 +437,7 @@ fn close(task: &TaskName, run: &JournalEntry, state: &mut State) {
             info!(task = task.as_str(), run = %id, member = %agent, "the run of a former leader has succeeded");
             // The clock of this agent may be behind that of the former leader.
             let (end_time, exit_code) = (at.max(event.start_time), Some(0));
-            let event = RunEvent { success: true, end_time, error: None, cut_short: None, exit_code, ..event };
+            let event = RunEvent { result: RunResult::Success, end_time, error: None, exit_code, ..event };
             state.tasks.note_late_success(task, event, success.ticket, state.time.now, state.time.wall)
         }
         Some(Trigger::Terraform) => state.record_terraform_run(task, event),
@@ -447,22 +455,12 @@ const LEADER_LOST: &str = "its leader was lost before the run was over";
 /// The event of an interrupted run, if its start is known.
 fn event_of(run: &JournalEntry, end_time: DateTime<Local>) -> Option<RunEvent> {
     let begun = run.begun.as_ref()?;
+    let began = DateTime::from_timestamp_micros(begun.at)?.into();
     Some(RunEvent {
-        id: run.run,
-        success: false,
-        start_time: DateTime::from_timestamp_micros(begun.at)?.with_timezone(&Local),
         end_time,
         error: Some(LEADER_LOST.to_owned()),
-        epoch: run.epoch.0,
-        trigger: begun.trigger.clone(),
-        cut_short: Some(CutShort::Interrupted),
-        asked_by: None,
-        resources: None,
-        changed: None,
         agent: Some(run.agent.clone()),
-        exit_code: None,
-        revision: None,
-        unknown: UnknownFields::default(),
+        ..RunEvent::new(run.run, RunResult::Interrupted, &begun.trigger, run.epoch.0, began)
     })
 }
 
@@ -490,7 +488,7 @@ mod tests {
     #[test]
     fn a_run_that_was_cancelled_before_its_journal_entry_is_the_newest() {
         let event = |number| event_of(&entered(number, false), DateTime::UNIX_EPOCH.into()).unwrap();
-        let events = [RunEvent { cut_short: Some(CutShort::Cancelled), ..event(2) }, event(1)].into();
+        let events = [RunEvent { result: RunResult::Cancelled, ..event(2) }, event(1)].into();
         let history = SavedHistory { events, ..SavedHistory::default() };
         let newest = |in_journal| newest_apply(Some(&entered(in_journal, false)), Some(&history));
         assert_eq!((newest(1), newest(3)), (Some(RunId::from_u128(2)), Some(RunId::from_u128(3))));

@@ -16,10 +16,10 @@ use crate::hold::{Change, Hold, Reason, dismiss_command};
 use crate::records::{FormerTask, RENAME, Rename};
 use crate::roster::{Task, TaskRevision, plain_variables};
 use crate::rules::{Rule, Rules};
-use crate::task::report::CutShort;
+use crate::task::report::RunResult;
 use crate::task::{ObstacleKind, SavedHistory, TaskName, Trigger};
 
-const READING: &str = "for a look at the state of a removed task with the same module";
+const READING: &str = "the leader reads the state of a removed task with the same module";
 
 /// Notes the tasks that these new ones may continue. `stored`: the histories, at a take-over.
 pub(super) fn note_added(added: &[TaskName], stored: Option<&BTreeMap<TaskName, SavedHistory>>, state: &mut State) {
@@ -70,8 +70,8 @@ fn may_be_same(one: &str, other: &str) -> bool {
 
 /// Whether a run since the last destruction has got further than its plan.
 fn has_applied(history: &SavedHistory) -> bool {
-    let mut since = history.events.iter().take_while(|it| !(it.success && it.has_trigger(Trigger::Destroy)));
-    since.any(|event| event.cut_short != Some(CutShort::Planned))
+    let mut since = history.events.iter().take_while(|it| !(it.is_success() && it.has_trigger(Trigger::Destroy)));
+    since.any(|event| event.result != RunResult::Planned)
 }
 
 /// Stores new suspects. A suspect that is renamed again passes its former tasks on.

@@ -80,7 +80,7 @@ impl Revisions {
     /// What a new leader has found.
     pub(super) fn new(histories: &BTreeMap<TaskName, SavedHistory>, journal: &Journal) -> Self {
         let last_agent = |(task, history): (&TaskName, &SavedHistory)| {
-            let mut successes = history.events.iter().filter(|event| event.success).peekable();
+            let mut successes = history.events.iter().filter(|event| event.is_success()).peekable();
             successes.peek()?;
             // The first release noted the agent only in the journal.
             let newest = journal.0.get(task).filter(|run| !run.only_looks()).map(|run| run.agent.clone());

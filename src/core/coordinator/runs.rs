@@ -18,9 +18,9 @@ use crate::commit::ProposeError;
 use crate::delegation::calls::{Call, ExecutorProcess, Reply, RunEnd, WireOutcome};
 use crate::hold::{Change, Reason};
 use crate::journal::{self, Begun, JournalEntry, Placed, RunInputs};
+use crate::records::plans::Basis;
 use crate::records::{self, Owner, PLAN};
-use crate::task::review::Review;
-use crate::task::{Fingerprint, Outcome, RunId, RunKind, Start, TaskName, Trigger};
+use crate::task::{Outcome, RunId, RunKind, Start, TaskName, Trigger};
 
 /// Interval at which the request to end a run on another member is repeated.
 const CANCEL_PERIOD: Duration = Duration::from_secs(1);
@@ -32,10 +32,8 @@ pub(super) struct Attempt {
     pub(super) epoch: Epoch,
     pub(super) kind: RunKind,
     pub(super) grace: Duration,
-    /// The review of its plan. `None`: a former leader has started it.
-    pub(super) review: Option<Review>,
-    /// The hash of its inputs, if its plan may wait for a person.
-    pub(super) inputs: Option<Fingerprint>,
+    /// What its plan is made for. `None`: a former leader has started it.
+    pub(super) basis: Option<Basis>,
     /// What this agent tells the voters if the attempt succeeds and it cannot store that (O16).
     pub(super) success: Option<Success>,
     /// `None`: this agent executes it under its own lease.
@@ -44,6 +42,8 @@ pub(super) struct Attempt {
     pub(super) module_inputs: Option<crate::task::Inputs>,
     /// When this leader began to follow it.
     pub(super) since: Duration,
+    /// When its executor has last asked for authority.
+    pub(super) heard: Duration,
     /// Its journal entry.
     pub(super) entry: JournalEntry,
     /// The journal has that entry, or may have it.
@@ -83,7 +83,10 @@ impl Attempt {
         let agent = executor.as_ref().map_or(&state.settings.me, |process| &process.id).clone();
         let entry = JournalEntry {
             begun: Some(Begun { trigger, at, only_looks: !start.kind.applies() }),
-            inputs: executor.is_some().then(|| RunInputs::new(run, start.attempt, start.inputs.hash(&start.spec))),
+            inputs: executor.is_some().then(|| RunInputs {
+                instances: state.tasks.instances_of(run).cloned(),
+                ..RunInputs::new(run, start.attempt, start.inputs.hash(&start.spec))
+            }),
             ..JournalEntry::new(start.epoch, run, agent, millis(start.spec.grace))
         };
         Self {
@@ -91,12 +94,12 @@ impl Attempt {
             epoch: start.epoch,
             kind: start.kind,
             grace: start.spec.grace,
-            review: Some(start.spec.run.review.clone()),
-            inputs: start.spec.run.review.is_on().then(|| start.inputs.hash(&start.spec)),
+            basis: Some(plans::basis_of(run, &start.spec, &start.inputs)),
             success: success_of(start, state.settings.rules).filter(|_| executor.is_none()),
             executor,
             module_inputs: start.spec.module().map(|_| start.inputs.clone()),
             since: state.time.now.mono,
+            heard: state.time.now.mono,
             entry,
             is_entered: false,
         }
@@ -114,6 +117,10 @@ impl Runs {
 
     pub(super) fn get(&self, run: RunId) -> Option<&Attempt> {
         self.attempts.get(&run)
+    }
+
+    pub(super) fn note_heard(&mut self, run: RunId, now: Duration) {
+        self.attempts.entry(run).and_modify(|attempt| attempt.heard = now);
     }
 
     pub(super) fn has(&self, run: RunId) -> bool {
@@ -187,8 +194,7 @@ impl Runs {
                 let Some(record) = PLAN.decode(&plan) else {
                     return state.emit(Output::Reply(id, Reply::Refused("the plan cannot be read".to_owned())));
                 };
-                let (review, inputs) = self.get(run).map(|it| (it.review.clone(), it.inputs)).unwrap_or_default();
-                plans::keep(&task, &record, review, inputs, state);
+                plans::keep(&task, &record, self.get(run).and_then(|attempt| attempt.basis.clone()), state);
             }
             Call::ForgetPlan { .. } => {
                 if plans::approved(&task, None, state).is_some() {
@@ -301,7 +307,8 @@ impl Runs {
             let is_taken = success.is_some() && state.is_recovered && state.tasks.has_succeeded(&attempt.task, run);
             let journalled = if is_ours || is_taken { Ok(()) } else { Err(ProposeError::NotLeader) };
             outcome = journal::outcome(outcome, journalled);
-            let review = attempt.review.as_ref().filter(|_| is_ours && attempt.kind.applies());
+            let review =
+                attempt.basis.as_ref().map(|basis| &basis.review).filter(|_| is_ours && attempt.kind.applies());
             let counts = review.is_none_or(|review| plans::handle_end(&attempt.task, review, &outcome, state));
             state.tasks.note_end(run, attempt.agent(state), end.exit_code, end.fingerprint.filter(|_| counts), wall);
         }

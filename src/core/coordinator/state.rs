@@ -283,6 +283,12 @@ impl State {
         super::baselines::note_history(task, self);
     }
 
+    /// Writes since when a task is behind.
+    pub(super) fn record_sync(&mut self, task: &TaskName) {
+        let kept = self.tasks.kept(task).filter(|_| self.is_recovered && !self.undecodable.contains_key(task));
+        self.recorder.write(kept.map(|kept| records::SYNC.put(task, &kept.sync)));
+    }
+
     /// The next run of a task is not skipped, even if its inputs are those of the last success. Every leader knows that.
     pub(super) fn forbid_skip(&mut self, task: &TaskName) {
         if self.tasks.forget_fingerprint(task) {
@@ -340,6 +346,7 @@ impl State {
         let plan = Arc::new(plan);
         self.events.note(task, Happened::Plan(plan.clone()));
         self.plans.insert(task.clone(), plan);
+        self.show_plan(task);
         self.is_outdated = true;
     }
 
@@ -348,8 +355,18 @@ impl State {
         self.plan_bases.remove(task);
         let Some(plan) = self.plans.remove(task) else { return false };
         self.events.note(task, Happened::PlanGone(plan));
+        self.show_plan(task);
         self.is_outdated = true;
         true
+    }
+
+    /// Tells the gate what the plan of a task waits for.
+    pub(super) fn show_plan(&mut self, task: &TaskName) {
+        self.tasks.lift_obstacle(task, ObstacleKind::Approval);
+        self.tasks.lift_obstacle(task, ObstacleKind::Rejected);
+        if let Some(obstacle) = self.plans.get(task).and_then(|plan| plan.obstacle(task)) {
+            self.tasks.place_obstacle(task, obstacle);
+        }
     }
 
     /// Deletes the parts of a task's plan, which is deleted or replaced.

@@ -10,6 +10,7 @@ use crate::cluster::settings::LeadershipMode;
 use crate::hold::{Change, Hold, Reason};
 use crate::records::{HOLDS, WORKSPACE};
 use crate::rules::Rule;
+use crate::task::report::RunResult;
 use crate::task::{SavedHistory, TaskName, TaskSpec, Trigger};
 use crate::workspace::Workspace;
 
@@ -89,6 +90,6 @@ fn are_stored(state: &State) -> bool {
 /// Whether a run since the last destruction has created a resource.
 fn has_created(history: &SavedHistory) -> bool {
     let since = history.events.iter().take_while(|event| !event.has_trigger(Trigger::Destroy));
-    let applied = since.filter(|event| event.success && event.cut_short.is_none());
+    let applied = since.filter(|event| event.result == RunResult::Success);
     applied.filter_map(|event| event.resources.as_ref()).any(|resources| resources.summary.add > 0)
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use quorate_proto::message::Entry;
 use serde::{Deserialize, Serialize};
 
-use super::{APPLIED, HISTORY, INPUT_HASHES, OLDER_EVENTS, Register, Undecodable, Values, joined, json, legacy};
+use super::{APPLIED, HISTORY, INPUT_HASHES, OLDER_EVENTS, Register, SYNC, Undecodable, Values, joined, json, legacy};
 use crate::cluster::{ClusterVersion, Feature};
 use crate::task::report::{EVENTS_MAX, RunEvent};
 use crate::task::{SavedHistory, TaskName};
@@ -111,6 +111,9 @@ pub fn read(
         kept.applied = applied.remove(task).map(|names| names.into_iter().collect());
         kept.run_inputs = inputs.remove(task).map(|hashes| Arc::new(hashes.read()));
         histories.insert(task.into(), kept);
+    }
+    for (task, sync) in SYNC.decode_all(values, undecodable) {
+        histories.entry(task).or_default().sync = sync;
     }
     (histories, written)
 }

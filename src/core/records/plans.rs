@@ -17,7 +17,7 @@ use crate::parts::{Manifest, PartSet};
 use crate::task::resource_changes::ResourceChange;
 pub use crate::task::resource_changes::Summary;
 use crate::task::review::Review;
-use crate::task::{Fingerprint, RunId, TaskName};
+use crate::task::{Fingerprint, Obstacle, ObstacleKind, RunId, TaskName};
 
 /// A run gets this as [`Record::fingerprint`] of an approved plan whose [`Basis`] has changed. It fits no inputs.
 pub const OUTDATED: Fingerprint = [0; 32];
@@ -53,6 +53,12 @@ impl Record {
     pub fn summary(&self) -> Summary {
         let [add, change, destroy, outputs] = self.counts;
         Summary { add, change, destroy, outputs, ..Summary::of(&ResourceChange::of_plan(&self.changes)) }
+    }
+
+    /// Whether a run with this fingerprint may apply the approved plan. An unknown one counts as changed. The leader gives
+    /// out a plan without a fingerprint only if it knows that revision and inputs are the same.
+    pub fn fits(&self, now: Option<Fingerprint>) -> bool {
+        self.fingerprint.is_none() || self.fingerprint == now
     }
 
     /// The parts of its file, if that is large.
@@ -97,6 +103,12 @@ pub struct Basis {
     pub review: Review,
     /// [`Inputs::hash`](crate::task::Inputs::hash) of its run, if that is known.
     pub inputs: Option<Fingerprint>,
+    /// [`Inputs::data_hash`](crate::task::Inputs::data_hash) of its run, if that is known.
+    #[serde(default)]
+    pub data: Option<Fingerprint>,
+    /// The revision of its run, if that is known.
+    #[serde(default)]
+    pub revision: Option<String>,
     /// A person has replaced or deleted the state since it was made.
     pub is_state_replaced: bool,
 }
@@ -118,6 +130,28 @@ pub struct PlanView {
     pub summary: Summary,
     /// The decision; `None`: it still waits.
     pub decision: Option<Decision>,
+}
+
+impl PlanView {
+    /// What it is to its task, unless it is approved.
+    pub fn obstacle(&self, task: &str) -> Option<Obstacle> {
+        let summary = self.summary;
+        match &self.decision {
+            None => {
+                Some(ObstacleKind::Approval.by_person(
+                    format!("quorate task approve {task}"),
+                    format!("a plan ({summary}) waits for approval"),
+                ))
+            }
+            Some(Decision { approved: true, .. }) => None,
+            Some(Decision { by, .. }) => {
+                Some(ObstacleKind::Rejected.by_person(
+                    format!("quorate task run {task}"),
+                    format!("the plan ({summary}) was rejected by {by}"),
+                ))
+            }
+        }
+    }
 }
 
 /// A plan with its text and changes.

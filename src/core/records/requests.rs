@@ -4,8 +4,7 @@ use chrono::{DateTime, Local, TimeZone};
 use serde::{Deserialize, Serialize};
 
 use crate::access::Caller;
-use crate::extensible::UnknownFields;
-use crate::task::report::{CutShort, RunEvent};
+use crate::task::report::{RunEvent, RunResult};
 use crate::task::{CancelledRun, Cancelling, RunId};
 
 /// A requested run that was acknowledged and is not over: eight bytes of ticket, then the name of the caller.
@@ -82,21 +81,9 @@ impl Cancellation {
     pub fn in_force(self, newest: Option<RunId>) -> Option<CancelledRun> {
         (newest == Some(self.run) || newest == self.before).then(|| CancelledRun {
             event: RunEvent {
-                id: self.run,
-                success: false,
-                start_time: moment(self.began),
                 end_time: moment(self.at),
                 error: Some(self.text),
-                epoch: self.epoch,
-                trigger: self.trigger,
-                cut_short: Some(CutShort::Cancelled),
-                asked_by: None,
-                resources: None,
-                changed: None,
-                agent: None,
-                exit_code: None,
-                revision: None,
-                unknown: UnknownFields::default(),
+                ..RunEvent::new(self.run, RunResult::Cancelled, &self.trigger, self.epoch, moment(self.began))
             },
             watched: self.watched,
             queued: self.queued,

@@ -79,6 +79,11 @@ pub struct Instance {
 }
 
 impl Instance {
+    /// A hash of what runs get of it.
+    pub(super) fn digest(&self) -> u64 {
+        super::fingerprint::digest(&self.attributes(&BTreeMap::new()).map(|(_, value)| value))
+    }
+
     /// Its key in `services`: `ID.Node.Namespace.Datacenter`, empty parts left out, as in CTS.
     pub fn key(&self) -> String {
         let parts = [&self.id, &self.node, &self.namespace, &self.node_datacenter];

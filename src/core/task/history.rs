@@ -10,7 +10,8 @@ use super::drift::DriftState;
 use super::fingerprint::Fingerprint;
 use super::input_changes::InputHashes;
 use super::output::Trigger;
-use super::report::{CutShort, ERROR_MAX, EVENTS_MAX, EVENTS_SHOWN, RunEvent, Status};
+use super::report::{ERROR_MAX, EVENTS_MAX, EVENTS_SHOWN, RunEvent, RunResult, Status};
+use super::sync::{Lag, SyncRecord};
 use crate::extensible::{UnknownFields, is_default};
 
 /// The stored history of one task, which the next leader restores ([`super::Tasks::restore`]). The fields that serde
@@ -25,7 +26,7 @@ pub struct SavedHistory {
     /// The fingerprint of the last successful run, if known.
     #[serde(default, skip_serializing_if = "is_default")]
     pub last_success: Option<Fingerprint>,
-    /// Hashed names of the instances that were applied last. Stored for tasks whose guards compare them.
+    /// Hashed names of the instances that were applied last. A guard that is added later compares with them too.
     #[serde(skip)]
     pub applied: Option<BTreeSet<u64>>,
     /// Scheduled runs that were missed before this time are not made up for, in seconds since 1970.
@@ -40,6 +41,9 @@ pub struct SavedHistory {
     /// The inputs of the newest run.
     #[serde(skip)]
     pub run_inputs: Option<Arc<InputHashes>>,
+    /// Since when it is behind.
+    #[serde(skip)]
+    pub sync: SyncRecord,
     /// The fields of a later release.
     #[serde(flatten)]
     pub unknown: UnknownFields,
@@ -68,7 +72,9 @@ pub struct CancelledRun {
 pub(super) struct Basis {
     /// The fingerprint, if it is known.
     pub(super) fingerprint: Option<Fingerprint>,
-    /// Its instances, if the task's guards compare them.
+    /// What has happened since it got them.
+    pub(super) lag: Lag,
+    /// Its instances, if the task takes any.
     pub(super) instances: Option<BTreeSet<u64>>,
     /// The inputs of the run; `None`: there was no run.
     pub(super) run_inputs: Option<Arc<InputHashes>>,
@@ -90,20 +96,42 @@ impl History {
         &self.kept
     }
 
+    pub(super) fn sync(&mut self) -> &mut SyncRecord {
+        &mut self.kept.sync
+    }
+
+    /// The start of the first run after the last successful apply.
+    pub(super) fn unapplied_since(&self) -> Option<DateTime<Local>> {
+        let since =
+            self.kept.events.iter().take_while(|event| !is_applied(event) || event.has_trigger(Trigger::Destroy));
+        since.last().map(|event| event.start_time)
+    }
+
     /// Adds an event. For a successful run, the `basis` is stored too.
     pub(super) fn record(&mut self, mut event: RunEvent, basis: Basis) {
         self.kept.run_inputs = basis.run_inputs.or(self.kept.run_inputs.take());
-        if event.success {
+        event.behind_since = self
+            .kept
+            .sync
+            .lag
+            .since
+            .filter(|since| Some(*since) != basis.lag.since && !event.has_trigger(Trigger::Destroy));
+        if event.is_success() {
             self.kept.last_success = basis.fingerprint;
         }
         if is_applied(&event) {
-            // If it was applied without a guard, an empty set replaces the stored one.
+            self.kept.sync.lag = basis.lag;
+            // If the task takes no instances any more, an empty set replaces the stored one.
             self.kept.applied = basis.instances.or(self.kept.applied.as_ref().map(|_| BTreeSet::new()));
             if let Some(drift) = &mut self.kept.drift {
                 // The run has corrected all differences.
                 (drift.found, drift.error) = (None, None);
             }
         }
+        self.push(event);
+    }
+
+    fn push(&mut self, mut event: RunEvent) {
         event.error = event.error.map(end_of);
         // A run has one event. It is here already if a majority knew it before this leadership began.
         if self.kept.events.front().is_some_and(|newest| newest.id == event.id) {
@@ -123,9 +151,14 @@ impl History {
     /// The time from which the next drift check is counted. `None`: no check, as the newest run had no complete
     /// success.
     pub(super) fn drift_basis(&self) -> Option<DateTime<Local>> {
-        let newest = self.newest().filter(|event| is_applied(event))?;
+        let applied = self.kept.events.iter().find(|event| !event.is_skipped).map(|event| event.end_time);
         let checked = self.kept.drift.as_ref().map(|drift| drift.checked);
-        Some(checked.map_or(newest.end_time, |checked| checked.max(newest.end_time)))
+        self.kept.has_just_applied().then(|| applied.max(checked).unwrap_or_default())
+    }
+
+    /// Whether the last check has found drift.
+    pub(super) fn has_drifted(&self) -> bool {
+        self.kept.drift.as_ref().is_some_and(|drift| drift.found.is_some())
     }
 
     /// The newest event.
@@ -135,7 +168,7 @@ impl History {
 
     /// The fingerprint of the newest run, if it was successful.
     pub(super) fn unchanged_since(&self) -> Option<Fingerprint> {
-        self.kept.events.front().filter(|event| event.success).and(self.kept.last_success)
+        self.kept.events.front().filter(|event| event.is_success()).and(self.kept.last_success)
     }
 
     /// Forgets that fingerprint. Returns whether there was one.
@@ -153,27 +186,31 @@ impl History {
         self.kept.applied.take().is_some()
     }
 
-    /// The newest run had these instances. Returns whether it has applied them, and that is new.
-    pub(super) fn set_applied(&mut self, instances: BTreeSet<u64>) -> bool {
-        self.kept.has_just_applied() && self.kept.applied.replace(instances) != self.kept.applied
+    /// The newest run had the same inputs as this. Returns whether it has applied instances that were not known.
+    pub(super) fn confirm(&mut self, basis: Basis) -> bool {
+        if !self.kept.has_just_applied() {
+            return false;
+        }
+        self.kept.sync.lag = basis.lag;
+        basis.instances.is_some_and(|instances| self.kept.applied.replace(instances) != self.kept.applied)
     }
 
     /// Whether the newest run was successful.
     pub(super) fn is_well(&self) -> bool {
-        self.kept.events.front().is_some_and(|event| event.success)
+        self.kept.events.front().is_some_and(RunEvent::is_success)
     }
 
     /// The newest run, if it was cancelled.
     pub(super) fn cancelled(&self) -> Option<&CancelledRun> {
         // If the run was over before the cancel reached it, its event has the real result.
-        let newest = self.newest().filter(|event| event.cut_short == Some(CutShort::Cancelled)).map(|event| event.id);
+        let newest = self.newest().filter(|event| event.result == RunResult::Cancelled).map(|event| event.id);
         self.kept.cancelled.as_ref().filter(|run| newest == Some(run.event.id))
     }
 
     /// Something has triggered the task since its newest run. Returns whether that run was cancelled.
     pub(super) fn end_cancellation(&mut self) -> bool {
         self.kept.cancelled = None;
-        self.newest().is_some_and(|event| event.cut_short == Some(CutShort::Cancelled))
+        self.newest().is_some_and(|event| event.result == RunResult::Cancelled)
     }
 
     /// Adds the event of a cancelled run, if its leader could not do so any more. Returns whether it added one.
@@ -198,17 +235,16 @@ impl History {
     /// The number of failed runs since the last successful one, among the stored events. Cancelled and interrupted runs
     /// do not count.
     pub(super) fn failures(&self) -> u32 {
-        let failed = self.kept.events.iter().take_while(|event| !event.success);
+        let failed = self.kept.events.iter().take_while(|event| !event.is_success());
         let failures = failed.filter(|event| event.is_failure()).count();
         u32::try_from(failures).unwrap_or(u32::MAX)
     }
 
-    /// Adds the success of a run that had nothing to do. The basis of the run before stays valid, and so does its plan.
-    pub(super) fn record_idle(&mut self, mut event: RunEvent) {
-        event.cut_short = self.newest().and_then(|newest| newest.cut_short).filter(|how| *how == CutShort::Planned);
-        let basis =
-            Basis { fingerprint: self.kept.last_success, instances: self.kept.applied.clone(), run_inputs: None };
-        self.record(event, basis);
+    /// Adds a run that had nothing to do. The basis of the run before stays valid, and so does its plan.
+    pub(super) fn record_skipped(&mut self, event: RunEvent) {
+        let result = self.newest().filter(|newest| newest.is_success()).map_or(event.result, |newest| newest.result);
+        let revision = event.revision.or(self.newest().and_then(|newest| newest.revision));
+        self.push(RunEvent { result, revision, is_skipped: true, ..event });
     }
 
     /// The newest events, as many as a report shows.
@@ -223,7 +259,7 @@ impl History {
         let mut events = self.kept.events.iter().filter(counts).take(EVENTS_SHOWN);
         match events.next() {
             None => Status::Unknown,
-            Some(newest) if newest.success => Status::Successful,
+            Some(newest) if newest.is_success() => Status::Successful,
             Some(newest) if events.chain([newest]).filter(|event| event.is_failure()).count() > 1 => Status::Critical,
             Some(_) => Status::Errored,
         }
@@ -232,7 +268,7 @@ impl History {
 
 /// Whether a run has succeeded, and has not stopped at its plan.
 fn is_applied(event: &RunEvent) -> bool {
-    event.success && event.cut_short.is_none()
+    event.result == RunResult::Success
 }
 
 /// The end of a long text, because the reason is there.
@@ -284,7 +320,7 @@ mod tests {
     #[test]
     fn cancelled_runs_do_not_make_a_task_critical() {
         let mut history = History::default();
-        let cancelled = || RunEvent { cut_short: Some(crate::task::report::CutShort::Cancelled), ..event(false) };
+        let cancelled = || RunEvent { result: RunResult::Cancelled, ..event(false) };
         for event in [cancelled(), cancelled(), event(false)] {
             history.record(event, Basis::default());
             assert_eq!(history.status(), Status::Errored);
@@ -347,30 +383,15 @@ mod tests {
 
     fn event(success: bool) -> RunEvent {
         let time = DateTime::UNIX_EPOCH.with_timezone(&Local);
-        RunEvent {
-            id: RunId::from_u128(u128::from(EVENTS.fetch_add(1, Ordering::Relaxed))),
-            success,
-            start_time: time,
-            end_time: time,
-            error: None,
-            epoch: 1,
-            trigger: "take-over".to_owned(),
-            cut_short: None,
-            asked_by: None,
-            resources: None,
-            changed: None,
-            agent: None,
-            exit_code: None,
-            revision: None,
-            unknown: UnknownFields::default(),
-        }
+        let id = RunId::from_u128(u128::from(EVENTS.fetch_add(1, Ordering::Relaxed)));
+        RunEvent::new(id, if success { RunResult::Success } else { RunResult::Failure }, "take-over", 1, time)
     }
 
     #[test]
     fn an_interrupted_run_stays_and_is_no_failure() {
         let mut history = History::default();
         history.record(event(true), Basis { fingerprint: Some([7; 32]), ..Basis::default() });
-        let cut_off = RunEvent { cut_short: Some(CutShort::Interrupted), ..event(false) };
+        let cut_off = RunEvent { result: RunResult::Interrupted, ..event(false) };
         assert!(history.record_cut_off(cut_off.clone(), Basis::default()));
         assert!(!history.record_cut_off(cut_off, Basis::default()), "it is there");
         assert_eq!((history.status(), history.failures()), (Status::Successful, 0));

@@ -1,4 +1,4 @@
-//! The changes of a task's inputs since the run before: names and counts, never values.
+//! The changes of a task's inputs since the run before: names, counts and addresses, never values.
 //!
 //! The leader compares the inputs with those of the run before. Names and hashes of the newest run's inputs are stored
 //! ([`InputHashes`]), so that the next leader can compare its first run of the task. If there were too many to store,
@@ -79,6 +79,32 @@ pub struct InputChange {
     pub changed: u32,
 }
 
+/// What has happened to one input.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Change {
+    /// It is gone.
+    Removed,
+    /// It is new.
+    Added,
+    /// It has other contents.
+    Changed,
+}
+
+/// One instance, key, member or name in the catalog that has changed.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Cause {
+    /// What has happened to it.
+    pub change: Change,
+    /// Its kind.
+    pub kind: ChangedKind,
+    /// Its name; of an instance, its id.
+    pub name: String,
+    /// The address and port of an instance.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub address: Option<String>,
+}
+
 /// All changes before one run.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InputChanges {
@@ -87,6 +113,12 @@ pub struct InputChanges {
     /// How many more there were.
     #[serde(default, skip_serializing_if = "is_default")]
     pub more: u32,
+    /// The first [`NAMES_MAX`] single things that have changed: removals, additions, then others.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub causes: Vec<Cause>,
+    /// How many more there were.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub more_causes: u32,
 }
 
 impl InputChanges {
@@ -98,13 +130,13 @@ impl InputChanges {
             ChangedKind::Definition => change.name != "module",
             _ => true,
         };
-        Self { names: self.names.iter().filter(has_effect).cloned().collect(), more: self.more }
+        Self { names: self.names.iter().filter(has_effect).cloned().collect(), ..self.clone() }
     }
 
     /// Adds the files of the task's module.
     #[must_use]
     pub(super) fn and_module(&self, source: &str) -> Self {
-        let (mut all, name) = (self.clone(), source[..source.floor_char_boundary(NAME_MAX)].to_owned());
+        let (mut all, name) = (self.clone(), short(source));
         all.names.push(InputChange { kind: ChangedKind::Module, name, added: 0, removed: 0, changed: 1 });
         all
     }
@@ -134,8 +166,7 @@ impl RunInputs {
         }
         let mut things: BTreeMap<(ChangedKind, String), BTreeMap<u32, u32>> = BTreeMap::new();
         let mut add = |kind, name: &str, which: u32, what: u32| {
-            let name = name[..name.floor_char_boundary(NAME_MAX)].to_owned();
-            things.entry((kind, name)).or_default().insert(which, what);
+            things.entry((kind, short(name))).or_default().insert(which, what);
         };
         for (id, member) in members {
             add(ChangedKind::Member, id, 0, hash(member));
@@ -166,17 +197,18 @@ impl RunInputs {
         let mut found = ChangeCounts::default();
         let none = BTreeMap::new();
         let all: BTreeSet<_> = before.keys().chain(now.keys()).collect();
-        for key in all {
-            let (was, is) = (before.get(key).unwrap_or(&none), now.get(key).unwrap_or(&none));
-            let mut note = |which| found.note(key.0, &key.1, which);
-            for (thing, what) in is {
-                match was.get(thing) {
-                    None => note(0),
-                    Some(before) if before != what => note(2),
-                    Some(_) => {}
+        let present = self.inputs.data.values().flat_map(|data| data.instances());
+        let present: BTreeMap<u32, &Instance> = present.map(|instance| (hash(&instance.key()), instance)).collect();
+        for key @ (kind, name) in all {
+            for (thing, change, ..) in differences(before.get(key).unwrap_or(&none), now.get(key).unwrap_or(&none)) {
+                found.note(*kind, name, change);
+                match present.get(thing) {
+                    _ if *kind != ChangedKind::Service => {}
+                    Some(instance) => found.name_instance(change, instance),
+                    // Only its hash is stored.
+                    None => found.more_causes += 1,
                 }
             }
-            was.keys().filter(|thing| !is.contains_key(thing)).for_each(|_| note(1));
         }
         Some(found.first())
     }
@@ -202,51 +234,77 @@ impl RunInputs {
     }
 }
 
-/// Added, removed, changed, by kind and name.
+/// The keys whose values differ, each with its newest value and the one before.
+fn differences<'a, K: Ord, V: PartialEq>(
+    before: &'a BTreeMap<K, V>,
+    now: &'a BTreeMap<K, V>,
+) -> impl Iterator<Item = (&'a K, Change, &'a V, Option<&'a V>)> {
+    let present = now.iter().filter_map(|(key, value)| match before.get(key) {
+        None => Some((key, Change::Added, value, None)),
+        Some(was) => (was != value).then_some((key, Change::Changed, value, Some(was))),
+    });
+    present.chain(
+        before.iter().filter(|(key, _)| !now.contains_key(*key)).map(|(key, was)| (key, Change::Removed, was, None)),
+    )
+}
+
+/// The changes that a comparison has found so far.
 #[derive(Debug, Default)]
-struct ChangeCounts(BTreeMap<(ChangedKind, String), [u32; 3]>);
+struct ChangeCounts {
+    /// By kind and name, in the order of [`Change`].
+    counts: BTreeMap<(ChangedKind, String), [u32; 3]>,
+    causes: Vec<Cause>,
+    more_causes: u32,
+}
 
 impl ChangeCounts {
-    fn note(&mut self, kind: ChangedKind, name: &str, which: usize) {
-        let name = &name[..name.floor_char_boundary(NAME_MAX)];
-        self.0.entry((kind, name.to_owned())).or_default()[which] += 1;
+    fn note(&mut self, kind: ChangedKind, name: &str, change: Change) {
+        self.counts.entry((kind, short(name))).or_default()[change as usize] += 1;
+        if matches!(kind, ChangedKind::CatalogService | ChangedKind::Key | ChangedKind::Member) {
+            self.name(Cause { change, kind, name: short(name), address: None });
+        }
     }
 
-    /// Compares two collections, whose things are named by `name`.
-    fn compare<K: Ord, V: PartialEq>(
-        &mut self,
-        kind: ChangedKind,
-        before: &BTreeMap<K, V>,
-        now: &BTreeMap<K, V>,
-        name: impl Fn(&K) -> &str,
-    ) {
-        for (key, value) in now {
-            match before.get(key) {
-                None => self.note(kind, name(key), 0),
-                Some(before) if before != value => self.note(kind, name(key), 2),
-                Some(_) => {}
-            }
-        }
-        for key in before.keys().filter(|key| !now.contains_key(*key)) {
-            self.note(kind, name(key), 1);
-        }
+    fn name_instance(&mut self, change: Change, instance: &Instance) {
+        let address = match (short(&instance.address), instance.port) {
+            (host, 0) => host,
+            (host, port) if host.contains(':') => format!("[{host}]:{port}"),
+            (host, port) => format!("{host}:{port}"),
+        };
+        self.name(Cause { change, kind: ChangedKind::Service, name: short(&instance.id), address: Some(address) });
+    }
+
+    fn name(&mut self, cause: Cause) {
+        self.causes.insert(self.causes.partition_point(|other| *other <= cause), cause);
+        self.more_causes += u32::from(self.causes.len() > NAMES_MAX);
+        self.causes.truncate(NAMES_MAX);
+    }
+
+    fn compare<V: PartialEq>(&mut self, kind: ChangedKind, before: &BTreeMap<&String, V>, now: &BTreeMap<&String, V>) {
+        differences(before, now).for_each(|(name, change, ..)| self.note(kind, name, change));
     }
 
     fn members(&mut self, before: Option<&Value>, now: Option<&Value>) {
         if before != now {
-            self.compare(ChangedKind::Member, &objects(before), &objects(now), |id| id.as_str());
+            self.compare(ChangedKind::Member, &objects(before), &objects(now));
         }
     }
 
     fn data(&mut self, before: Option<&Data>, now: Option<&Data>) {
         match before.or(now) {
             Some(Data::Services(_)) => {
-                self.compare(ChangedKind::Service, &instances(before), &instances(now), |(service, _)| service);
+                for ((service, _), change, instance, was) in differences(&instances(before), &instances(now)) {
+                    self.note(ChangedKind::Service, service, change);
+                    // The output of a health check would hide what matters.
+                    if was.is_none_or(|was| was.digest() != instance.digest()) {
+                        self.name_instance(change, instance);
+                    }
+                }
             }
             Some(Data::Catalog(_)) => {
-                self.compare(ChangedKind::CatalogService, &catalog(before), &catalog(now), |name| name.as_str());
+                self.compare(ChangedKind::CatalogService, &catalog(before), &catalog(now));
             }
-            Some(Data::Kv(_)) => self.compare(ChangedKind::Key, &pairs(before), &pairs(now), |key| key.as_str()),
+            Some(Data::Kv(_)) => self.compare(ChangedKind::Key, &pairs(before), &pairs(now)),
             None => {}
         }
     }
@@ -256,22 +314,26 @@ impl ChangeCounts {
         if Arc::ptr_eq(before, now) || before == now {
             return;
         }
-        self.compare(ChangedKind::Variable, &variables(before), &variables(now), |name| name.as_str());
+        self.compare(ChangedKind::Variable, &variables(before), &variables(now));
         let before = parts(before).map(|(_, what)| what);
         for ((part, now), before) in parts(now).into_iter().zip(before) {
             if now != before {
-                self.note(ChangedKind::Definition, part, 2);
+                self.note(ChangedKind::Definition, part, Change::Changed);
             }
         }
     }
 
     fn first(self) -> InputChanges {
-        let more = u32::try_from(self.0.len().saturating_sub(NAMES_MAX)).unwrap_or(u32::MAX);
-        let names = self.0.into_iter().take(NAMES_MAX);
+        let more = u32::try_from(self.counts.len().saturating_sub(NAMES_MAX)).unwrap_or(u32::MAX);
+        let names = self.counts.into_iter().take(NAMES_MAX);
         let names =
-            names.map(|((kind, name), [added, removed, changed])| InputChange { kind, name, added, removed, changed });
-        InputChanges { names: names.collect(), more }
+            names.map(|((kind, name), [removed, added, changed])| InputChange { kind, name, added, removed, changed });
+        InputChanges { names: names.collect(), more, causes: self.causes, more_causes: self.more_causes }
     }
+}
+
+fn short(name: &str) -> String {
+    name[..name.floor_char_boundary(NAME_MAX)].to_owned()
 }
 
 fn hash(of: &(impl Serialize + ?Sized)) -> u32 {
@@ -322,7 +384,7 @@ mod tests {
     use super::*;
 
     fn instance(service: &str, id: &str, port: u16) -> Instance {
-        Instance { name: service.to_owned(), id: id.to_owned(), port, ..Instance::default() }
+        Instance { name: service.to_owned(), id: id.to_owned(), address: "::1".to_owned(), port, ..Instance::default() }
     }
 
     fn run_inputs(members: &[&str], data: Vec<(Query, Data)>) -> RunInputs {
@@ -371,7 +433,17 @@ mod tests {
         );
         assert!(!format!("{changes:?}").contains("hunter"));
         // The next leader finds the same changes with the stored hashes.
-        assert_eq!(now.since_kept(&before.hashes()), Some(changes));
+        let mut changes = changes;
+        let removed = Cause {
+            change: Change::Removed,
+            kind: ChangedKind::Service,
+            name: "2".to_owned(),
+            address: Some("[::1]:80".to_owned()),
+        };
+        let names: Vec<_> = changes.causes.iter().map(|cause| cause.name.as_str()).collect();
+        assert_eq!(names, ["2", "cfg/old", "a2", "3", "api", "a3", "1", "cfg/pass"]);
+        assert_eq!(changes.causes.remove(0), removed, "the hashes do not name this one");
+        assert_eq!(now.since_kept(&before.hashes()), Some(InputChanges { more_causes: 1, ..changes }));
         assert!(!format!("{:?}", before.hashes()).contains("hunter"));
         assert_eq!(now.since(&now.clone()), InputChanges::default());
     }
@@ -394,6 +466,7 @@ mod tests {
         let all = run_inputs(&ids.iter().map(String::as_str).collect::<Vec<_>>(), Vec::new());
         let changes = all.since(&none);
         assert_eq!((changes.names.len(), changes.more), (NAMES_MAX, 28));
+        assert_eq!((changes.causes.len(), changes.more_causes), (NAMES_MAX, 28));
         let ids: Vec<String> = (0..=KEPT_MAX).map(|n| format!("m{n}")).collect();
         let many = run_inputs(&ids.iter().map(String::as_str).collect::<Vec<_>>(), Vec::new());
         assert_eq!((many.since_kept(&none.hashes()), none.since_kept(&many.hashes())), (None, None));

@@ -67,8 +67,10 @@ obstacles! {
     /// A query fails, so changes go unnoticed. Runs get its last answer.
     SourceFailing = "source-failing", stops NONE, Waiver::None, Wait::Behind;
 
-    // The rest stops no run. It says how far the next run has come.
+    // The rest stops no run. It says how far the next run has come, or why none is due.
 
+    /// A plan waits for a person.
+    Approval = "approval", stops NONE, Waiver::None, Wait::Delay;
     /// No member takes the run. The scheduler keeps asking.
     NoExecutor = "no-executor", stops NONE, Waiver::None, Wait::Delay;
     /// The task has a process.
@@ -79,6 +81,14 @@ obstacles! {
     BufferPeriod = "buffer-period", stops NONE, Waiver::None, Wait::Delay;
     /// Other runs use all capacity.
     Queued = "queued", stops NONE, Waiver::None, Wait::Delay;
+    /// A person has rejected the plan.
+    Rejected = "rejected", stops NONE, Waiver::None, Wait::Delay;
+    /// A person has cancelled the last run.
+    Cancelled = "cancelled", stops NONE, Waiver::None, Wait::Delay;
+    /// The last run has failed with all its attempts.
+    Failed = "failed", stops NONE, Waiver::None, Wait::Delay;
+    /// The task was created or enabled without a run.
+    NotRun = "not-run", stops NONE, Waiver::None, Wait::Chosen;
 }
 
 struct Row {

@@ -11,9 +11,10 @@ use serde_json::Value;
 use super::document::{Document, Field};
 use super::fingerprint::Fingerprint;
 use super::manual::ManualRun;
-use super::report::RunEvent;
+use super::report::{RunEvent, RunResult};
 use super::run_data::{Subject, parts};
 use super::spec::TaskSpec;
+use super::sync::Behind;
 use super::{Data, Query};
 use crate::rules::{Rule, Rules};
 use crate::task::{RunId, RunKind, TaskName};
@@ -28,6 +29,12 @@ pub enum Output {
     Changed,
     /// The stored history of this task has changed: [`super::Tasks::kept`].
     Recorded(TaskName),
+    /// Its [`SyncRecord`](super::sync::SyncRecord) has changed.
+    SyncChanged(TaskName),
+    /// People must hear that this task is behind.
+    Behind(TaskName, Behind),
+    /// A task of which they have heard that is in sync again.
+    InSync(TaskName),
     /// The run for this ticket of [`super::Tasks::trigger`] is over, with all attempts. `Recorded` follows right after
     /// it.
     Served {
@@ -177,6 +184,12 @@ impl Inputs {
         }
     }
 
+    /// A hash of these inputs alone.
+    pub fn data_hash(&self, task: &TaskSpec) -> Fingerprint {
+        *blake3::hash(&serde_json::to_vec(&(self.document(task), self.only_watched(task))).unwrap_or_default())
+            .as_bytes()
+    }
+
     /// A hash of these inputs and of the task's definition. Unlike the fingerprint of a run, it is the same on every
     /// agent and reads no files.
     pub fn hash(&self, task: &TaskSpec) -> Fingerprint {
@@ -218,6 +231,11 @@ pub enum Trigger {
 }
 
 impl Trigger {
+    /// Whether it is a change of the data that the condition watches.
+    pub fn is_of_condition(self) -> bool {
+        matches!(self, Self::Members | Self::Services | Self::CatalogServices | Self::ConsulKv)
+    }
+
     /// The word in events, inputs and logs.
     pub fn as_str(self) -> &'static str {
         match self {
@@ -277,6 +295,20 @@ pub enum Outcome {
     Cancelled(String),
     /// It was stopped because it took longer than its `timeout`, with a text for people.
     TimedOut(String),
+}
+
+impl Outcome {
+    /// The result and the error of a run whose last attempt ends so.
+    pub fn result(&self) -> (RunResult, Option<String>) {
+        match self.clone() {
+            Self::Success | Self::Unchanged | Self::Drifted(_) => (RunResult::Success, None),
+            Self::Planned(_) => (RunResult::Planned, None),
+            Self::Failure(why) => (RunResult::Failure, Some(why)),
+            Self::Interrupted(why) => (RunResult::Interrupted, Some(why)),
+            Self::Cancelled(by) => (RunResult::Cancelled, Some(by)),
+            Self::TimedOut(why) => (RunResult::TimedOut, Some(why)),
+        }
+    }
 }
 
 /// A line for the log.

@@ -10,6 +10,7 @@ use super::drift::DriftState;
 use super::input_changes::InputChanges;
 use super::output::Trigger;
 use super::resource_changes::ResourceChanges;
+use super::sync::{Behind, Timestamp};
 use crate::extensible::{self, UnknownFields, is_default};
 use crate::hold::Hold;
 use crate::revision::RevisionId;
@@ -20,8 +21,8 @@ use crate::task::{Obstacle, RunId, TaskName};
 pub struct RunEvent {
     /// Unique.
     pub id: RunId,
-    /// Whether it was successful.
-    pub success: bool,
+    /// How it ended.
+    pub result: RunResult,
     /// When it was decided (CTS: before rendering).
     #[serde(with = "extensible::time")]
     pub start_time: DateTime<Local>,
@@ -35,9 +36,15 @@ pub struct RunEvent {
     pub epoch: u64,
     /// The trigger: `take-over`, `schedule`, `members`, `request`.
     pub trigger: String,
-    /// The reason why it ended early, if it did.
+    /// It had nothing to do, and started no process.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub cut_short: Option<CutShort>,
+    pub is_skipped: bool,
+    /// The first change or tick that it was to serve.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub behind_since: Option<Timestamp>,
+    /// The tickets of the newest requests that it has served.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub tickets: Vec<u64>,
     /// The caller that requested it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub asked_by: Option<String>,
@@ -62,6 +69,29 @@ pub struct RunEvent {
 }
 
 impl RunEvent {
+    /// A run that began and ended at this time, without details.
+    pub fn new(id: RunId, result: RunResult, trigger: &str, epoch: u64, time: DateTime<Local>) -> Self {
+        Self {
+            id,
+            result,
+            start_time: time,
+            end_time: time,
+            error: None,
+            epoch,
+            trigger: trigger.to_owned(),
+            is_skipped: false,
+            behind_since: None,
+            tickets: Vec::new(),
+            asked_by: None,
+            changed: None,
+            resources: None,
+            agent: None,
+            exit_code: None,
+            revision: None,
+            unknown: UnknownFields::default(),
+        }
+    }
+
     /// Whether this was its trigger. The event keeps the text, because a newer version may have stored it.
     pub fn has_trigger(&self, trigger: Trigger) -> bool {
         Trigger::parse(&self.trigger) == Some(trigger)
@@ -69,31 +99,45 @@ impl RunEvent {
 
     /// How it ended, in one word.
     pub fn outcome(&self) -> &'static str {
-        match (self.success, self.cut_short) {
-            (true, Some(CutShort::Planned)) => "planned",
-            (true, _) => "success",
-            (false, None | Some(CutShort::Planned)) => "failure",
-            (false, Some(CutShort::Cancelled)) => "cancelled",
-            (false, Some(CutShort::TimedOut)) => "timed-out",
-            (false, Some(CutShort::Interrupted)) => "interrupted",
+        match self.result {
+            RunResult::Success => "success",
+            RunResult::Planned => "planned",
+            RunResult::Failure => "failure",
+            RunResult::Cancelled => "cancelled",
+            RunResult::TimedOut => "timed-out",
+            RunResult::Interrupted => "interrupted",
         }
+    }
+
+    /// CTS's `success`, which a waiting plan has too.
+    pub fn is_success(&self) -> bool {
+        matches!(self.result, RunResult::Success | RunResult::Planned)
+    }
+
+    /// The time from the first change that it has applied to its success.
+    pub fn time_to_sync(&self) -> Option<std::time::Duration> {
+        (self.end_time - self.behind_since.filter(|_| self.result == RunResult::Success)?.time()).to_std().ok()
     }
 
     /// Whether the run was interrupted because of its agents, not by an error of its own. Then the task runs again.
     pub fn is_interrupted(&self) -> bool {
-        !self.success && self.cut_short == Some(CutShort::Interrupted)
+        self.result == RunResult::Interrupted
     }
 
     /// Whether this is a failure of the task. Cancelled and interrupted runs are not.
     pub fn is_failure(&self) -> bool {
-        !self.success && !matches!(self.cut_short, Some(CutShort::Cancelled | CutShort::Interrupted))
+        matches!(self.result, RunResult::Failure | RunResult::TimedOut)
     }
 }
 
-/// The reason why a run ended early. There is no further attempt of such a run.
+/// How a run has ended, with all its attempts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum CutShort {
+pub enum RunResult {
+    /// It has done its work, or had none.
+    Success,
+    /// Its last attempt has failed.
+    Failure,
     /// Somebody cancelled it.
     Cancelled,
     /// It took longer than its `timeout`.
@@ -115,6 +159,8 @@ pub struct ActiveRun {
     pub trigger: Trigger,
     /// The caller that cancelled it, for people. It then ends within its grace.
     pub cancelled_by: Option<String>,
+    /// The tickets of the requests that it serves.
+    pub tickets: Vec<u64>,
     /// The changes of its inputs since the run before; `None`: unknown.
     pub changed: Option<Arc<InputChanges>>,
     /// The member that executes it, if members execute runs.
@@ -192,6 +238,8 @@ pub struct TaskReport {
     pub activity: Activity,
     /// What is in its way, the most important first.
     pub obstacles: Vec<Obstacle>,
+    /// `None`: it is in sync.
+    pub behind: Option<Behind>,
     /// `module` source or the command, for people and for CTS's event config.
     pub source: String,
     /// Provider instance ids.

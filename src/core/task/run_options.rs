@@ -50,6 +50,12 @@ pub struct RunOptions {
     /// When it runs again after a failed run.
     #[serde(skip_serializing_if = "RetryLater::is_default")]
     pub retry_later: RetryLater,
+    /// For how long it may be behind before a notice says so; `None`: [`WARN_BEHIND`](super::sync::WARN_BEHIND).
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub warn_behind: Option<std::time::Duration>,
+    /// Each trigger of its condition applies, also with unchanged inputs, as in CTS.
+    #[serde(skip_serializing_if = "is_false")]
+    pub applies_unchanged: bool,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde requires it")]

@@ -4,6 +4,7 @@
 //! is for a run of a former leader that may still be alive. A *run* is a process, or the pause between two attempts.
 //! A task starts when it has a pending trigger and nothing prevents it.
 
+mod behind;
 mod known_inputs;
 mod report;
 mod requests;
@@ -28,12 +29,15 @@ use super::input_changes::InputChanges;
 use super::manual::ManualRun;
 use super::obstacle::Waiver;
 use super::output::{Trigger, TriggerTimes};
-use super::report::{CutShort, RunEvent};
+use super::report::{RunEvent, RunResult};
 use super::resource_changes::ResourceChanges;
 use super::retry_later;
 use super::spec::{Buffer, TaskSpec};
-use crate::extensible::UnknownFields;
+use super::sync::{Behind, Lag, SyncRecord};
 use crate::task::{Accepted, Obstacle, ObstacleKind, RunId, RunKind, TaskName};
+
+/// Limit of the requests that an event names.
+const TICKETS_MAX: usize = 20;
 
 /// A time on both clocks: the monotonic one for timers, the wall clock for people.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -202,23 +206,18 @@ impl Run {
     }
 
     /// The event of its end.
-    pub(super) fn event(&self, error: Option<String>, cut_short: Option<CutShort>, at: DateTime<Local>) -> RunEvent {
+    pub(super) fn event(&self, result: RunResult, error: Option<String>, at: DateTime<Local>) -> RunEvent {
         RunEvent {
-            id: self.id,
-            success: error.is_none(),
-            start_time: self.began,
             end_time: self.attempt.ended.unwrap_or(at),
             error,
-            epoch: self.epoch.0,
-            trigger: self.trigger.as_str().to_owned(),
-            cut_short,
             asked_by: self.request.asked_by.clone(),
+            tickets: self.request.tickets[self.request.tickets.len().saturating_sub(TICKETS_MAX)..].to_vec(),
             resources: self.resources.clone().map(Arc::new),
             changed: self.changed.clone(),
             agent: self.attempt.executor.clone(),
             exit_code: self.attempt.exit_code,
             revision: self.attempt.revision,
-            unknown: UnknownFields::default(),
+            ..RunEvent::new(self.id, result, self.trigger.as_str(), self.epoch.0, self.began)
         }
     }
 }
@@ -253,6 +252,12 @@ pub(super) struct Slot {
     pub(super) obstacle_ends: Option<DateTime<Local>>,
     /// The obstacle about which the log has warned.
     pub(super) logged: Option<Obstacle>,
+    /// What the last review has found. `None`: it is in sync.
+    pub(super) behind: Option<Behind>,
+    /// When it will have been behind for `warn_behind`.
+    pub(super) overdue_at: Option<DateTime<Local>>,
+    /// The record as it was last read or written.
+    pub(super) stored_sync: SyncRecord,
     pub(super) run: Option<Run>,
     pub(super) last_run: LastRun,
     pub(super) history: History,
@@ -300,6 +305,8 @@ pub(super) struct LastRun {
     pub(super) home: Option<MemberId>,
     /// A run of it was interrupted, and it is unknown what it did. So the task runs again, even if nothing has changed.
     pub(super) interrupted: bool,
+    /// The task was disabled since, which people do to edit its state. So its next trigger is not skipped.
+    pub(super) was_disabled: bool,
     /// The hash of the inputs of an adopted run, until this leader has compared it with its own inputs.
     pub(super) adopted_inputs: Option<Fingerprint>,
 }
@@ -324,6 +331,9 @@ impl Slot {
             obstacles: Vec::new(),
             obstacle_ends: None,
             logged: None,
+            behind: None,
+            overdue_at: None,
+            stored_sync: SyncRecord::default(),
             run: None,
             last_run: LastRun::default(),
             history: History::default(),
@@ -346,6 +356,7 @@ impl Slot {
 
     /// It has become a command with this schedule. Only requests stay of what its former condition has triggered.
     pub(super) fn drop_former_triggers(&mut self, at: Moment) {
+        self.history.sync().lag = Lag::default();
         self.last_run.interrupted = false;
         self.pending = None;
         if !self.requests.tickets.is_empty() {
@@ -354,7 +365,7 @@ impl Slot {
         if let Some(run) = self.run.as_mut().filter(|run| !run.kind.is_trial() && run.request.tickets.is_empty()) {
             run.former.get_or_insert(Former::Condition);
             if !self.is_started() {
-                self.conclude(false, None, at);
+                self.conclude(RunResult::Failure, at);
             }
         }
     }
@@ -413,6 +424,11 @@ impl Slot {
 
     /// Notes a trigger. With `buffer`, a buffer period begins or is extended. Without, the task is due now.
     pub(super) fn ask(&mut self, trigger: Trigger, buffer: Option<Buffer>, at: Moment) {
+        // These say nothing about a change, or the data itself is compared.
+        if !trigger.is_of_condition() && !matches!(trigger, Trigger::TakeOver | Trigger::Request | Trigger::DriftCheck)
+        {
+            self.require_run(at.wall);
+        }
         if trigger != Trigger::DriftCheck {
             // A run that changes something makes the drift check superfluous, and must not count as one.
             self.pending.take_if(|pending| pending.trigger == Trigger::DriftCheck);
@@ -492,10 +508,10 @@ impl Slot {
     }
 
     fn waives(&self, kind: ObstacleKind) -> bool {
-        match (kind.waiver(), &self.trial, &self.requests.forced) {
+        match (kind.waiver(), &self.trial, &self.history.kept().sync.forced) {
             (Waiver::Request, ..) => self.is_requested(),
             (Waiver::Force, Some(trial), _) => trial.forced.contains(&kind),
-            (Waiver::Force, _, Some((ticket, passes))) => self.is_open(*ticket) && passes.contains(&kind),
+            (Waiver::Force, _, Some((ticket, passes))) => self.is_open(*ticket) && passes.contains(kind.name()),
             // An accepted loss is no obstacle in the first place.
             (Waiver::Force | Waiver::Loss | Waiver::None, ..) => false,
         }
@@ -552,7 +568,7 @@ impl Slot {
         self.parked = None;
         self.requests.refuse("the task was disabled");
         if !self.is_started() {
-            self.conclude(false, None, at);
+            self.conclude(RunResult::Failure, at);
         }
     }
 
@@ -669,10 +685,10 @@ impl Slot {
     }
 
     /// Ends the run with an event. Returns the error's text.
-    pub(super) fn conclude(&mut self, success: bool, cut_short: Option<CutShort>, at: Moment) -> Option<String> {
+    pub(super) fn conclude(&mut self, result: RunResult, at: Moment) -> Option<String> {
         let run = self.run.take()?;
-        let error = (!success).then(|| failure_text(&run.causes));
-        let event = run.event(error.clone(), cut_short, at.wall);
+        let error = (!matches!(result, RunResult::Success | RunResult::Planned)).then(|| failure_text(&run.causes));
+        let event = run.event(result, error.clone(), at.wall);
         self.requests.serve(run.request.tickets, error.as_deref());
         self.history.record(event, run.attempt.basis);
         self.history_changed = true;
@@ -685,7 +701,16 @@ impl Slot {
     /// has changed. A command runs at every tick.
     pub(super) fn has_news(&self) -> bool {
         let always = self.definition.spec.runs_only_on_schedule() || self.inputs.queries.is_empty();
-        always || self.inputs.stale || self.last_run.interrupted || !self.history.is_well()
+        let is_owed = self.history.kept().sync.lag.needs_run && self.history.kept().has_just_applied();
+        let LastRun { interrupted, was_disabled, .. } = self.last_run;
+        always || self.inputs.stale || is_owed || interrupted || was_disabled || !self.history.is_well()
+    }
+
+    /// Whether the last success still counts for a trigger of the condition, if the run turns out to have the same fingerprint.
+    pub(super) fn may_skip_change(&self) -> bool {
+        let is_in_doubt =
+            self.history.kept().sync.lag.needs_run || self.last_run.was_disabled || self.history.has_drifted();
+        self.definition.spec.skips_unchanged() && !is_in_doubt
     }
 
     /// Continues after the newest scheduled run. The clock of its start may have been ahead, and no tick comes twice.
@@ -697,28 +722,6 @@ impl Slot {
     fn ticked_until(&self, now: DateTime<Local>) -> Option<DateTime<Local>> {
         let ticked = self.history.kept().events.iter().filter(|event| event.has_trigger(Trigger::Schedule));
         ticked.map(|event| event.start_time).filter(|start| *start - now <= CLOCK_STEP_MAX).max()
-    }
-
-    /// The success of a tick that had nothing to do.
-    pub(super) fn conclude_idle(&mut self, id: RunId, epoch: Epoch, at: Moment) {
-        self.history.record_idle(RunEvent {
-            id,
-            success: true,
-            start_time: at.wall,
-            end_time: at.wall,
-            error: None,
-            epoch: epoch.0,
-            trigger: Trigger::Schedule.as_str().to_owned(),
-            cut_short: None,
-            asked_by: None,
-            resources: None,
-            changed: None,
-            agent: None,
-            exit_code: None,
-            revision: None,
-            unknown: UnknownFields::default(),
-        });
-        self.history_changed = true;
     }
 
     /// Parks the task after too many failed runs in a row, for twice as long each time.

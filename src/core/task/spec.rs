@@ -81,6 +81,14 @@ impl TaskSpec {
         matches!((&self.condition, &self.work), (Condition::Schedule { .. }, Work::Command { .. }))
     }
 
+    /// Whether a trigger of its condition needs no run while nothing has changed that a run would get. A command, and a module
+    /// that does not get what it watches, may read other things themselves.
+    pub fn skips_unchanged(&self) -> bool {
+        self.module().is_some()
+            && !self.run.applies_unchanged
+            && super::run_data::parts(self).iter().all(|part| part.rendered)
+    }
+
     /// Whether it uses or watches the members of the cluster.
     pub fn takes_members(&self) -> bool {
         matches!(self.condition, Condition::Members { .. }) || self.inputs.contains(&ModuleInput::Members)

@@ -43,11 +43,12 @@ use self::ending::Ending;
 use self::outbox::Outbox;
 use self::settle::run_id;
 use self::slots::{SlotId, Slots};
-use self::sources::{Sources, concerns, follow};
+use self::sources::{Answer, Sources, concerns, follow};
+use super::fingerprint::digest;
 use super::history::{Basis, History};
 use super::manual::ManualRun;
 use super::members::{self, MemberInput};
-use super::report::{ActiveRun, Activity, CutShort, RunEvent, TaskReport};
+use super::report::{ActiveRun, Activity, RunEvent, RunResult, TaskReport};
 use super::resource_changes::ResourceChanges;
 use super::slot::{
     Approval, Attempt, BufferState, Definition, Former, Moment, PendingTrigger, Run, RunRequest, RunWait, Slot, Step,
@@ -113,6 +114,8 @@ pub struct AdoptedRun {
     pub tickets: Vec<u64>,
     /// [`Inputs::hash`](crate::task::Inputs::hash) at its start. `None`: its leader did not store it.
     pub inputs: Option<Fingerprint>,
+    /// The hashed names of its instances, if its leader has stored them.
+    pub instances: Option<BTreeSet<u64>>,
 }
 
 /// A run that ends because it was cancelled.
@@ -248,6 +251,9 @@ impl Tasks {
             if let Some((ticket, by)) = promised {
                 slot.requests.add([ticket], by);
             }
+            if let Some(tick) = missed {
+                slot.require_run(tick);
+            }
             slot.ask(if missed.is_some() { Trigger::Schedule } else { Trigger::TakeOver }, None, at);
             if let Some(tick) = missed {
                 slot.schedule.last_tick = Some(tick);
@@ -266,6 +272,7 @@ impl Tasks {
     pub fn restore(&mut self, mut kept: BTreeMap<TaskName, SavedHistory>, interrupted: &BTreeSet<TaskName>) {
         for slot in self.slots.iter_mut() {
             slot.history.restore(kept.remove(slot.name()).unwrap_or_default());
+            slot.stored_sync = slot.history.kept().sync.clone();
             slot.inputs.stale = true;
             slot.requests.promised = None;
             slot.last_run.interrupted = interrupted.contains(slot.name());
@@ -306,6 +313,7 @@ impl Tasks {
     ) -> bool {
         let is_scheduled = |slot: &Slot| slot.definition.exists() && slot.definition.spec.runs_only_on_schedule();
         let Some(id) = self.slots.named_if(task, is_scheduled) else { return self.note_cut_off(task, event) };
+        event.tickets.extend(ticket);
         event.asked_by = ticket.and_then(|ticket| self.slots[id].requests.serve_former(ticket));
         let is_news = self.note_cut_off(task, event);
         self.slots[id].drop_repeat(Moment { mono: now.mono, wall });
@@ -487,6 +495,7 @@ impl Tasks {
         if before == self.sources.members {
             return self.settle(false, at);
         }
+        self.sources.members_digest = digest(&self.sources.members);
         for id in self.slots.ids() {
             if !self.slots[id].definition.takes_members() {
                 continue;
@@ -506,11 +515,12 @@ impl Tasks {
     /// Other tasks that use it get it at their next start. A first answer only lets tasks start that wait for it.
     pub fn handle_data(&mut self, query: &Query, data: &Arc<Data>, now: Now, wall: DateTime<Local>) {
         let at = Moment { mono: now.mono, wall };
-        let before = self.sources.data.insert(query.clone(), Arc::clone(data));
-        if before.as_ref() == Some(data) {
+        if self.sources.data.get(query).is_some_and(|known| known.data == *data) {
             return self.settle(false, at);
         }
         self.slots.tried().collect::<Vec<_>>().into_iter().for_each(|id| self.slots.touch(id));
+        let answer = Answer::new(Arc::clone(data), self.sources.data.get(query));
+        let before = self.sources.data.insert(query.clone(), answer).map(|it| it.data);
         for id in self.slots.users(query) {
             self.slots.touch(id);
             let Some(before) = &before else { continue };
@@ -591,8 +601,7 @@ impl Tasks {
         if slot.definition.enabled == enabled {
             return Ok(());
         }
-        // A disabled module may get another revision or state, so its next tick is not skipped.
-        (slot.definition.enabled, slot.inputs.stale) = (enabled, true);
+        (slot.definition.enabled, slot.last_run.was_disabled) = (enabled, true);
         slot.drop_pending(at);
         self.outbox.log(Level::Info, slot.name(), None, if enabled { "enabled" } else { "disabled" }.to_owned());
         self.settle(true, at);
@@ -615,7 +624,27 @@ impl Tasks {
         now: Now,
         wall: DateTime<Local>,
     ) -> Result<u64, TaskError> {
-        let at = Moment { mono: now.mono, wall };
+        self.request(task, by, None, Moment { mono: now.mono, wall })
+    }
+
+    /// The same for a person who has said yes to a plan. The request accepts a loss only if that inspection has shown it.
+    pub fn trigger_confirmed(
+        &mut self,
+        task: &str,
+        by: Option<String>,
+        now: Now,
+        wall: DateTime<Local>,
+    ) -> Result<u64, TaskError> {
+        self.request(task, by, self.kept(task).and_then(|kept| kept.sync.inspected), Moment { mono: now.mono, wall })
+    }
+
+    fn request(
+        &mut self,
+        task: &str,
+        by: Option<String>,
+        inspected: Option<u64>,
+        at: Moment,
+    ) -> Result<u64, TaskError> {
         self.lease.ok_or(TaskError::NotLeading)?;
         let id = self.existing(task)?;
         let slot = &mut self.slots[id];
@@ -627,7 +656,9 @@ impl Tasks {
         // A person who asks while all is well has not accepted a loss that comes before a later attempt.
         if self.sources.refusal(slot).is_some() {
             let left = self.sources.instances(&slot.definition.spec);
-            slot.requests.overruling = Some((self.tickets, Accepted::Instances(left)));
+            slot.requests.overruling = inspected
+                .is_none_or(|shown| shown == digest(&left))
+                .then_some((self.tickets, Accepted::Instances(left)));
         }
         slot.end_back_off(at);
         if slot.run.is_none() || slot.is_started() {
@@ -651,8 +682,10 @@ impl Tasks {
             return;
         }
         for task in tasks {
-            let runs = |slot: &Slot| slot.definition.runs_at_reload();
-            if let Some(slot) = self.slots.named_if(task, runs).map(|id| &mut self.slots[id]) {
+            let follows = |slot: &Slot| slot.definition.exists() && !slot.definition.spec.runs_only_on_schedule();
+            let Some(slot) = self.slots.named_if(task, follows).map(|id| &mut self.slots[id]) else { continue };
+            slot.require_run(wall);
+            if slot.definition.enabled {
                 slot.parked = None;
                 slot.end_back_off(at);
                 slot.ask(Trigger::Reload, None, at);
@@ -688,7 +721,7 @@ impl Tasks {
         };
         let by = run.cancelled.get_or_insert_with(|| by.to_owned()).clone();
         let cancelling = Cancelling {
-            event: run.event(Some(by.clone()), Some(CutShort::Cancelled), at.wall),
+            event: run.event(RunResult::Cancelled, Some(by.clone()), at.wall),
             started: matches!(run.step, Step::Started),
             queued: pending,
             promised: !slot.requests.tickets.is_empty(),
@@ -698,7 +731,7 @@ impl Tasks {
         };
         if !cancelling.started {
             let run = run.id;
-            self.ending(id, run, at).cut_short(CutShort::Cancelled, &by);
+            self.ending(id, run, at).cut_short(RunResult::Cancelled, &by);
         }
         self.settle(true, at);
         Ok(cancelling)
@@ -968,7 +1001,7 @@ impl Tasks {
     /// Takes over a run of a former leader, until its end is reported. False: the task is gone or has another run.
     pub fn adopt(&mut self, adopted: AdoptedRun, epoch: Epoch, now: Now, wall: DateTime<Local>) -> bool {
         let at = Moment { mono: now.mono, wall };
-        let AdoptedRun { task, run, executor, trigger, began, attempt, tickets, inputs } = adopted;
+        let AdoptedRun { task, run, executor, trigger, began, attempt, tickets, inputs, instances } = adopted;
         let Some(id) = self.slots.named_if(&task, |slot| slot.run.is_none()) else { return false };
         let slot = &mut self.slots[id];
         slot.former_run = None;
@@ -976,8 +1009,7 @@ impl Tasks {
         slot.requests.tickets = others;
         let is_promised = slot.definition.enabled && !slot.requests.tickets.is_empty();
         let asked_by = if is_promised { slot.requests.asked_by.clone() } else { slot.requests.asked_by.take() };
-        // Its instances are those of the run before, unless this leader finds that it has the present inputs.
-        let basis = Basis { instances: slot.history.applied().cloned(), ..Basis::default() };
+        let basis = Basis { instances: instances.or_else(|| slot.history.applied().cloned()), ..Basis::default() };
         slot.run = Some(Run {
             attempt: Attempt { number: attempt, basis, ..Attempt::default() },
             request: RunRequest { tickets: own, asked_by },
@@ -1137,7 +1169,7 @@ impl Tasks {
 
     /// Whether the newest event of this task is the success of this run.
     pub fn has_succeeded(&self, task: &str, run: RunId) -> bool {
-        self.kept(task).and_then(|kept| kept.events.front()).is_some_and(|event| event.id == run && event.success)
+        self.kept(task).and_then(|kept| kept.events.front()).is_some_and(|event| event.id == run && event.is_success())
     }
 
     /// What the open requests of this task accept, if it has guards.
@@ -1209,6 +1241,11 @@ impl Tasks {
     /// The trial runs that wait or run.
     pub fn trials(&self) -> impl Iterator<Item = RunId> {
         self.slots.tried().filter_map(|id| self.slots[id].trial_run())
+    }
+
+    /// The hashed names of the instances that the present attempt of a run has.
+    pub fn instances_of(&self, run: RunId) -> Option<&BTreeSet<u64>> {
+        self.slots[self.slots.of_run(run)?].run.as_ref()?.attempt.basis.instances.as_ref()
     }
 
     /// The number of current processes.

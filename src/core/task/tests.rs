@@ -14,6 +14,7 @@ mod retry;
 mod retry_later;
 mod schedule;
 mod sharing;
+mod sync;
 mod trials;
 mod trigger;
 mod version;
@@ -86,6 +87,8 @@ struct World {
     logs: Vec<Log>,
     served: Vec<(u64, Option<String>)>,
     changes: usize,
+    /// The reasons of the warnings, and `in-sync`.
+    told: Vec<&'static str>,
 }
 
 impl World {
@@ -103,6 +106,7 @@ impl World {
             logs: Vec::new(),
             served: Vec::new(),
             changes: 0,
+            told: Vec::new(),
         };
         world.drain();
         world
@@ -201,6 +205,9 @@ impl World {
                     self.changes += 1;
                 }
                 Output::Served { ticket, error, .. } => self.served.push((ticket, error)),
+                Output::Behind(_, behind) => self.told.push(behind.reason.kind.name()),
+                Output::InSync(_) => self.told.push("in-sync"),
+                Output::SyncChanged(_) => {}
                 Output::Log(log) => self.logs.push(log),
             }
         }
@@ -224,6 +231,11 @@ impl World {
 
     fn events(&self, task: &str) -> Vec<RunEvent> {
         self.report(task).events
+    }
+
+    /// Why it is behind.
+    fn reason(&self, task: &str) -> Option<&'static str> {
+        self.report(task).behind.map(|behind| behind.reason.kind.name())
     }
 
     fn activity(&self, task: &str) -> Activity {

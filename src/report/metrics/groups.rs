@@ -191,6 +191,7 @@ pub(super) struct RunMetrics {
     pub(super) started: Family<ByTask, Counter>,
     pub(super) finished: Family<ByTaskAndOutcome, Counter>,
     pub(super) seconds: Family<ByTask, Histogram, RunSeconds>,
+    pub(super) time_to_sync: Histogram,
 }
 
 impl RunMetrics {
@@ -200,10 +201,15 @@ impl RunMetrics {
             started: Family::default(),
             finished: Family::default(),
             seconds: Family::new_with_constructor(RunSeconds),
+            time_to_sync: Histogram::new([
+                1.0, 2.5, 5.0, 10.0, 20.0, 30.0, 60.0, 120.0, 300.0, 600.0, 3_600.0, 86_400.0,
+            ]),
         };
         registry.register("runs_started", "Runs started, by task", metrics.started.clone());
         registry.register("runs_finished", "Runs ended, by task and outcome", metrics.finished.clone());
         registry.register("run_duration_seconds", "How long runs took, by task", metrics.seconds.clone());
+        let help = "Time from a change or tick to the end of the successful run that has applied it";
+        registry.register("time_to_sync_seconds", help, metrics.time_to_sync.clone());
         metrics
     }
 

@@ -15,13 +15,13 @@ use crate::cluster::member::MemberState;
 use crate::generated;
 use crate::hold::{Hold, Reason};
 use crate::records::Pause;
-use crate::records::UnknownFields;
 use crate::records::plans::{PlanView, Summary};
 use crate::report::health::{Check, Dependency, Finding, Findings, Health};
 use crate::report::tasks_snapshot::{ExecutorView, SourceReport, TasksSnapshot};
 use crate::task::drift::DriftState;
-use crate::task::report::{ActiveRun, Activity, RunEvent, Status, TaskReport};
-use crate::task::{RunId, Trigger};
+use crate::task::report::{ActiveRun, Activity, RunEvent, RunResult, Status, TaskReport};
+use crate::task::sync::Behind;
+use crate::task::{ObstacleKind, RunId, Trigger};
 
 const HEAD: &str = "\
 # Metrics
@@ -35,7 +35,7 @@ This page is generated from the code. Alerts are in
 
 - Counters begin at 0 with each process. Times are in seconds, sizes in bytes.
 - Only the leader has metrics marked *leader*.
-- A task has at most 31 series on the agent that runs it, until it is deleted. All others together are a few hundred, whatever
+- A task has at most 33 series on the agent that runs it, until it is deleted. All others together are a few hundred, whatever
   clients and unknown senders send.
 - `process_*` is the agent's process, without its guardian and the runs.
 
@@ -47,7 +47,8 @@ This page is generated from the code. Alerts are in
 const OPEN_ENDED: [&str; 6] = ["task", "endpoint", "status", "version", "notify", "member"];
 
 /// Metrics with words of people, the cluster core or a library as values. The example has one word for each.
-const OPEN_WORDS: [&str; 4] = [
+const OPEN_WORDS: [&str; 5] = [
+    "quorate_task_behind_since_timestamp_seconds",
     "quorate_pause_info",
     "quorate_messages_refused_total",
     "quorate_gossip_errors_total",
@@ -64,23 +65,7 @@ fn is_leaders(name: &str) -> bool {
 
 fn report() -> TaskReport {
     let moment = DateTime::<Local>::default();
-    let event = RunEvent {
-        id: RunId::from_u128(0),
-        success: true,
-        start_time: moment,
-        end_time: moment,
-        error: None,
-        epoch: 1,
-        trigger: String::new(),
-        cut_short: None,
-        agent: None,
-        exit_code: None,
-        revision: None,
-        unknown: UnknownFields::default(),
-        asked_by: None,
-        resources: None,
-        changed: None,
-    };
+    let event = RunEvent::new(RunId::from_u128(0), RunResult::Success, "", 1, moment);
     TaskReport {
         name: "web".into(),
         enabled: true,
@@ -88,6 +73,12 @@ fn report() -> TaskReport {
         events: vec![event],
         activity: Activity::Idle,
         obstacles: Vec::new(),
+        behind: Some(Behind {
+            since: moment,
+            reason: ObstacleKind::Queued.by_itself(""),
+            is_overdue: false,
+            warning: None,
+        }),
         source: String::new(),
         providers: Vec::new(),
         next_run: Some(moment),
@@ -103,6 +94,7 @@ fn report() -> TaskReport {
             start_time: moment,
             trigger: Trigger::TakeOver,
             cancelled_by: None,
+            tickets: Vec::new(),
             changed: None,
             agent: None,
         }),

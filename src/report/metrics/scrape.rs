@@ -109,12 +109,12 @@ fn leader(to: &mut DescriptorEncoder<'_>, snapshot: &TasksSnapshot) -> Result<()
     let of = |value: fn(&TaskReport) -> Option<i64>| {
         tasks.iter().filter_map(move |task| Some(([("task", task.name.as_str())], value(task)?)))
     };
-    labelled(to, "task_enabled", "1 while the task may run", of(|task| Some(i64::from(task.enabled))))?;
+    labelled(to, "task_enabled", "1 unless the task is disabled", of(|task| Some(i64::from(task.enabled))))?;
     labelled(
         to,
         "task_last_run_success",
         "1 if the last run was successful, by task",
-        of(|task| task.events.first().map(|event| i64::from(event.success))),
+        of(|task| task.events.first().map(|event| i64::from(event.is_success()))),
     )?;
     labelled(
         to,
@@ -142,6 +142,13 @@ fn leader(to: &mut DescriptorEncoder<'_>, snapshot: &TasksSnapshot) -> Result<()
     labelled(to, "task_held", help, of(|task| Some(i64::from(task.holds.iter().any(|hold| hold.blocks)))))?;
     let help = "1 while the task has a mark that asks a person to look at it, by task";
     labelled(to, "task_marked", help, of(|task| Some(i64::from(task.holds.iter().any(|hold| !hold.blocks)))))?;
+    let behind = snapshot.tasks.iter().filter_map(|task| Some((task.name.as_str(), task.behind.as_ref()?)));
+    let behind = behind.map(|(task, it)| ([("task", task), ("reason", it.reason.kind.name())], it.since.timestamp()));
+    let help = "Since when the task is behind, in seconds since 1970, by task and obstacle; absent while it is in sync";
+    labelled(to, "task_behind_since_timestamp_seconds", help, behind)?;
+    let help = "Of a task that is behind: 1 if it needs a person or has waited for `warn_behind`, by task";
+    let alarms = |task: &TaskReport| task.behind.as_ref().map(|it| i64::from(it.needs_person() || it.is_overdue));
+    labelled(to, "task_needs_attention", help, of(alarms))?;
     let waiting = snapshot.plans.iter().filter(|(_, plan)| plan.decision.is_none());
     let waiting = waiting.map(|(task, plan)| ([("task", task.as_str())], plan.made.timestamp()));
     let help = "Creation of the waiting plan, in seconds since 1970, by task";

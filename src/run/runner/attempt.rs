@@ -92,6 +92,7 @@ impl<'a> Attempt<'a> {
             interruption,
             resources: ChangedResources::default(),
             exit_code: Mutex::default(),
+            was_killed: false.into(),
             me: &runner.me,
             authority: &runner.authority,
             processes: &runner.processes,
@@ -130,7 +131,9 @@ impl<'a> Attempt<'a> {
         let hasher = self.hasher(run);
         // The fingerprint is needed before the start only if the run is skipped when nothing has changed.
         let applies = start.kind.applies();
-        let known = match start.unless.filter(|_| applies) {
+        // A fingerprint leaves out dynamic secrets, which are new in each run.
+        let has_new_secrets = start.trigger.is_of_condition() && run.secrets.is_dynamic();
+        let known = match start.unless.filter(|_| applies && !has_new_secrets) {
             Some(_) => match run.wait_for(hasher.fingerprint()).await {
                 Ok(fingerprint) => Some(fingerprint),
                 Err(stopped) => return Outcome::from(stopped).into(),

@@ -55,7 +55,19 @@ impl<'a> ModuleRun<'a> {
         let own = environment.own.iter().filter_map(|(k, v)| Some((k.to_str()?.to_owned(), v.to_str()?.to_owned())));
         let handlers =
             terraform::handler::for_task(&secrets.settings, work, &own.collect()).map_err(Stopped::Failed)?;
-        Ok(Workspace { run, terraform, progress, state, in_cluster, binary, program, env, handlers, is_initialised })
+        Ok(Workspace {
+            run,
+            terraform,
+            progress,
+            state,
+            in_cluster,
+            binary,
+            program,
+            env,
+            handlers,
+            is_initialised,
+            has_lost_apply: false.into(),
+        })
     }
 
     /// Returns whether the directory is initialised, and lines for the log. `None`: the files of the revision must be

@@ -128,7 +128,7 @@ impl Processes {
     pub(super) fn expect<'a>(&'a self, run: RunKey, interruption: &'a Interruption) -> Process<'a> {
         let (sender, notices) = mpsc::unbounded_channel();
         self.waiting().insert(run.clone(), sender);
-        Process { all: self, run, notices, interruption }
+        Process { all: self, run, notices, interruption, was_killed: false }
     }
 
     fn waiting(&self) -> MutexGuard<'_, BTreeMap<RunKey, mpsc::UnboundedSender<GuardianEvent>>> {
@@ -142,6 +142,8 @@ pub(super) struct Process<'a> {
     run: RunKey,
     notices: mpsc::UnboundedReceiver<GuardianEvent>,
     interruption: &'a Interruption,
+    /// It has ended without a chance to clean up.
+    pub(super) was_killed: bool,
 }
 
 impl Drop for Process<'_> {
@@ -202,6 +204,8 @@ impl Process<'_> {
                     }
                 }
                 Some(GuardianEvent::Exited { exit, by, out_of_memory, .. }) => {
+                    // Terraform dies of SIGINT only before it has begun its work. After a panic it exits with 11.
+                    self.was_killed = matches!(exit, Exit::Signal(_) | Exit::Code(11)) && exit != Exit::Signal(2);
                     let (stdout, stderr) = (stdout.printed(mask).to_vec(), stderr.printed(mask).to_vec());
                     return match cut_short.filter(|_| by != Cause::Itself) {
                         Some(stopped) => Err(stopped),

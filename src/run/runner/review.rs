@@ -67,13 +67,11 @@ impl PlanReview<'_> {
         let found = self.run.authority.delegated.approved_plan(self.run.start.run).await;
         let Some((record, by)) = found.map_err(Stopped::Failed)? else { return Ok(None) };
         if record.fingerprint == Some(OUTDATED) {
-            self.note_outdated("a person has replaced the state, or the present review has not seen the plan");
+            self.note_outdated("the revision, the inputs, the state or the review may have changed since it was made");
             return Ok(None);
         }
         let now = self.run.wait_for(self.hasher.fingerprint()).await?;
-        if let (Some(then), Some(now)) = (record.fingerprint, now)
-            && then != now
-        {
+        if !record.fits(now) {
             self.run.note(
                 "the approved plan is not applied: the inputs of the task have changed since. Creating a new plan",
             );

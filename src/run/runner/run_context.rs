@@ -3,6 +3,7 @@
 use std::ffi::OsString;
 use std::future::Future;
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -35,6 +36,8 @@ pub(super) struct RunContext<'a> {
     pub(super) resources: ChangedResources,
     /// That of its last process.
     pub(super) exit_code: Mutex<Option<i32>>,
+    /// Its last process has ended without a chance to clean up.
+    pub(super) was_killed: AtomicBool,
     pub(super) me: &'a MemberId,
     pub(super) authority: &'a Authority,
     pub(super) processes: &'a Processes,
@@ -159,6 +162,7 @@ impl RunContext<'_> {
             told(stream, bytes, lost);
         };
         let ended = process.follow(self.mask(), prints, told).await;
+        self.was_killed.store(process.was_killed, Ordering::Relaxed);
         recorder.end();
         ended
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
 
 use quorate_proto::{MemberId, hex};
@@ -75,6 +76,9 @@ impl StateGuard<'_> {
             self.run.note("the agent has stored the state that Terraform could not save");
         } else if delivered.is_empty() && (has_file || stopped.text().contains(NOT_SAVED)) {
             self.hold(self.not_saved(has_file)).await;
+        } else if self.workspace.has_lost_apply.load(Ordering::Relaxed) && !self.workspace.is_kept() {
+            // For a state in the cluster, the lock that the apply has left says the same.
+            self.hold(Hold::lost_apply(&self.run.start.task, self.run.start.run, self.run.me)).await;
         }
         match stopped {
             // A process may be alive, and hold the lock.

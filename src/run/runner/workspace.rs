@@ -4,6 +4,7 @@ use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, Write as _};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use tracing::debug;
 
@@ -40,6 +41,8 @@ pub(super) struct Workspace<'a> {
     pub(super) env: Vec<(String, String)>,
     pub(super) handlers: Vec<terraform::handler::Handler>,
     pub(super) is_initialised: bool,
+    /// An apply was killed, so the state may lack what it has made.
+    pub(super) has_lost_apply: AtomicBool,
 }
 
 impl Workspace<'_> {
@@ -209,6 +212,9 @@ impl Workspace<'_> {
             };
             run.exec(spawn, prints, &mut |stream, bytes, lost| listener.handle(stream, bytes, lost)).await
         };
+        if matches!(kind, StepKind::Apply | StepKind::ApplyPlan) {
+            self.has_lost_apply.store(run.was_killed.load(Ordering::Relaxed), Ordering::Relaxed);
+        }
         if let Some(planned) = listener.planned() {
             span.part("plan", planned);
         }

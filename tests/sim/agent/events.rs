@@ -93,7 +93,7 @@ impl Told {
                 self.plans.extend([(task, (plan.id, plan.decision.as_ref().map(|it| it.approved)))]);
             }
             Happened::PlanGone(_) => self.plans.retain(|of, _| *of != task),
-            Happened::Cancelled(_) | Happened::Drift(_) => {}
+            Happened::Cancelled(_) | Happened::Drift(_) | Happened::Behind(_) | Happened::InSync => {}
         }
         Ok(())
     }

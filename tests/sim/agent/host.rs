@@ -520,10 +520,11 @@ impl World {
             let (is_blind, is_down) = (world.outages.blind.contains(&life.host), world.now < world.consul_down_until);
             if !is_blind && world.process(life).is_some_and(|process| process.watches) {
                 let faults = is_down.then(|| (scenario::query(), "Consul does not answer".to_owned()));
-                world.with_coordinator(life, |it, _| {
+                world.with_coordinator(life, |it, time| {
                     it.handle_faults(
                         faults.into_iter().map(|(query, why)| (query, quorate_core::task::Fault::new(why))).collect(),
-                    )
+                        time,
+                    );
                 });
                 if is_down {
                     return;
@@ -612,6 +613,7 @@ impl World {
             }
             Output::Publish => {
                 (process.shown, process.told.has_published) = (process.coordinator.snapshot().cloned(), true);
+                self.check_published(life);
             }
             Output::Recap(recap) => self.check_recap(life, *recap),
             Output::Event(event) => self.check_event(life, *event),

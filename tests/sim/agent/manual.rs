@@ -22,6 +22,12 @@ pub(super) struct Lab {
     revision: u64,
 }
 
+impl Lab {
+    pub(super) fn note_enabled(&mut self, now: Real) {
+        (self.enabled_at, self.is_destroyed) = (now, false);
+    }
+}
+
 impl World {
     pub(super) fn operate_lab(&mut self) {
         if self.is_calm() {
@@ -56,7 +62,7 @@ impl World {
             }
             4..=7 => return Request::PlanRevision { by, task, source: Source::Upgrade },
             n => {
-                (self.lab.enabled_at, self.lab.is_destroyed) = (self.now, false);
+                self.lab.note_enabled(self.now);
                 return Request::SetEnabled { by, task, enabled: true, run: [RunMode::Later, RunMode::Now][n % 2] };
             }
         };

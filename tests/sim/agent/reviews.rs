@@ -20,6 +20,10 @@ pub(super) struct Reviews {
     serial: u64,
     /// The serial and the value of each plan.
     plans: BTreeMap<RunId, (u64, u64)>,
+    /// The definition for which each was made.
+    specs: BTreeMap<RunId, std::sync::Arc<quorate_core::task::TaskSpec>>,
+    /// Their records.
+    records: BTreeMap<RunId, plans::Record>,
     /// The review that each plan has passed.
     passed: BTreeMap<RunId, Review>,
     /// The plans whose state a person has replaced by one with the same serial.
@@ -105,7 +109,14 @@ impl World {
         };
         self.reviews.given.remove(&start.run);
         self.reviews.taken.extend(approved.as_ref().map(|it| it.plan.id));
-        if let Some(plan) = approved.filter(|it| !it.is_outdated).map(|it| it.plan.id) {
+        let record = approved.map(|it| it.for_run(self.reviews.records[&it.plan.id].clone()));
+        if let Some(plan) = record.filter(|it| it.fits(Some(self.fingerprint_of(life, start.run)))).map(|it| it.run) {
+            if Some(self.reviews.plans[&plan].1) != consul_value(start) || self.reviews.specs[&plan] != start.spec {
+                self.fail(
+                    "outdated plan",
+                    format!("{} gets the plan {plan} of other inputs or another revision", start.run),
+                );
+            }
             if self.reviews.replaced.contains(&plan) || self.reviews.passed[&plan] != start.spec.run.review {
                 self.fail("outdated plan", format!("{} gets the plan {plan} of another state or review", start.run));
             }
@@ -141,7 +152,12 @@ impl World {
         let (from, run, given) = (self.me(life), start.run, self.reviews.given.get(&start.run).copied());
         let call = match outcome {
             Outcome::Planned(_) => {
-                let plan = PLAN.put(REVIEWED, &plans::Record { run, ..plans::sample(0) }).value.unwrap();
+                // The runner cannot hash every module.
+                let fingerprint = run.into_bytes()[0].is_multiple_of(2).then(|| self.fingerprint_of(life, start.run));
+                let record = plans::Record { run, fingerprint, ..plans::sample(0) };
+                let plan = PLAN.put(REVIEWED, &record).value.unwrap();
+                self.reviews.specs.insert(run, start.spec.clone());
+                self.reviews.records.insert(run, record);
                 Call::KeepPlan { from, run, plan }
             }
             Outcome::Success | Outcome::Failure(_) if start.kind.applies() => {

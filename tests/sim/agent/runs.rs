@@ -71,6 +71,11 @@ impl World {
         fingerprint
     }
 
+    pub(super) fn fingerprint_of(&mut self, life: Life, run: RunId) -> Fingerprint {
+        let attempt = &self.process(life).unwrap().attempts[&run];
+        Self::fingerprint(life, &attempt.start, attempt.pinned.as_ref())
+    }
+
     /// Executes an attempt under this agent's own lease.
     pub(super) fn execute(&mut self, life: Life, start: Start) {
         let run = start.run;
@@ -159,6 +164,7 @@ impl World {
             self.apply_external(life);
         }
         self.check_spawn(life, &start);
+        self.resources.begin(&start);
         self.prepare_success(life, &start);
         let length = if self.rng.percent(25) && !self.is_calm() {
             self.rng.range(SECOND, 3 * SECOND)
@@ -248,6 +254,9 @@ impl World {
             LAB | SITE => self.finish_lab(&start),
             _ => (Outcome::Success, None),
         };
+        if done == Outcome::Success {
+            self.resources.finish(&start);
+        }
         let is_late = kill_at.is_some() && deadline.is_some();
         self.stats.add("timeouts", is_late.into());
         self.note_exit(start.run, status == Some(0) && !is_late, self.authority_left(life, start.run));

@@ -23,6 +23,7 @@ use super::revisions::{Site, SiteFiles};
 use super::runs::{Child, Guardian};
 use super::scenario::{CALM_FROM, MODULE, MS, SECOND, Scenario};
 use super::successes::Success;
+use super::sync::Resources;
 use super::unsaved::Unsaved;
 use super::witness::Witness;
 use crate::event_queue::EventQueue;
@@ -75,6 +76,7 @@ pub(super) struct World {
     pub(super) operator: Operator,
     pub(super) holds: Holds,
     pub(super) reviews: Reviews,
+    pub(super) resources: Resources,
     pub(super) guarded: Guarded,
     pub(super) lab: Lab,
     pub(super) site: Site,
@@ -126,6 +128,7 @@ impl World {
             operator: Operator::default(),
             holds: Holds::default(),
             reviews: Reviews::default(),
+            resources: Resources::default(),
             guarded: Guarded::default(),
             lab: Lab::default(),
             site: Site::default(),
@@ -188,7 +191,7 @@ impl World {
             }
         }
         unmet.map_err(|(invariant, text)| Violation { invariant, text, at: self.now })?;
-        if self.scenario.has_outages() { self.play_outages() } else { Ok(()) }
+        if self.scenario.has_outages() { self.play_outages() } else { self.follow_advice() }
     }
 
     pub(super) fn run_until(&mut self, end: Real) -> Result<(), Violation> {

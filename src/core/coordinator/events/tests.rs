@@ -7,8 +7,8 @@ use crate::records::plans;
 use crate::task::spec::Work;
 use crate::task::{self, TaskSpec};
 
-const GOOD: (bool, Option<CutShort>) = (true, None);
-const BAD: (bool, Option<CutShort>) = (false, None);
+const GOOD: RunResult = RunResult::Success;
+const BAD: RunResult = RunResult::Failure;
 const NOW: Now = Now { mono: Duration::ZERO, boot: Duration::ZERO };
 
 fn wall() -> DateTime<Local> {
@@ -21,23 +21,10 @@ fn leading(found: &Snapshot) -> Events {
     events
 }
 
-fn event(run: u64, epoch: u64, (success, cut_short): (bool, Option<CutShort>)) -> RunEvent {
+fn event(run: u64, epoch: u64, result: RunResult) -> RunEvent {
     RunEvent {
-        id: RunId::from_u128(run.into()),
-        success,
-        start_time: wall(),
         end_time: wall() + Duration::from_secs(run),
-        error: None,
-        epoch,
-        trigger: "schedule".to_owned(),
-        cut_short,
-        agent: None,
-        exit_code: None,
-        revision: None,
-        unknown: UnknownFields::default(),
-        asked_by: None,
-        resources: None,
-        changed: None,
+        ..RunEvent::new(RunId::from_u128(run.into()), result, "schedule", epoch, wall())
     }
 }
 
@@ -65,14 +52,15 @@ fn words(events: &[TaskEvent]) -> Vec<String> {
         Happened::Held(hold) => format!("held: {}", hold.reason.as_str()),
         Happened::Released(hold) => format!("released: {}", hold.reason.as_str()),
         Happened::Plan(_) | Happened::PlanGone(_) => "plan".to_owned(),
+        Happened::Behind(_) | Happened::InSync => "sync".to_owned(),
     };
     events.iter().map(words).collect()
 }
 
 #[test]
 fn only_a_run_that_made_something_well_is_a_recovery() {
-    let (planned, interrupted) = ((true, Some(CutShort::Planned)), (false, Some(CutShort::Interrupted)));
-    let recovers = |outcomes: &[(bool, Option<CutShort>)]| {
+    let (planned, interrupted) = (RunResult::Planned, RunResult::Interrupted);
+    let recovers = |outcomes: &[RunResult]| {
         let events: Vec<_> = outcomes.iter().map(|outcome| event(1, 7, *outcome)).collect();
         matches!(Happened::ended(&events[0], &events[1..]), Happened::Ended { recovers: true, .. })
     };

@@ -9,7 +9,7 @@ use quorate_proto::message::INLINE_MAX;
 use super::*;
 use crate::extensible::UnknownFields;
 use crate::task::drift::{DriftFound, DriftState};
-use crate::task::report::CutShort;
+use crate::task::report::RunResult;
 use crate::task::resource_changes::{Action, ResourceChange, ResourceChanges};
 use crate::task::{ChangedKind, InputHashes, RunId};
 
@@ -136,7 +136,9 @@ fn created(count: u64) -> Arc<ResourceChanges> {
 pub(in crate::records) fn event(n: u64) -> RunEvent {
     RunEvent {
         id: RunId::from_u128(u128::from(n) << 64),
-        success: !n.is_multiple_of(3),
+        is_skipped: false,
+        behind_since: None,
+        tickets: Vec::new(),
         start_time: at(1_000_000 + i64::try_from(n).unwrap()),
         end_time: at(2_000_000),
         error: n.is_multiple_of(3).then(|| format!("error {n}")),
@@ -145,11 +147,13 @@ pub(in crate::records) fn event(n: u64) -> RunEvent {
         asked_by: n.is_multiple_of(7).then(|| format!("token {n} at 127.0.0.1:7 through a1 by way of x")),
         resources: None,
         changed: None,
-        cut_short: (n % 6 == 3).then_some(match n % 4 {
-            1 => CutShort::Cancelled,
-            _ if n.is_multiple_of(5) => CutShort::Interrupted,
-            _ => CutShort::TimedOut,
-        }),
+        result: match n % 4 {
+            _ if !n.is_multiple_of(3) => RunResult::Success,
+            _ if n.is_multiple_of(6) => RunResult::Failure,
+            1 => RunResult::Cancelled,
+            _ if n.is_multiple_of(5) => RunResult::Interrupted,
+            _ => RunResult::TimedOut,
+        },
         agent: Some(MemberId::new(format!("agent-{}", n % 5)).unwrap()),
         exit_code: Some(i32::try_from(n % 256).unwrap()),
         revision: None,

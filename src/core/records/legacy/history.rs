@@ -23,10 +23,9 @@ use self::resources::{StoredCounts, StoredResources};
 use self::run_details::{StoredChanges, StoredExecutors, StoredRevisions};
 use self::run_details::{add_changes, add_executors, add_revisions, changed_entry};
 use crate::cluster::{ClusterVersion, Feature};
-use crate::extensible::UnknownFields;
 use crate::records::{Owner, Record, Register, TerraformRuns, Undecodable, Values};
 use crate::task::drift::{DriftFound, DriftState};
-use crate::task::report::{CutShort, EVENTS_MAX, RunEvent};
+use crate::task::report::{EVENTS_MAX, RunEvent, RunResult};
 use crate::task::{RunId, SavedHistory};
 
 const HISTORY: Record<Newest> = Record::binary("history/", 1);
@@ -122,13 +121,13 @@ impl From<&RunEvent> for Stored {
     fn from(event: &RunEvent) -> Self {
         Self {
             id: event.id,
-            outcome: match (event.success, event.cut_short) {
-                (true, Some(CutShort::Planned)) => StoredOutcome::Planned,
-                (true, _) => StoredOutcome::Success,
-                (false, None | Some(CutShort::Planned)) => StoredOutcome::Failure,
-                (false, Some(CutShort::Cancelled)) => StoredOutcome::Cancelled,
-                (false, Some(CutShort::TimedOut)) => StoredOutcome::TimedOut,
-                (false, Some(CutShort::Interrupted)) => StoredOutcome::Interrupted,
+            outcome: match event.result {
+                RunResult::Success => StoredOutcome::Success,
+                RunResult::Failure => StoredOutcome::Failure,
+                RunResult::Planned => StoredOutcome::Planned,
+                RunResult::Cancelled => StoredOutcome::Cancelled,
+                RunResult::TimedOut => StoredOutcome::TimedOut,
+                RunResult::Interrupted => StoredOutcome::Interrupted,
             },
             start: event.start_time.timestamp_micros(),
             end: event.end_time.timestamp_micros(),
@@ -148,28 +147,19 @@ impl From<Stored> for RunEvent {
             None => (stored.trigger, None),
             Some((trigger, by)) => (trigger.to_owned(), Some(by.to_owned())),
         };
+        let result = match stored.outcome {
+            StoredOutcome::Success => RunResult::Success,
+            StoredOutcome::Failure => RunResult::Failure,
+            StoredOutcome::Planned => RunResult::Planned,
+            StoredOutcome::Cancelled => RunResult::Cancelled,
+            StoredOutcome::TimedOut => RunResult::TimedOut,
+            StoredOutcome::Interrupted => RunResult::Interrupted,
+        };
         Self {
-            id: stored.id,
-            success: matches!(stored.outcome, StoredOutcome::Success | StoredOutcome::Planned),
-            start_time: at(stored.start),
             end_time: at(stored.end),
             error: stored.error,
-            epoch: stored.epoch,
-            trigger,
-            cut_short: match stored.outcome {
-                StoredOutcome::Failure | StoredOutcome::Success => None,
-                StoredOutcome::Cancelled => Some(CutShort::Cancelled),
-                StoredOutcome::TimedOut => Some(CutShort::TimedOut),
-                StoredOutcome::Planned => Some(CutShort::Planned),
-                StoredOutcome::Interrupted => Some(CutShort::Interrupted),
-            },
             asked_by,
-            resources: None,
-            changed: None,
-            agent: None,
-            exit_code: None,
-            revision: None,
-            unknown: UnknownFields::default(),
+            ..Self::new(stored.id, result, &trigger, stored.epoch, at(stored.start))
         }
     }
 }
@@ -224,7 +214,7 @@ fn events_of_version_1(task: &str, kept: &SavedHistory, stored: u64) -> Vec<Entr
     let (mut events, mut outcomes) = (Vec::new(), Vec::new());
     for event in &kept.events {
         let whole = Stored::from(event);
-        let outcome = if event.success { StoredOutcome::Success } else { StoredOutcome::Failure };
+        let outcome = if event.is_success() { StoredOutcome::Success } else { StoredOutcome::Failure };
         outcomes.extend((outcome != whole.outcome).then_some((whole.id, whole.outcome)));
         events.push(Stored { outcome, ..whole });
     }
@@ -469,7 +459,7 @@ mod tests {
         let change = |n: u64| {
             let name = format!("service-{n}");
             let names = vec![InputChange { kind: ChangedKind::Service, name, added: 1, removed: 0, changed: 2 }];
-            Some(Arc::new(InputChanges { names, more: 3 }))
+            Some(Arc::new(InputChanges { names, more: 3, ..InputChanges::default() }))
         };
         let (mut kept, mut others, mut newest) = (SavedHistory::default(), BTreeMap::new(), Vec::new());
         for n in 1..=100 {

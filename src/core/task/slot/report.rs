@@ -20,6 +20,7 @@ impl Slot {
             events: self.history.events(),
             activity: self.activity(),
             obstacles: self.shown_obstacles(),
+            behind: self.behind.clone(),
             source,
             providers,
             next_run: self.schedule.next,
@@ -42,6 +43,7 @@ impl Slot {
             start_time: run.began,
             trigger: run.trigger,
             cancelled_by: run.cancelled.clone(),
+            tickets: run.request.tickets.clone(),
             changed: run.changed.clone(),
             agent: self.last_run.home.clone(),
         })
@@ -49,7 +51,10 @@ impl Slot {
 
     /// What the gate has found and no request has waived, and how far the next run has come.
     pub(in crate::task) fn shown_obstacles(&self) -> Vec<Obstacle> {
-        self.obstacles.iter().filter(|it| !self.waives(it.kind)).cloned().chain(self.progress()).collect()
+        let found = self.obstacles.iter().filter(|it| !self.waives(it.kind)).cloned();
+        let mut all: Vec<Obstacle> = found.chain(self.progress()).chain(self.standstill()).collect();
+        all.sort_by_key(|obstacle| obstacle.kind);
+        all
     }
 
     pub(in crate::task) fn progress(&self) -> Option<Obstacle> {

@@ -1,14 +1,12 @@
 //! The requests of people to run a task.
 
-use crate::task::{Accepted, ObstacleKind};
+use crate::task::Accepted;
 
 /// The callers that wait for the next run of a task, or for the result of the last one.
 #[derive(Debug, Default)]
 pub(in crate::task) struct Requests {
     /// The requests that wait for the end of the next run.
     pub(in crate::task) tickets: Vec<u64>,
-    /// The newest request with `-force`, and the obstacles that it passes.
-    pub(in crate::task) forced: Option<(u64, Vec<ObstacleKind>)>,
     /// The newest request that has overruled the guards, and how far.
     pub(in crate::task) overruling: Option<(u64, Accepted)>,
     /// The caller that requested it last.

@@ -12,7 +12,7 @@ use rand::rngs::StdRng;
 use super::outbox::Outbox;
 use crate::hold::Hold;
 use crate::task::history::Basis;
-use crate::task::report::CutShort;
+use crate::task::report::RunResult;
 use crate::task::slot::{Approval, Former, Moment, Run, Slot, Step};
 use crate::task::spec::{Buffer, Retry};
 use crate::task::{Assigner, Level, Outcome, Output, RunId, RunKind, Trigger};
@@ -44,14 +44,14 @@ impl Ending<'_> {
         match self.after_cancel(outcome) {
             outcome if self.slot.own_run().is_none() => self.tried(outcome),
             outcome if former == Some(Former::Task) => self.of_former_task(&outcome),
-            Outcome::Cancelled(by) => self.cut_short(CutShort::Cancelled, &by),
+            Outcome::Cancelled(by) => self.cut_short(RunResult::Cancelled, &by),
             outcome if is_check => self.checked(outcome),
-            Outcome::Success | Outcome::Drifted(_) => self.succeeded(None, "run succeeded".to_owned()),
+            Outcome::Success | Outcome::Drifted(_) => self.succeeded(RunResult::Success, "run succeeded".to_owned()),
             Outcome::Planned(text) => self.planned(text),
             Outcome::Unchanged => self.unchanged(),
             Outcome::Interrupted(why) => self.interrupted(&why),
             Outcome::Failure(cause) => self.failed(&cause),
-            Outcome::TimedOut(text) => self.cut_short(CutShort::TimedOut, &text),
+            Outcome::TimedOut(text) => self.cut_short(RunResult::TimedOut, &text),
         }
         if let Some(tick) = skipped.filter(|_| self.slot.run.is_none()) {
             let text = format!("was due at {tick} during its run: the ticks from then until now are skipped");
@@ -74,8 +74,8 @@ impl Ending<'_> {
         }
     }
 
-    fn succeeded(&mut self, cut_short: Option<CutShort>, text: String) {
-        self.slot.conclude(true, cut_short, self.at);
+    fn succeeded(&mut self, result: RunResult, text: String) {
+        self.slot.conclude(result, self.at);
         self.slot.last_run.interrupted = false;
         self.log(Level::Info, text);
     }
@@ -89,16 +89,18 @@ impl Ending<'_> {
             self.log(Level::Info, text);
             return self.give_up();
         }
-        self.succeeded(Some(CutShort::Planned), text);
+        self.succeeded(RunResult::Planned, text);
     }
 
     fn unchanged(&mut self) {
         let Some(run) = self.slot.run.take() else { return };
-        self.slot.requests.serve(run.request.tickets, None);
-        // The guard may be newer than the last success.
-        if let Some(instances) = run.attempt.basis.instances {
-            self.slot.history_changed |= self.slot.history.set_applied(instances);
+        // Clients of CTS count the events of a condition.
+        if !matches!(run.trigger, Trigger::TakeOver | Trigger::Reload) {
+            self.slot.history.record_skipped(run.event(RunResult::Success, None, self.at.wall));
+            self.slot.history_changed = true;
         }
+        self.slot.requests.serve(run.request.tickets, None);
+        self.slot.history_changed |= self.slot.history.confirm(run.attempt.basis);
         self.slot.last_run.interrupted = false;
         self.log(Level::Info, "not needed: nothing has changed since the last successful run".to_owned());
     }
@@ -106,7 +108,7 @@ impl Ending<'_> {
     /// The run is no event of the task that has its name now.
     fn of_former_task(&mut self, outcome: &Outcome) {
         let tickets = self.slot.run.take().map(|run| run.request.tickets).unwrap_or_default();
-        self.slot.requests.serve(tickets, ending(outcome).0.as_deref());
+        self.slot.requests.serve(tickets, outcome.result().1.as_deref());
         self.log(Level::Info, "the run of the deleted task with this name has ended".to_owned());
     }
 
@@ -122,7 +124,7 @@ impl Ending<'_> {
         let trigger = slot.run.take().map_or(Trigger::TakeOver, |run| {
             // A run that never began leaves no event. One with a failed attempt has begun.
             if run.attempt.ended.is_some() || !run.causes.is_empty() {
-                let event = run.event(Some(why.to_owned()), Some(CutShort::Interrupted), at.wall);
+                let event = run.event(RunResult::Interrupted, Some(why.to_owned()), at.wall);
                 slot.history_changed |= slot.history.record_cut_off(event, run.attempt.basis);
             }
             slot.requests.add(run.request.tickets, run.request.asked_by);
@@ -161,19 +163,19 @@ impl Ending<'_> {
 
     /// Ends the run as a failure, with the causes of its attempts.
     pub(super) fn give_up(&mut self) {
-        let error = self.slot.conclude(false, None, self.at).unwrap_or_default();
+        let error = self.slot.conclude(RunResult::Failure, self.at).unwrap_or_default();
         let text = format!("could not apply changes for task {}: {error}", self.slot.name());
         self.log(Level::Error, text);
     }
 
     /// Ends the run here, with an event and without another attempt.
-    pub(super) fn cut_short(&mut self, how: CutShort, text: &str) {
+    pub(super) fn cut_short(&mut self, how: RunResult, text: &str) {
         let (slot, at) = (&mut *self.slot, self.at);
         if let Some(run) = &mut slot.run {
             run.causes = vec![text.to_owned()];
         }
-        slot.conclude(false, Some(how), at);
-        let level = if how == CutShort::Cancelled { Level::Warn } else { Level::Error };
+        slot.conclude(how, at);
+        let level = if how == RunResult::Cancelled { Level::Warn } else { Level::Error };
         self.log(level, format!("run was stopped early: {text}"));
     }
 
@@ -181,7 +183,7 @@ impl Ending<'_> {
     fn checked(&mut self, outcome: Outcome) {
         let leads = self.lease.is_some();
         let (slot, at) = (&mut *self.slot, self.at);
-        let knew = slot.history.kept().drift.as_ref().is_some_and(|drift| drift.found.is_some());
+        let knew = slot.history.has_drifted();
         let (level, text) = match outcome {
             Outcome::Drifted(text) => {
                 let level = if knew { Level::Info } else { Level::Warn };
@@ -217,10 +219,10 @@ impl Ending<'_> {
         let (slot, at) = (&mut *self.slot, self.at);
         let kind = slot.run.as_ref().map(|run| run.kind);
         let applied = kind == Some(RunKind::FirstApply);
-        let (error, cut_short) = ending(&outcome);
+        let (result, error) = outcome.result();
         match &outcome {
             _ if kind == Some(RunKind::Terraform) => {
-                let event = slot.run.take().map(|run| run.event(error, cut_short, at.wall));
+                let event = slot.run.take().map(|run| run.event(result, error, at.wall));
                 if let Some(event) = event {
                     self.outbox.push(Output::TerraformEnded(slot.name().clone(), event));
                 }
@@ -229,11 +231,11 @@ impl Ending<'_> {
             _ if let (Some(RunKind::Destroy), Some(run)) = (kind, &mut slot.run) => {
                 // The resources match no inputs any more, so no later run is skipped.
                 (run.attempt.basis, slot.inputs.stale) = (Basis::default(), true);
-                run.causes.extend(error.clone());
-                slot.conclude(error.is_none(), cut_short, at);
+                run.causes.extend(error);
+                slot.conclude(result, at);
             }
             Outcome::Success | Outcome::Planned(_) if applied && slot.definition.provisional => {
-                slot.conclude(true, matches!(outcome, Outcome::Planned(_)).then_some(CutShort::Planned), at);
+                slot.conclude(result, at);
             }
             _ => slot.run = None,
         }
@@ -257,15 +259,4 @@ fn pause(retry: Retry, n: u32, rng: &mut StdRng) -> Duration {
         return retry.cap;
     }
     (step + (step / 2).mul_f64(rng.random::<f64>())).min(retry.cap)
-}
-
-/// The error of a run with this outcome, and why it ended early.
-fn ending(outcome: &Outcome) -> (Option<String>, Option<CutShort>) {
-    match outcome.clone() {
-        Outcome::Success | Outcome::Unchanged | Outcome::Planned(_) | Outcome::Drifted(_) => (None, None),
-        Outcome::Failure(why) => (Some(why), None),
-        Outcome::Interrupted(why) => (Some(why), Some(CutShort::Interrupted)),
-        Outcome::Cancelled(by) => (Some(by), Some(CutShort::Cancelled)),
-        Outcome::TimedOut(why) => (Some(why), Some(CutShort::TimedOut)),
-    }
 }

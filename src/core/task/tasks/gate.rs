@@ -28,7 +28,7 @@ impl Tasks {
             slot.former_run.as_ref().map(|wait| wait.obstacle.clone()),
             self.sources.lacks(slot),
             self.sources.guarded(slot),
-            slot.parked.filter(|until| until.mono > at.mono).map(|until| {
+            slot.parked.filter(|until| self.lease.is_some() && until.mono > at.mono).map(|until| {
                 Parked
                     .until(until.wall, format!("the task is parked: its last {} runs failed", slot.history.failures()))
             }),
@@ -104,6 +104,7 @@ impl Tasks {
             {
                 // A task with a trigger gets no ticks, and these triggers may end without a change.
                 (pending.trigger, slot.schedule.last_tick) = (Trigger::Schedule, Some(tick));
+                slot.require_run(tick);
             }
         }
         self.settle(true, Moment { mono: now.mono, wall });
@@ -115,9 +116,12 @@ impl Tasks {
     }
 
     /// The requested run with this ticket passes these obstacles, with all its attempts.
-    pub fn force(&mut self, task: &str, ticket: u64, passes: Vec<ObstacleKind>) {
+    pub fn force(&mut self, task: &str, ticket: u64, passes: &[ObstacleKind]) {
         let Some(slot) = self.slots.named(task).map(|id| &mut self.slots[id]) else { return };
-        slot.requests.forced = Some((ticket, passes));
+        let before =
+            slot.history.sync().forced.take().filter(|(of, _)| *of == ticket).into_iter().flat_map(|(_, names)| names);
+        slot.history.sync().forced =
+            Some((ticket, before.chain(passes.iter().map(|kind| kind.name().to_owned())).collect()));
         // The trigger of a take-over can be days old by now, and is not why the task runs.
         let is_stale = |it: &&mut PendingTrigger| it.trigger == Trigger::TakeOver && !slot.last_run.interrupted;
         if let Some(pending) =

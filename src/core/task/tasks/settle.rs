@@ -11,10 +11,13 @@ use rand::rngs::StdRng;
 use super::slots::SlotId;
 use super::{CLOCK_CHECK_INTERVAL, Tasks};
 use crate::cluster::{Feature, Now};
-use crate::task::history::Basis;
+use crate::rules::Rule;
+use crate::task::fingerprint::digest;
 use crate::task::input_changes::RunInputs;
+use crate::task::report::{RunEvent, RunResult};
 use crate::task::slot::{Attempt, CLOCK_STEP_MAX, Moment, PendingTrigger, Run, RunRequest, Step, Trial};
-use crate::task::{Level, ObstacleKind, Outcome, Output, RunId, Start, Trigger};
+use crate::task::spec::Guards;
+use crate::task::{Level, ObstacleKind, Outcome, Output, RunId, RunKind, Start, Trigger};
 
 impl Tasks {
     /// The work after each input. `changed`: the input has changed a report.
@@ -25,6 +28,7 @@ impl Tasks {
         for &id in &concerned {
             changed |= self.note_obstacles(id, at);
             changed |= self.end_guarded_run(id, at);
+            self.compare(id, at);
         }
         if self.lease.is_some() {
             while let Some((id, place)) = self.next_to_start(at) {
@@ -84,7 +88,7 @@ impl Tasks {
             if let Some(tick) = ticked {
                 self.tick(id, tick, at);
             }
-            changed |= self.compare_adopted(id);
+            changed |= self.compare_adopted(id, at);
         }
         changed
     }
@@ -103,7 +107,14 @@ impl Tasks {
             slot.ask(Trigger::Schedule, None, at);
         } else {
             let (epoch, run) = (self.lease.unwrap_or_default(), run_id(&mut self.rng));
-            slot.conclude_idle(run, epoch, at);
+            slot.history.record_skipped(RunEvent::new(
+                run,
+                RunResult::Success,
+                Trigger::Schedule.as_str(),
+                epoch.0,
+                at.wall,
+            ));
+            slot.history_changed = true;
             self.outbox.log(
                 Level::Info,
                 slot.name(),
@@ -116,7 +127,7 @@ impl Tasks {
     /// An adopted run with the present inputs has their instances, and serves the take-over, whatever its result will
     /// be. With other inputs the former leader had a trigger, so the task runs again.
     /// Returns whether the take-over was dropped.
-    fn compare_adopted(&mut self, id: SlotId) -> bool {
+    fn compare_adopted(&mut self, id: SlotId, at: Moment) -> bool {
         let slot = &self.slots[id];
         let Some(adopted) = slot.last_run.adopted_inputs.filter(|_| self.sources.lacks(slot).is_none()) else {
             return false;
@@ -124,18 +135,26 @@ impl Tasks {
         let spec = &slot.definition.spec;
         let is_same = self.inputs_for(spec).hash(spec) == adopted;
         let is_served = is_same && slot.requests.tickets.is_empty();
-        let compares = is_same && spec.guards.max_change_percent.is_some();
-        let instances = compares.then(|| self.sources.instances(spec));
+        let basis = is_same.then(|| self.sources.basis(spec));
         let slot = &mut self.slots[id];
-        match (instances, &mut slot.run) {
-            (Some(instances), Some(run)) => run.attempt.basis.instances = Some(instances),
-            (Some(instances), None) => {
-                slot.history_changed |= slot.history.set_applied(instances);
-            }
+        match (basis, &mut slot.run) {
+            (Some(basis), Some(run)) => run.attempt.basis = basis,
+            (Some(basis), None) => slot.history_changed |= slot.history.confirm(basis),
+            (None, _) if slot.pending.is_some() => slot.require_run(at.wall),
             (None, _) => {}
         }
         slot.last_run.adopted_inputs = None;
         slot.pending.take_if(|pending| is_served && pending.trigger == Trigger::TakeOver).is_some()
+    }
+
+    /// Compares a task with its last success.
+    fn compare(&mut self, id: SlotId, at: Moment) {
+        let slot = &self.slots[id];
+        if self.lease.is_some() && !slot.definition.removed {
+            let watched = self.sources.lacks(slot).is_none().then(|| self.sources.digest(&slot.definition.spec));
+            let watched = watched.filter(|_| self.rules.keep(Rule::CompareInputs));
+            self.slots.review(id, |slot| slot.compare(watched, at.wall));
+        }
     }
 
     /// Ends a run whose next attempt a guard prevents. Returns whether there was one.
@@ -231,18 +250,16 @@ impl Tasks {
             None => Run::new(run_id(&mut self.rng), trigger, epoch, began.unwrap_or(at.wall)),
         });
         run.step = Step::Started;
-        let compares = slot.definition.spec.guards.max_change_percent.is_some();
-        let instances = compares.then(|| self.sources.instances(&slot.definition.spec));
-        let basis = Basis { fingerprint: None, instances, run_inputs: None };
+        let basis = self.sources.basis(&spec);
+        if run.kind == RunKind::Inspect && spec.guards != Guards::default() {
+            slot.history.sync().inspected = basis.instances.as_ref().map(digest);
+        }
         run.attempt = Attempt { number: run.attempt.number, basis, ..Attempt::default() };
         if !run.kind.is_trial() {
             run.request.tickets.append(&mut slot.requests.tickets);
             run.request.asked_by = slot.requests.asked_by.take().or(run.request.asked_by.take());
         }
         let kind = run.kind;
-        if kind.applies() {
-            slot.inputs.stale = false;
-        }
         (slot.schedule.next_check, slot.schedule.next_retry) = (None, None);
         let (run, trigger, attempt, tickets) = (run.id, run.trigger, run.attempt.number, run.request.tickets.clone());
         // A retry follows an attempt that may have done half of its work.
@@ -251,8 +268,14 @@ impl Tasks {
             Trigger::TakeOver => first && !self.settings.take_over_all,
             Trigger::Reload => first,
             Trigger::DriftCheck => true,
-            _ => false,
+            trigger => first && trigger.is_of_condition() && slot.may_skip_change(),
         };
+        if kind.applies() {
+            (slot.inputs.stale, slot.last_run.was_disabled) = (false, false);
+            // A part of the change may be applied from now on, so its way back needs a run too.
+            let sync = slot.history.sync();
+            (sync.lag.needs_run, sync.inspected) = (sync.lag.since.is_some(), None);
+        }
         let unless = slot.history.unchanged_since().filter(|_| may_skip);
         let task = slot.name().clone();
         let inputs = self.inputs_for(&spec);
@@ -327,8 +350,22 @@ impl Tasks {
                 slot.update_schedule(at);
                 changed |= slot.schedule.next != before;
             }
+            let before = slot.behind.clone();
+            let is_watched = leads && !self.only_trials && slot.definition.exists();
+            slot.overdue_at = None;
+            let told = if is_watched { slot.review_behind(at.wall) } else { None };
+            if is_watched
+                && self.version.allows(Feature::ExtensibleRecords)
+                && slot.stored_sync != slot.history.kept().sync
+            {
+                slot.stored_sync = slot.history.kept().sync.clone();
+                self.outbox.push(Output::SyncChanged(slot.name().clone()));
+            }
             self.outbox.report_served(slot);
-            changed
+            if let Some(told) = told {
+                self.outbox.push(told);
+            }
+            changed || slot.behind != before
         })
     }
 }

@@ -7,8 +7,11 @@ use std::time::Duration;
 
 use serde_json::Value;
 
+use crate::task::fingerprint::digest;
+use crate::task::history::Basis;
 use crate::task::slot::Slot;
 use crate::task::spec::{Buffer, Condition, Guards};
+use crate::task::sync::Lag;
 use crate::task::{
     Accepted, Data, Fingerprint, Inputs, Instance, Obstacle, ObstacleKind, Query, TaskName, TaskSpec, Trigger,
 };
@@ -22,19 +25,75 @@ const INPUTS_DELAY: Duration = Duration::from_millis(500);
 #[derive(Debug, Default)]
 pub(in crate::task) struct Sources {
     pub(in crate::task) members: Option<Value>,
+    /// A hash of the members.
+    pub(super) members_digest: u64,
     /// The last answer to each query.
-    pub(super) data: BTreeMap<Query, Arc<Data>>,
+    pub(super) data: BTreeMap<Query, Answer>,
     /// Queries that fail at the moment, and why.
     pub(super) faults: BTreeMap<Query, crate::task::Fault>,
     /// The instances that removed tasks have applied last, by the name of their state.
     pub(super) baselines: BTreeMap<TaskName, BTreeSet<u64>>,
 }
 
+/// The answer to a query, with the hashes that all its tasks need.
+#[derive(Debug)]
+pub(super) struct Answer {
+    pub(super) data: Arc<Data>,
+    /// The hashed name and the hashed contents of each instance.
+    hashes: Vec<(u64, u64)>,
+    /// A hash of what matters to a condition: not the output of health checks, and not the tags in the catalog.
+    digest: u64,
+}
+
+impl Answer {
+    /// A change mostly concerns few of many instances. So those at both ends keep their hashes from the answer `before`.
+    pub(super) fn new(data: Arc<Data>, before: Option<&Self>) -> Self {
+        let (old, known) = before.map(|it| (it.data.instances(), it.hashes.as_slice())).unwrap_or_default();
+        let new = data.instances();
+        let head = old.iter().zip(new).take_while(|(old, new)| old == new).count();
+        let tail = old[head..].iter().rev().zip(new[head..].iter().rev()).take_while(|(old, new)| old == new).count();
+        let changed: Vec<(u64, u64)> = new[head..new.len() - tail].iter().map(|it| (name(it), it.digest())).collect();
+        let hashes = [&known[..head], changed.as_slice(), &known[known.len() - tail..]].concat();
+        let digest = match &*data {
+            Data::Services(_) => hashes.iter().map(|(_, contents)| *contents).fold(1, u64::wrapping_add),
+            Data::Catalog(names) => digest(&names.keys().collect::<Vec<_>>()),
+            Data::Kv(pairs) => digest(pairs),
+        };
+        Self { data, hashes, digest }
+    }
+}
+
 impl Sources {
+    /// The answer that runs, guards and the comparison with the last success get.
+    fn answer(&self, query: &Query) -> Option<&Answer> {
+        self.data.get(query)
+    }
+
+    /// [`Lag::watched`] for the present data.
+    pub(super) fn digest(&self, spec: &TaskSpec) -> u64 {
+        let members = if matches!(spec.condition, Condition::Members { .. }) { self.members_digest } else { 0 };
+        spec.condition
+            .queries()
+            .iter()
+            .filter_map(|query| self.answer(query))
+            .map(|it| it.digest)
+            .fold(members, u64::wrapping_add)
+    }
+
+    /// What is stored if an attempt with the present inputs succeeds.
+    pub(super) fn basis(&self, spec: &TaskSpec) -> Basis {
+        let takes_instances = spec.queries().iter().any(Query::lists_instances);
+        Basis {
+            lag: Lag::none(self.digest(spec)),
+            instances: takes_instances.then(|| self.instances(spec)),
+            ..Basis::default()
+        }
+    }
+
     /// The newest inputs of a task with this definition, as far as they are known.
     pub(super) fn inputs_for(&self, spec: &TaskSpec) -> Inputs {
         let data = spec.queries().into_iter().filter_map(|query| {
-            let data = Arc::clone(self.data.get(&query)?);
+            let data = Arc::clone(&self.answer(&query)?.data);
             Some((query, data))
         });
         Inputs { members: self.members.clone().filter(|_| spec.takes_members()), data: data.collect() }
@@ -112,7 +171,7 @@ impl Sources {
     pub(super) fn watched(&self, spec: &TaskSpec) -> Fingerprint {
         let mut hasher = blake3::Hasher::new();
         for query in spec.condition.queries() {
-            hasher.update(format!("{query}={:?};", self.data.get(&query)).as_bytes());
+            hasher.update(format!("{query}={:?};", self.answer(&query).map(|it| &it.data)).as_bytes());
         }
         if matches!(spec.condition, Condition::Members { .. }) {
             hasher.update(format!("{:?}", self.members).as_bytes());
@@ -122,14 +181,12 @@ impl Sources {
 
     /// Hashed names of all instances that a task uses or watches.
     pub(super) fn instances(&self, spec: &TaskSpec) -> BTreeSet<u64> {
-        let answers = spec.queries().into_iter().filter_map(|query| self.data.get(&query).cloned());
-        let mut all = BTreeSet::new();
-        for answer in answers {
-            if let Data::Services(found) = answer.as_ref() {
-                all.extend(found.iter().map(name));
-            }
-        }
-        all
+        spec.queries()
+            .iter()
+            .filter_map(|query| self.answer(query))
+            .flat_map(|it| &it.hashes)
+            .map(|(name, _)| *name)
+            .collect()
     }
 }
 

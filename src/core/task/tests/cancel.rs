@@ -1,6 +1,6 @@
 //! Runs that are stopped early.
 
-use super::super::report::{CutShort, Status};
+use super::super::report::{RunResult, Status};
 use super::*;
 
 const BY: &str = "cancelled by somebody";
@@ -105,7 +105,7 @@ fn a_run_that_took_too_long_is_not_tried_again() {
     world.pass(60.0);
     assert_eq!(world.take_starts(), [""; 0]);
     let event = world.events("a").remove(0);
-    assert_eq!((event.cut_short, event.error.as_deref()), (Some(CutShort::TimedOut), Some("timed out")));
+    assert_eq!((event.result, event.error.as_deref()), (RunResult::TimedOut, Some("timed out")));
 }
 
 #[test]

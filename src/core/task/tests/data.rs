@@ -348,20 +348,33 @@ fn a_request_overrules_a_guard_only_for_the_loss_that_it_has_seen() {
 }
 
 #[test]
-fn the_instances_of_an_earlier_apply_are_not_stored_beyond_one_without_a_guard() {
-    let mut world = World::new(vec![guarded()]);
+fn a_guard_that_comes_together_with_the_loss_stops_it() {
+    let mut world = World::new(vec![on_services("a", &["web"])]);
     world.lead(1);
     world.data(&service("web"), instances(&["w1", "w2", "w3"]));
     world.succeed();
-    assert_eq!(world.tasks.baseline("a").map(BTreeSet::len), Some(3));
-    world.replace(vec![TaskSpec { guards: Guards::default(), ..guarded() }]);
-    world.data(&service("web"), instances(&["w4"]));
-    world.succeed();
-    assert_eq!(
-        world.tasks.kept("a").unwrap().applied,
-        Some(BTreeSet::new()),
-        "`None` would leave the register as it is"
-    );
+    world.replace(vec![guarded()]);
+    world.data(&service("web"), instances(&["w1"]));
+    assert_eq!((world.take_starts(), world.reason("a")), (vec![], Some("guard")));
+}
+
+#[test]
+fn a_yes_accepts_only_the_loss_that_its_inspection_has_shown() {
+    for (shown, runs) in [(&["w1"][..], 1), (&["w1", "w2"], 0)] {
+        let mut world = World::calm(vec![guarded()]);
+        world.data(&service("web"), instances(&["w1", "w2", "w3"]));
+        world.succeed();
+        world.enable("a", false).unwrap();
+        world.data(&service("web"), instances(shown));
+        world.tasks.begin_trial(guarded(), RunKind::Inspect, None, world.now(), world.wall).unwrap();
+        world.drain();
+        world.succeed();
+        world.data(&service("web"), instances(&["w1"]));
+        world.enable("a", true).unwrap();
+        world.tasks.trigger_confirmed("a", None, world.now(), world.wall).unwrap();
+        world.drain();
+        assert_eq!(world.starts.len(), runs, "{shown:?}");
+    }
 }
 
 #[test]
@@ -402,7 +415,7 @@ fn a_tick_is_skipped_only_while_the_last_run_still_counts() {
 
 #[test]
 fn a_guard_compares_with_an_adopted_run() {
-    for ends_first in [false, true] {
+    for (ends_first, is_stored) in [(false, false), (true, false), (false, true), (true, true)] {
         let mut former = World::new(vec![guarded()]);
         former.lead(1);
         former.data(&service("web"), instances(&["w1"]));
@@ -414,6 +427,7 @@ fn a_guard_compares_with_an_adopted_run() {
         next.tasks.restore(BTreeMap::from([("a".into(), former.tasks.kept("a").unwrap().clone())]), &BTreeSet::new());
         next.lead(2);
         let adopted = AdoptedRun {
+            instances: former.tasks.instances_of(start.run).filter(|_| is_stored).cloned(),
             task: "a".into(),
             run: start.run,
             executor: quorate_proto::MemberId::new("b").unwrap(),
@@ -427,7 +441,8 @@ fn a_guard_compares_with_an_adopted_run() {
         if ends_first {
             next.finish(&start, Outcome::Success);
         }
-        next.data(&service("web"), instances(&["w1", "w2", "w3"]));
+        // With the stored names the next leader need never see the inputs of that run.
+        next.data(&service("web"), instances(if is_stored { &["w1"] } else { &["w1", "w2", "w3"] }));
         if !ends_first {
             next.finish(&start, Outcome::Success);
         }

@@ -36,7 +36,7 @@ fn starts(obstacle: ObstacleKind, run: RunKind, force: Option<bool>) -> bool {
     match (run, force) {
         (_, Some(force)) => {
             let ticket = world.request("a").unwrap();
-            world.tasks.force("a", ticket, if force { world.tasks.forceable("a") } else { Vec::new() });
+            world.tasks.force("a", ticket, &if force { world.tasks.forceable("a") } else { Vec::new() });
         }
         (RunKind::Apply, _) => world.members(&["a", "b"]),
         (RunKind::DriftCheck, _) => world.pass(5.0),

@@ -23,7 +23,7 @@ fn no_retry_follows_an_apply_whose_state_was_not_stored() {
     world.fail(&start, "not saved");
     world.members(&["a", "b"]);
     world.pass(7200.0);
-    assert!(world.starts.is_empty() && !world.events("net")[0].success);
+    assert!(world.starts.is_empty() && !world.events("net")[0].is_success());
     assert!(
         matches!(world.activity("net"), Activity::Waiting { why, .. } if why.contains("quorate state dismiss net"))
     );

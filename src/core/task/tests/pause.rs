@@ -36,7 +36,7 @@ fn a_retry_waits_for_the_end_of_a_pause_unless_it_is_forced() {
     assert_eq!(world.take_starts(), [""; 0]);
 
     let ticket = world.tasks.trigger("a", world.now(), world.wall).unwrap();
-    world.tasks.force("a", ticket, vec![ObstacleKind::Paused]);
+    world.tasks.force("a", ticket, &[ObstacleKind::Paused]);
     world.drain();
     let start = world.started();
     world.finish(&start, Outcome::Success);

@@ -22,7 +22,7 @@ fn a_failed_run_is_tried_twice_more_with_growing_pauses_and_then_recorded() {
     assert_eq!(world.take_starts(), [""; 0]);
     let event = world.events("a").remove(0);
     let text = "retry attempt #2 failed 'three': retry attempt #1 failed 'two'";
-    assert_eq!((event.success, event.error.as_deref()), (false, Some(text)));
+    assert_eq!((event.is_success(), event.error.as_deref()), (false, Some(text)));
     assert_eq!((event.id, event.start_time), (first.run, began));
     assert!(event.end_time < world.wall);
     assert!(world.logged("one"), "the first cause is in the log");
@@ -40,7 +40,7 @@ fn a_retry_that_succeeds_is_one_good_event() {
     let second = world.started();
     world.finish(&second, Outcome::Success);
     let events = world.events("a");
-    assert_eq!((events.len(), events[0].success, events[0].error.clone()), (2, true, None));
+    assert_eq!((events.len(), events[0].is_success(), events[0].error.clone()), (2, true, None));
 }
 
 #[test]

@@ -32,6 +32,7 @@ fn shared(specs: Vec<TaskSpec>, here: &[&str]) -> World {
 
 fn adopted(task: &str, tickets: &[u64]) -> AdoptedRun {
     AdoptedRun {
+        instances: None,
         task: task.into(),
         run: RunId::from_u128(7),
         executor: id("a2"),

@@ -87,13 +87,14 @@ fn the_repeat_of_an_interrupted_run_has_its_tick() {
 #[test]
 fn a_command_of_terraform_is_shown_while_it_runs_and_leaves_the_history_alone() {
     let mut world = World::calm(vec![module(on_members("a", None))]);
-    let before = world.tasks.kept("a").cloned();
+    let before = world.tasks.kept("a").unwrap().clone();
     let run = manual(&mut world, ManualRun::Terraform(TerraformCommand::parse(&["output".to_owned()]).unwrap()));
     assert_eq!(world.report("a").run.unwrap().trigger, Trigger::Terraform);
     world.members(&["a", "b"]);
     assert_eq!(world.take_starts(), [""; 0]);
     world.fail(&run, "no");
-    assert_eq!(world.tasks.kept("a").cloned(), before);
+    // The change of the members has put the task behind.
+    assert_eq!(SavedHistory { sync: before.sync.clone(), ..world.tasks.kept("a").unwrap().clone() }, before);
     assert_eq!(world.take_starts(), ["a members 0"], "no retry, and the trigger is not lost");
 }
 

@@ -141,7 +141,7 @@ fn a_report_tells_what_runs_and_why() {
     assert!(world.changes > changes);
     let event = world.events("c").remove(0);
     assert_eq!((event.id, event.start_time, event.end_time), (start.run, began, world.wall));
-    assert_eq!((event.success, event.error, event.trigger.as_str()), (true, None, "request"));
+    assert_eq!((event.is_success(), event.error, event.trigger.as_str()), (true, None, "request"));
 }
 
 #[test]

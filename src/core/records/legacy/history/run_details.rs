@@ -43,7 +43,11 @@ impl StoredChanges {
             let kind = *ChangedKind::ALL.get(usize::from(kind))?;
             Some(InputChange { kind, name, added, removed, changed })
         };
-        InputChanges { names: self.names.into_iter().filter_map(name).collect(), more: self.more }
+        InputChanges {
+            names: self.names.into_iter().filter_map(name).collect(),
+            more: self.more,
+            ..InputChanges::default()
+        }
     }
 }
 

@@ -1,0 +1,192 @@
+//! In sync or behind, warnings, and triggers that need no run.
+
+use super::data::{instances, on_services, service};
+use super::*;
+
+const APPLIED: Fingerprint = [7; 32];
+
+fn balancer() -> TaskSpec {
+    let guards = Guards { min_instances: None, max_change_percent: Some(50) };
+    without_retry(module(TaskSpec { guards, ..on_services("a", &["web"]) }))
+}
+
+impl World {
+    /// A leader that has applied the instance `w1`.
+    fn in_sync(spec: TaskSpec) -> Self {
+        let mut world = Self::calm(vec![spec]);
+        world.web(&["w1"]);
+        let start = world.started();
+        world.note_end(&start, Some(APPLIED));
+        world.finish(&start, Outcome::Success);
+        world.pass(1.0);
+        assert_eq!(world.reason("a"), None);
+        world
+    }
+
+    fn web(&mut self, ids: &[&str]) {
+        self.data(&service("web"), instances(ids));
+    }
+
+    /// Only the output of the health check of `w1` changes.
+    fn check_says(&mut self, revision: u64) {
+        self.data(
+            &service("web"),
+            Data::Services(vec![Instance { id: "w1".to_owned(), revision, ..Instance::default() }].into()),
+        );
+    }
+
+    fn since(&self) -> Option<DateTime<Local>> {
+        self.report("a").behind.map(|behind| behind.since)
+    }
+
+    /// The next leader, a minute later.
+    fn successor(&self) -> Self {
+        let mut next = Self::new(self.tasks.all_specs().cloned().collect());
+        next.go_to(self.mono + Duration::from_mins(1));
+        let mut kept = self.tasks.kept("a").unwrap().clone();
+        kept.sync = serde_json::from_str(&serde_json::to_string(&kept.sync).unwrap()).unwrap();
+        next.tasks.restore([("a".into(), kept)].into(), &BTreeSet::new());
+        next.lead(2);
+        next
+    }
+}
+
+#[test]
+fn a_guard_is_told_once_and_its_time_survives_a_take_over() {
+    let buffer = Some(Buffer { min: Duration::from_secs(5), max: Duration::from_secs(5) });
+    let mut world = World::in_sync(TaskSpec { buffer, ..balancer() });
+    let changed = world.wall;
+    world.web(&["green"]);
+    assert_eq!((world.reason("a"), world.told.len()), (Some("buffer-period"), 0));
+    world.pass(5.0);
+    assert_eq!(world.told, ["guard"]);
+    let mut next = world.successor();
+    next.web(&["green"]);
+    assert_eq!((next.reason("a"), next.since(), next.told.len()), (Some("guard"), Some(changed), 0));
+    next.request("a").unwrap();
+    next.succeed();
+    assert_eq!((next.events("a")[0].time_to_sync(), next.told), (Some(Duration::from_secs(65)), vec!["in-sync"]));
+}
+
+#[test]
+fn a_quiet_service_is_not_behind_under_any_leader() {
+    let mut world = World::in_sync(balancer());
+    world.pass(7_200.0);
+    let mut next = world.successor();
+    assert_eq!(next.reason("a"), None);
+    next.check_says(1);
+    assert_eq!((next.reason("a"), world.told.len() + next.told.len()), (None, 0));
+}
+
+#[test]
+fn a_success_serves_only_the_changes_before_its_start() {
+    let mut world = World::in_sync(balancer());
+    let first = world.wall;
+    world.web(&["w1", "w2"]);
+    world.pass(3.0);
+    let second = world.wall;
+    world.web(&["w1"]);
+    world.pass(3.0);
+    assert_eq!(world.since(), Some(first), "the way back needs a run too");
+    world.succeed();
+    assert_eq!(world.since(), Some(second));
+    world.succeed();
+    assert_eq!(world.since(), None);
+}
+
+#[test]
+fn a_chosen_wait_is_shown_and_does_not_count_for_the_warning() {
+    let mut world = World::in_sync(balancer());
+    world.tasks.set_pause(Some(pause()), world.now(), world.wall);
+    for (ids, reason) in [(&["w1", "w2"][..], Some("paused")), (&["w1"], None), (&["w1", "w3"], Some("paused"))] {
+        world.web(ids);
+        world.pass(3_600.0);
+        assert_eq!(world.reason("a"), reason);
+    }
+    world.tasks.set_pause(None, world.now(), world.wall);
+    world.pass(599.0);
+    assert_eq!(world.told, [""; 0]);
+    world.pass(1.0);
+    assert_eq!(world.told, ["running"]);
+}
+
+#[test]
+fn a_task_that_nothing_will_run_names_the_command() {
+    let why = || "why".to_owned();
+    for (outcome, reason) in [(Outcome::Failure(why()), "failed"), (Outcome::Cancelled(why()), "cancelled")] {
+        let mut world = World::in_sync(without_retry(on_services("a", &["web"])));
+        world.request("a").unwrap();
+        let start = world.started();
+        world.finish(&start, outcome);
+        assert_eq!(world.report("a").behind.unwrap().reason.command(), Some("quorate task run a"));
+        let ticket = world.request("a").unwrap();
+        world.succeed();
+        assert_eq!((world.events("a").remove(0).tickets, world.told), (vec![ticket], vec![reason, "in-sync"]));
+    }
+}
+
+#[test]
+fn a_module_input_puts_a_scheduled_task_behind_only_at_its_tick() {
+    let Condition::Services { services, .. } = balancer().condition else { panic!("it watches services") };
+    let mut world = World::in_sync(module(TaskSpec {
+        inputs: vec![ModuleInput::Services(services)],
+        ..on_schedule("a", "* * * * *")
+    }));
+    world.web(&["w2"]);
+    assert_eq!(world.since(), None);
+    world.pass(60.0);
+    assert_eq!(world.since(), Some(world.wall - TimeDelta::seconds(1)));
+}
+
+#[test]
+fn a_failing_source_puts_its_tasks_behind_and_stops_no_run() {
+    let mut world = World::in_sync(balancer());
+    world.tasks.handle_faults([(service("web"), Fault::new("refused".to_owned()))].into());
+    world.request("a").unwrap();
+    world.succeed();
+    assert_eq!((world.reason("a"), world.successor().since()), (Some("source-failing"), Some(world.wall)));
+    world.tasks.handle_faults(BTreeMap::new());
+    world.drain();
+    assert_eq!(world.reason("a"), None);
+}
+
+#[test]
+fn a_skipped_trigger_has_an_event_and_does_not_put_off_the_drift_check() {
+    let mut spec = balancer();
+    spec.run.drift = Some(Drift { every: Duration::from_secs(30), corrects: false });
+    let mut world = World::in_sync(spec);
+    for revision in 1..=3 {
+        world.check_says(revision);
+        let start = world.started();
+        assert_eq!(start.unless, Some(APPLIED));
+        world.finish(&start, Outcome::Unchanged);
+        world.pass(10.0);
+    }
+    let skipped: Vec<_> = world.events("a").iter().map(|event| event.is_skipped).collect();
+    assert_eq!(skipped, [true, true, true, false]);
+    let check = world.started();
+    world.finish(&check, Outcome::Drifted("gone".to_owned()));
+    world.check_says(4);
+    assert_eq!((check.kind, world.started().unless), (RunKind::DriftCheck, None));
+}
+
+#[test]
+fn every_other_reason_to_run_stays() {
+    let (mut as_cts, mut only_watches) = (balancer(), balancer());
+    as_cts.run.applies_unchanged = true;
+    let Condition::Services { use_as_module_input, .. } = &mut only_watches.condition else {
+        panic!("it watches services")
+    };
+    *use_as_module_input = false;
+    let [mut failed, mut enabled, mut edited] = [(); 3].map(|()| World::in_sync(balancer()));
+    failed.web(&["w1", "w2"]);
+    let half = failed.started();
+    failed.fail(&half, "no");
+    enabled.enable("a", false).and_then(|()| enabled.enable("a", true)).unwrap();
+    edited.tasks.forget_fingerprint("a");
+    let configured = [as_cts, only_watches, on_services("a", &["web"])].map(World::in_sync);
+    for (case, mut world) in configured.into_iter().chain([failed, enabled, edited]).enumerate() {
+        world.check_says(1);
+        assert_eq!(world.started().unless, None, "{case}");
+    }
+}

@@ -1,0 +1,118 @@
+//! Not in CTS: a task is in sync or behind, and has no run without a reason.
+
+use std::fs;
+
+use serde_json::{Value, json};
+use test_support::{Consul, Site, until};
+
+fn get(site: &Site, agent: usize, path: &str) -> Value {
+    site[agent].get(path).map(|answer| answer.json()).unwrap_or_default()
+}
+
+fn task(site: &Site, agent: usize) -> Value {
+    get(site, agent, "/v1/cluster/tasks")["tasks"][0].clone()
+}
+
+fn read(site: &Site, name: &str) -> String {
+    fs::read_to_string(site.path().join(name)).unwrap_or_default()
+}
+
+/// A cluster with the task `t` on the service `web`. `DIR` in `keys` is its directory, where the notices go to a file.
+fn site(consul: &Consul, keys: &str) -> Site {
+    let mut site = Site::new(3, "lan", "1h", Vec::new());
+    let notify = json!(["sh", "-c", "echo $QUORATE_NOTICE $QUORATE_TEXT >> DIR/notices"]);
+    let text = format!(
+        "consul {{ address = \"{}\" }}\nbuffer_period {{ enabled = false }}\nnotify \"n\" {{ command = {notify} }}\n\
+         task {{\n name = \"t\"\n {keys}\n condition \"services\" {{ names = [\"web\"] }}\n}}\n",
+        consul.address()
+    );
+    site.shape.more = text.replace("DIR", &site.path().display().to_string());
+    site
+}
+
+#[test]
+fn a_guarded_task_is_behind_in_the_api_the_metrics_and_the_notices_until_a_request_is_served() {
+    let consul = Consul::start();
+    for id in ["w1", "w2"] {
+        consul.register_as(&json!({"ID": id, "Name": "web", "Address": "10.0.0.1", "Port": 80}));
+    }
+    let mut site = site(&consul, "command = [\"true\"]\n min_instances = 2");
+    site.found();
+    site.wait_all_informed(0);
+    until("it is in sync", || task(&site, 2)["sync"]["state"] == "in-sync");
+    consul.deregister("w2");
+    until("a notice names the command", || read(&site, "notices").ends_with("run: quorate task run t\n"));
+    let sync = task(&site, 2)["sync"].clone();
+    assert_eq!((&sync["reason"]["name"], &sync["needs_person"]), (&json!("guard"), &json!(true)));
+
+    site[0].kill();
+    site.wait_leader(1, &[1, 2]);
+    until("the next leader says the same", || task(&site, 2)["sync"] == sync);
+    let (metrics, series) =
+        (|| site[1].get("/metrics").unwrap().body, "behind_since_timestamp_seconds{task=\"t\",reason=\"guard\"}");
+    assert!(metrics().contains(series), "{}", metrics());
+
+    let answer: Value = site[2].send("POST", "/v1/tasks/t/run", None).unwrap().json();
+    until("a second notice comes", || read(&site, "notices").ends_with("in-sync task t is in sync again\n"));
+    assert!(!metrics().contains(series) && metrics().contains("quorate_time_to_sync_seconds_count 1"), "{}", metrics());
+
+    consul.register_as(&json!({"ID": "w7", "Name": "web", "Address": "10.0.0.17", "Port": 80}));
+    let added = json!([{"change": "added", "kind": "service", "name": "w7", "address": "10.0.0.17:80"}]);
+    until("a run names its cause", || get(&site, 2, "/v1/runs")["runs"][0]["causes"] == added);
+    let served = get(&site, 2, &format!("/v1/runs?task=t&request={}", answer["request"].as_str().unwrap()));
+    assert_eq!((&served["runs"][0]["requests"], &served["runs"][1]), (&json!([answer["request"]]), &Value::Null));
+    site.end();
+}
+
+#[test]
+fn a_change_that_no_variable_shows_replaces_no_plan_and_causes_no_apply() {
+    let consul = Consul::start();
+    let weigh = |weight: u32| {
+        consul.register_as(&json!({"ID": "w1", "Name": "web", "Weights": {"Passing": weight, "Warning": 1}}))
+    };
+    weigh(1);
+    let mut site = site(&consul, "module = \"DIR/module\"\n approval = \"always\"");
+    fs::create_dir(site.path().join("module")).unwrap();
+    let text = "variable \"services\" {}\nresource \"terraform_data\" \"it\" { triggers_replace = timestamp() }\n";
+    fs::write(site.path().join("module/main.tf"), text).unwrap();
+    site.found();
+    let is_skipped = |outcome: &str| {
+        let newest = &get(&site, 0, "/v1/runs")["runs"][0];
+        newest["skipped"] == true && newest["outcome"] == outcome
+    };
+    until("a plan waits", || task(&site, 0)["events"][0]["outcome"] == "planned");
+    let approve = format!("/v1/tasks/t/approve?plan={}", task(&site, 0)["plan"]["id"].as_str().unwrap());
+    weigh(2);
+    until("the trigger has its event", || is_skipped("planned"));
+    assert_eq!(task(&site, 0)["sync"]["reason"]["command"], "quorate task approve t");
+    assert_eq!(site[0].send("POST", &approve, None).unwrap().status, 202);
+    until("the plan is applied", || task(&site, 0)["sync"]["state"] == "in-sync");
+    weigh(3);
+    until("Terraform is skipped", || is_skipped("success"));
+    site.end();
+}
+
+#[test]
+fn a_killed_apply_is_lost_also_with_a_state_in_consul() {
+    let consul = Consul::start();
+    let mut site = site(&consul, "module = \"DIR/module\"\n policy { lost_apply = \"hold\" }");
+    let backend = format!(
+        "driver \"terraform\" {{\n backend \"consul\" {{\n address = \"{}\"\n path = \"s\"\n }}\n}}\n",
+        consul.address()
+    );
+    site.shape.more.push_str(&backend);
+    fs::create_dir(site.path().join("module")).unwrap();
+    let text = "variable \"services\" {}\nresource \"terraform_data\" \"it\" {\n provisioner \"local-exec\" { command = \"kill -9 $PPID\" }\n}\n";
+    fs::write(site.path().join("module/main.tf"), text).unwrap();
+    site.found();
+    until("the run has failed", || task(&site, 0)["events"][0]["outcome"] == "failure");
+    let held = task(&site, 0);
+    assert_eq!((&held["holds"][0]["reason"], &held["sync"]["reason"]["name"]), (&json!("lost-apply"), &json!("held")));
+    assert!(!held["events"][0]["error"].as_str().unwrap().contains("retry attempt"), "{held}");
+
+    assert_eq!(site[0].send("DELETE", "/v1/tasks/t", None).unwrap().status, 202);
+    let again = json!({"task": {"name": "t", "command": ["true"], "condition": {"schedule": {"cron": "0 0 1 1 *"}}}});
+    let refused = site[0].send("POST", "/v1/tasks?run=now", Some(&again)).unwrap();
+    assert!(refused.status == 409 && refused.body.contains("quorate state dismiss t"), "{refused:?}");
+    site.end();
+}

@@ -1,0 +1,105 @@
+//! The promises about "in sync": a leader says so only if it is true, and otherwise names a command that makes it true.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_core::coordinator::{Request, RunMode};
+use quorate_core::hold::Change;
+use quorate_core::roster::Source;
+use quorate_core::task::{ObstacleKind, RunKind, Start, TaskName, TaskReport};
+
+use super::checks::consul_value;
+use super::scenario::{LAB, MODULE, MS, REVIEWED, SECOND, SITE, on_consul};
+use super::world::{Life, World};
+use crate::leadership::facts::Violation;
+
+/// The value in Consul that the resources of each task have. A task is missing while only a part of a change is applied.
+#[derive(Debug, Default)]
+pub(super) struct Resources(BTreeMap<TaskName, Option<u64>>);
+
+impl Resources {
+    /// A process begins.
+    pub(super) fn begin(&mut self, start: &Start) {
+        if start.kind == RunKind::Destroy
+            || start.kind.applies() && self.0.get(&start.task) != Some(&consul_value(start))
+        {
+            self.0.remove(&start.task);
+        }
+    }
+
+    /// It has done all its work.
+    pub(super) fn finish(&mut self, start: &Start) {
+        if start.kind.applies() {
+            self.0.insert(start.task.clone(), consul_value(start));
+        }
+    }
+}
+
+impl World {
+    /// A leader shows its tasks. They may be older than the newest change in Consul, but not older than a process.
+    pub(super) fn check_published(&mut self, life: Life) {
+        let shown = self.process(life).and_then(|process| process.shown.clone()).unwrap_or_default();
+        let is_in_sync = shown.tasks.iter().any(|task| task.name == MODULE && task.behind.is_none());
+        if is_in_sync && self.leader() == Some(life) && !self.resources.0.contains_key(MODULE) {
+            self.fail("in sync", format!("{MODULE} is called in sync, and a change is half applied"));
+        }
+    }
+
+    /// After the faults a person runs each command that the leader names. Every task must come in sync.
+    pub(super) fn follow_advice(&mut self) -> Result<(), Violation> {
+        let (end, mut done, mut left) = (self.now + 90 * SECOND, BTreeSet::new(), "no agent leads".to_owned());
+        while self.now < end {
+            let leader = self.leader().and_then(|life| Some((life, self.process(life)?.shown.clone()?)));
+            if let Some((life, shown)) = leader {
+                left.clear();
+                for task in shown.tasks.iter().filter(|task| !task.deleted) {
+                    // `reviews` knows the resources of its task better.
+                    let follows = task.name != REVIEWED
+                        && shown.specs.iter().any(|it| it.name == task.name && it.condition == on_consul());
+                    let real = self.resources.0.get(&task.name).copied().flatten();
+                    // The agents of a scenario may end with different files. `stories` has the ways on from there.
+                    let needs_files = task.obstacles.iter().any(|it| it.kind == ObstacleKind::FilesWait);
+                    if needs_files || task.behind.is_none() && (!follows || real == Some(self.consul)) {
+                        done.insert(task.name.clone());
+                    } else if !done.contains(&task.name) {
+                        left = format!(
+                            "{} has {real:?}, Consul has {}, and the leader says {:?}",
+                            task.name, self.consul, task.behind
+                        );
+                        self.run_command(life, task);
+                    }
+                }
+                if left.is_empty() {
+                    return Ok(());
+                }
+            }
+            self.run_until(self.now + 700 * MS)?;
+        }
+        Err(Violation { invariant: "in sync", text: left, at: self.now })
+    }
+
+    fn run_command(&mut self, life: Life, report: &TaskReport) {
+        let Some(behind) = &report.behind else { return };
+        let (by, task) = (self.caller(life), report.name.clone());
+        let words: Vec<&str> = behind.reason.command().unwrap_or_default().split(' ').collect();
+        let request = match words[1..] {
+            ["task", "run", name] => Request::Run { by, task: name.into() },
+            ["task", "enable", name] => {
+                if [LAB, SITE].contains(&name) {
+                    self.lab.note_enabled(self.now);
+                }
+                Request::SetEnabled { by, task: name.into(), enabled: true, run: RunMode::Now }
+            }
+            ["task", "rollback", SITE] => return self.submit(life, Source::Earlier(None)),
+            ["task", "deploy", SITE] => return self.submit(life, Source::Files),
+            ["state", "dismiss", name] => Request::ChangeHolds { task: name.into(), changes: vec![Change::Dismiss] },
+            // Nobody waits for a tick in the year 2090.
+            [] if behind.reason.until().is_some_and(|end| (end - self.wall()).num_days() > 0) => {
+                Request::Run { by, task }
+            }
+            // The operator of the scenario approves, resumes and moves states.
+            _ => return,
+        };
+        self.stats.count("commands followed");
+        self.send_request(life, request);
+    }
+}
