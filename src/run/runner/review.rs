@@ -46,6 +46,9 @@ pub(super) enum Review<'a> {
     /// The approved plan contains dynamic secrets that were revoked when its run ended. So this run makes a plan with its
     /// own, and applies it if it makes the same changes.
     SameAs(&'a Record),
+    /// Like [`Self::Stored`], for a task without a state in the cluster. Release 0.1 made up a lineage for such a plan, which
+    /// Terraform refuses now. Then the run goes on as with [`Self::SameAs`].
+    First(&'a Record),
 }
 
 /// The review of the plans of one run.
@@ -171,12 +174,12 @@ impl PlanReview<'_> {
             changes = serde_json::json!({"left_out": why, "blake3": hash.as_str(), "resource_changes": resources})
                 .to_string();
         }
-        if let Some(Review::SameAs(approved)) = reviewed {
+        if let Some(Review::SameAs(approved) | Review::First(approved)) = reviewed {
             if plan_json::make_same_changes(&approved.changes, &changes) {
-                self.run.note("with new secrets from Vault, the plan makes the approved changes");
+                self.run.note("made again, the plan makes the approved changes");
                 return Ok(ReviewDecision::Apply);
             }
-            let text = "the approved plan is out of date: with new secrets from Vault, the plan makes other changes";
+            let text = "the approved plan is out of date: made again, the plan makes other changes";
             warn!(task = self.run.start.task.as_str(), "{text}");
             self.run.note(text);
         }

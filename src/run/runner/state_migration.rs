@@ -342,7 +342,7 @@ impl StateMigration<'_> {
     }
 
     /// A summary of the state that the cluster, or this single agent, has stored for the task.
-    async fn stored_state(&self) -> Result<Summary, Stopped> {
+    pub(super) async fn stored_state(&self) -> Result<Summary, Stopped> {
         match self.ask_state(Caller::Operator, Request::Show).await? {
             StateAnswer::Shown(summary) => Ok(*summary),
             // In mode `alive` the cluster stores no state.

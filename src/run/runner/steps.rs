@@ -34,7 +34,8 @@ impl Steps<'_> {
             Some(record) if self.workspace.run.secrets.is_dynamic() => Review::SameAs(record),
             Some(record) => {
                 self.review.put_plan(record).await?;
-                Review::Stored
+                let is_first = self.workspace.is_kept() && self.states.stored_state().await?.current.is_none();
+                if is_first { Review::First(record) } else { Review::Stored }
             }
         };
         let outcome = self.run(migration, RunKind::Apply, Some(review)).await;
@@ -151,7 +152,7 @@ impl Steps<'_> {
             RunKind::Apply | RunKind::FirstApply => match reviewed {
                 None => steps,
                 Some(Review::New | Review::SameAs(_)) => steps.reviewed(),
-                Some(Review::Stored) => steps.approved(),
+                Some(Review::Stored | Review::First(_)) => steps.approved(),
             },
             RunKind::Inspect => steps.inspecting(),
             RunKind::DriftCheck => {
