@@ -5,6 +5,7 @@ mod generated;
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -72,10 +73,12 @@ fn after_a_take_over_the_plan_is_empty() {
 fn a_wrong_checksum_shows_before_the_take_over() {
     let mut site = Site::new(3, "wan", "30s", Vec::new());
     put(&site[0].dir.join("module/main.tf"), &format!("{ARCHIVE}variable \"services\" {{}}\n"));
+    commit(&site[0].dir.join("module"));
+    let task = format!("task {{\n name = \"net\"\n module = \"git::file://{}/module\"\n}}\n", site[0].dir.display());
     let extra = site[1].dir.join("mirror").join(PROVIDER).join("of-another-build");
     put(&extra, "");
     for agent in 0..3 {
-        site.shape.more = mirror(&site[agent].dir) + "task {\n name = \"net\"\n module = \"./module\"\n}\n";
+        site.shape.more = mirror(&site[agent].dir) + &task;
         site.start(agent);
     }
     assert_eq!(newest_run(&site, "net", "a1")["outcome"], "success");
@@ -93,6 +96,11 @@ fn a_wrong_checksum_shows_before_the_take_over() {
     assert!(site.command(2, &["task", "run", "-wait", "net"]).status.success());
     let log = stdout(&site.command(2, &["task", "logs", "net"]));
     assert!(log.contains("by a2") && !log.contains("Initializing"), "{log}");
+
+    fs::remove_dir_all(site[1].dir.join("tasks/net/.terraform")).unwrap();
+    assert!(site.command(2, &["task", "run", "-wait", "net"]).status.success());
+    let log = stdout(&site.command(2, &["task", "logs", "net"]));
+    assert!(log.contains("`quorate task upgrade net` fetches the newest"), "{log}");
     site.end();
 }
 
@@ -157,6 +165,13 @@ fn eventually(what: &str, mut condition: impl FnMut() -> bool) {
 fn put(path: &Path, text: &str) {
     fs::create_dir_all(path.parent().unwrap()).unwrap();
     fs::write(path, text).unwrap();
+}
+
+/// Makes a repository of a directory.
+fn commit(dir: &Path) {
+    for words in ["init -q", "add -f .", "-c user.name=t -c user.email=t@example.test commit -q -m first"] {
+        assert!(Command::new("git").args(words.split(' ')).current_dir(dir).output().unwrap().status.success());
+    }
 }
 
 /// Gives an agent a mirror with the provider `archive`. Returns the configuration that makes it the only source.

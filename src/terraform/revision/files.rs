@@ -142,10 +142,12 @@ impl Files {
     }
 
     /// Whether a pack has the same files, apart from those that this agent does not compare. The agent that made the pack
-    /// may not have known that runs write one of them.
-    pub(super) fn equal(&self, pack: &Pack) -> bool {
+    /// may not have known that runs write one of them. `copy`: the pack as runs have left it, which shows that.
+    pub(super) fn equal(&self, pack: &Pack, copy: Option<&Self>) -> bool {
+        let written = copy.map(|copy| copy.changed_since(pack)).unwrap_or_default();
         let files = self.all.iter().filter(|file| file.entry.kind != Kind::Directory);
         let mut own: BTreeMap<&[u8], &File> = files.map(|file| (&file.entry.path[..], file)).collect();
+        own.retain(|path, _| !written.contains(path));
         let has_modes = pack.mode.is_some();
         let is_equal = |item: &Item| match own.remove(&item.path[..]) {
             Some(File { role: Role::Source | Role::Private, version: Some((hash, mode)), .. }) => {
@@ -153,12 +155,22 @@ impl Files {
                 blake3::hash(&item.content) == *hash && item.mode & bits == mode & bits
             }
             Some(_) => true,
+            None if written.contains(&item.path[..]) => true,
             None => self.uses.role(&String::from_utf8_lossy(&item.path)) != Role::Source,
         };
         let is_extra = |file: &&File| {
             file.role != Role::Output && file.version.is_some() && (has_modes || !was_left_out(&file.entry.name()))
         };
         pack.items.iter().filter(|item| item.kind != Kind::Directory).all(is_equal) && !own.values().any(is_extra)
+    }
+
+    /// The files of this copy that are new or have another content than in its pack, except for configuration.
+    fn changed_since(&self, pack: &Pack) -> BTreeSet<&[u8]> {
+        let packed: BTreeMap<&[u8], [u8; 32]> =
+            pack.items.iter().map(|item| (&item.path[..], blake3::hash(&item.content).into())).collect();
+        let files = self.versions().filter(|(entry, _)| entry.kind == Kind::File && !is_configuration(&entry.name()));
+        let changed = files.filter(|(entry, (hash, _))| packed.get(&entry.path[..]) != Some(hash));
+        changed.map(|(entry, _)| &entry.path[..]).collect()
     }
 
     /// A private path that has configuration of the module in this directory.

@@ -124,7 +124,7 @@ impl Installation<'_> {
         }
         let mut unpacked = Vec::new();
         for (key, package) in revision.packages.iter().filter(|(key, _)| is_key(key)) {
-            let link = self.equal_directory(key, package, content, &modules.marks, &mut now)?;
+            let link = self.equal_directory(key, package, content, &modules, &mut now)?;
             let is_there = match link {
                 Some(path) => modules.link_target(key).as_deref() == Some(path),
                 None => modules.has_copy(key, package),
@@ -163,7 +163,7 @@ impl Installation<'_> {
         key: &str,
         package: &'p Package,
         content: Option<&Content>,
-        before: &Marks,
+        modules: &Installed,
         now: &mut Marks,
     ) -> Result<Option<&'p str>, InstallError> {
         let Some(path) = self.path_of(key, package) else { return Ok(None) };
@@ -172,10 +172,10 @@ impl Installation<'_> {
         }
         let Some(files) = self.sources.files(path).filter(|_| package.is_stored) else { return Ok(None) };
         let both = (package.digest, files.digest());
-        let is_equal = match before.compared.get(key) {
+        let is_equal = match modules.marks.compared.get(key) {
             Some((then, is_equal)) if *then == both => *is_equal,
             _ => match content.ok_or(InstallError::NeedsContent)?.packages.get(key) {
-                Some(packed) => files.equal(&Pack::read(packed)?),
+                Some(packed) => files.equal(&Pack::read(packed)?, modules.copy(key, package).as_ref()),
                 None => false,
             },
         };
@@ -265,7 +265,7 @@ impl Installation<'_> {
         for key in modules.manifest()?.packages().map(|module| &module.key) {
             let is_there = |package: &Package| match modules.link_target(key) {
                 Some(path) => {
-                    let equal = self.equal_directory(key, package, None, &modules.marks, &mut Marks::default());
+                    let equal = self.equal_directory(key, package, None, &modules, &mut Marks::default());
                     equal.is_ok_and(|equal| equal == Some(&path))
                 }
                 None => modules.has_copy(key, package),

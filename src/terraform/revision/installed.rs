@@ -68,6 +68,12 @@ impl Installed {
     }
 
     pub(super) fn note_applied(&self, run: &str) -> Result<(), DirectoryError> {
+        if self.applied_by().is_none() {
+            // A copy now shows which files runs write. Perhaps this agent's own files differ in no others.
+            let mut marks = self.marks.clone();
+            marks.compared.retain(|_, (_, is_equal)| *is_equal);
+            self.write_marks(&marks)?;
+        }
         self.dir.replace(APPLIED_FILE, run.as_bytes()).map(drop)
     }
 
@@ -93,6 +99,12 @@ impl Installed {
             Files::installed(&tree).is_ok_and(|files| files.digest() == package.digest)
                 || !package.has_modes && former_digest(&tree).is_ok_and(|digest| digest == package.digest)
         })
+    }
+
+    /// The present files of such a copy.
+    pub(super) fn copy(&self, key: &str, package: &Package) -> Option<Files> {
+        let tree = Tree::installed(&self.dir, key).ok().filter(|_| self.has_copy(key, package))?;
+        Files::installed(&tree).ok()
     }
 
     /// Removes a package. If the installation is cut short after this, the next one writes the manifest.

@@ -5,6 +5,9 @@
 
 use std::collections::BTreeMap;
 
+/// What may stand between a word of a command and the reference in its argument.
+const OPENING: [char; 6] = ['$', '{', '"', '\'', '\\', ' '];
+
 /// What a module does with a path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Access {
@@ -191,6 +194,9 @@ impl<'a> Scanner<'a> {
             let glob = after.strip_prefix(',').and_then(|rest| rest.trim_start().strip_prefix('"'));
             path = join(&path, &glob.map_or_else(|| "*".to_owned(), |glob| leading_path(glob, true).0));
         }
+        if before.trim_end_matches(OPENING).rsplit(ends_word).next() == Some("cd") {
+            self.note_redirections(&path, after);
+        }
         let is_local_value = match self.open.as_slice() {
             [Open::Braces("locals"), inner @ ..] => {
                 inner.iter().all(|it| matches!(it, Open::Quotes | Open::Interpolation | Open::Call("abspath")))
@@ -204,12 +210,25 @@ impl<'a> Scanner<'a> {
         }
     }
 
+    /// A command has changed to `dir`, and goes on with this text.
+    fn note_redirections(&mut self, dir: &str, after: &str) {
+        let end = if let [.., Open::Heredoc(end), _] = self.open.as_slice() { *end } else { "\n" };
+        let command = after.split(end).next().and_then(|rest| rest.split("cd ").next()).unwrap_or_default();
+        for rest in command.split('>').skip(1) {
+            let (name, _) = leading_path(rest.trim_start(), false);
+            // A file that the command names twice may be its input too.
+            if name.starts_with(char::is_alphanumeric) && command.matches(&name).count() == 1 {
+                self.uses.push(PathUse { access: Access::Write, pattern: join(dir, &name) });
+            }
+        }
+    }
+
     fn access(&self, before: &str) -> Access {
         let block = if let Some(Open::Braces(header)) = self.open.first() { *header } else { "" };
         let (is_resource, is_file) = (block.starts_with("resource"), block.contains("\"local_"));
         let is_in_provisioner =
             self.open.iter().any(|it| matches!(it, Open::Braces(header) if header.starts_with("provisioner")));
-        let command = before.trim_end_matches(['$', '{', '"', '\'', '\\', ' ']);
+        let command = before.trim_end_matches(OPENING);
         let is_redirected = command.ends_with('>') || command.trim_end_matches(" -a").ends_with(" tee");
         if self.is_in_call(|name| name.starts_with("file") || name == "templatefile") {
             Access::Read
@@ -276,6 +295,8 @@ mod tests {
               provisioner "local-exec" {
                 command = <<-END
                   sh ${path.module}/render.sh "unbalanced > '${path.module}/out.cfg' # }
+                  cd ${path.module}
+                  ssh fw "cat > rules" < rules >> pushed.log 2>&1
                 END
               }
             }
@@ -290,6 +311,8 @@ mod tests {
             (Argument, "part/template.zip"),
             (Other, "part/render.sh"),
             (Write, "part/out.cfg"),
+            (Write, "part/pushed.log"),
+            (Other, "part"),
             (Write, "hosts/*"),
         ];
         assert_eq!(found.iter().map(|it| (it.access, it.pattern.as_str())).collect::<Vec<_>>(), expected);

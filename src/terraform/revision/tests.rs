@@ -192,6 +192,20 @@ fn what_a_run_writes_is_no_edit_and_what_a_person_edits_meanwhile_is_one() {
 }
 
 #[test]
+fn a_copy_shows_that_a_stored_file_is_an_output() {
+    let (from, to) = (Site::new(), Site::new());
+    from.put("backends", "of a run under CTS", 0o644);
+    let (revision, content) = from.draft();
+    to.installation().install(&revision, Some(&content)).unwrap();
+    assert!(!to.installed().is_symlink());
+    fs::write(to.installed().join("backends"), "of the first run here").unwrap();
+    to.installation().placement().unwrap().note_applied("1").unwrap();
+    to.installation().install(&revision, Some(&content)).unwrap();
+    to.installation().install(&revision, None).unwrap();
+    assert_eq!(fs::read_link(to.installed()).unwrap(), to.module);
+}
+
+#[test]
 fn a_module_that_reads_around_its_directory_runs_only_in_place() {
     let (from, to) = (Site::new(), Site::new());
     for site in [&from, &to] {

@@ -3,14 +3,13 @@
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::Path;
-use std::process::Command;
 
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 use test_support::Site;
 
-use super::{ARCHIVE, put};
+use super::{ARCHIVE, commit, put};
 
 const NAMES: [&str; 10] =
     ["#alerts.json", "#draft#", ".hidden", "..odd", "a b.txt", "old~", "règle", "start", "__pycache__/x.pyc", "a/b/c"];
@@ -98,12 +97,7 @@ impl Module {
         let (first, second) = (site[0].dir.join(&self.task), site[1].dir.join(&self.task));
         self.write_to(&first);
         if self.source == Source::Git {
-            for words in ["init -q", "add -f .", "-c user.name=t -c user.email=t@example.test commit -q -m first"] {
-                assert!(
-                    Command::new("git").args(words.split(' ')).current_dir(&first).output().unwrap().status.success()
-                );
-            }
-            return;
+            return commit(&first);
         }
         self.write_to(&second);
         let file = second.join("edge").join(self.part).join("files/handler");
@@ -130,9 +124,7 @@ impl Module {
         let up = "/..".repeat(self.part.split('/').count() + 1);
         let habit = match self.habit {
             Habit::None => "",
-            Habit::WritesOwnDirectory => {
-                r#"provisioner "local-exec" { command = "cd '${path.module}' && date > out" }"#
-            }
+            Habit::WritesOwnDirectory => r#"provisioner "local-exec" { command = "cd '${path.module}' && touch out" }"#,
             Habit::ReadsBesideModule => &format!(r#"for_each = fileset("${{path.module}}{up}/acl", "*")"#),
             Habit::PassesPath => r#"triggers_replace = "${path.module}/files/handler""#,
         };

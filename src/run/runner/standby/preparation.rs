@@ -32,6 +32,8 @@ const DOWNLOADS: &str = "downloads";
 pub(super) enum PrepareError {
     #[error("`init` fails: {0}")]
     Init(String),
+    #[error("an earlier release has stored the revision without its module; `quorate task upgrade` stores it")]
+    Unpinned,
     /// Terraform, the stored files, a secret or the user of the runs.
     #[error("{0}")]
     Unavailable(String),
@@ -78,6 +80,9 @@ impl<'a> Preparation<'a> {
         let content = content.map_err(|why| PrepareError::Unavailable(why.to_string()))?;
         let of_runs = self.target.spec.working_dir.clone();
         let install = move |it: &Installation<'_>, revision: &Revision| {
+            if it.is_unpinned(revision) {
+                return Err(PrepareError::Unpinned);
+            }
             Directory::open(it.dir)?;
             it.install(revision, Some(&content))?;
             // After an apply here, the state has this agent's paths.
