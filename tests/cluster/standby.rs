@@ -24,7 +24,7 @@ const COLD: &str = "driver \"terraform\" { prepare_ahead = false }\n";
 /// `scripts/module-search` runs it with more seeds.
 #[test]
 fn after_a_take_over_the_plan_is_empty() {
-    let seeds = std::env::var("MODULE_SEEDS").unwrap_or_else(|_| "0..5".to_owned());
+    let seeds = std::env::var("MODULE_SEEDS").unwrap_or_else(|_| "0..6".to_owned());
     let (first, end) = seeds.split_once("..").unwrap();
     let modules: Vec<Module> = (first.parse().unwrap()..end.parse().unwrap()).map(Module::new).collect();
     let mut site = Site::new(3, "wan", "30s", Vec::new());

@@ -65,11 +65,15 @@ impl Placement {
         exposed.filter_map(|module| Some((module.dir.clone(), self.list.locate(module)?.1))).collect()
     }
 
-    /// Compares the paths that are arguments of resources with those where the revision was made.
-    pub fn check_paths(&self, content: &Content) -> Result<(), MovedModule> {
+    /// Compares the paths that are arguments of resources with those where the revision was made. `data_dir`: what
+    /// runs have in place of `.terraform`.
+    pub fn check_paths(&self, content: &Content, data_dir: &Path) -> Result<(), MovedModule> {
+        let data_dir = data_dir.strip_prefix(".").unwrap_or(data_dir);
         let stored = content.manifest.as_deref().and_then(Manifest::parse).unwrap_or_default();
         for here in self.list.modules.iter().filter(|module| module.is_relative()) {
-            if let Some(there) = stored.modules.iter().find(|it| it.key == here.key && it.dir != here.dir)
+            let dir =
+                here.dir.strip_prefix(".terraform/").map_or_else(|| here.dir.clone().into(), |it| data_dir.join(it));
+            if let Some(there) = stored.modules.iter().find(|it| it.key == here.key && Path::new(&it.dir) != dir)
                 && uses(&self.dir.join(&here.dir), "").iter().any(|it| it.access == Access::Argument)
             {
                 return Err(MovedModule { key: here.key.clone(), here: here.dir.clone(), there: there.dir.clone() });

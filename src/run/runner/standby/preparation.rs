@@ -79,16 +79,18 @@ impl<'a> Preparation<'a> {
         let content = self.standby.contents.of(&self.target.revision).await;
         let content = content.map_err(|why| PrepareError::Unavailable(why.to_string()))?;
         let of_runs = self.target.spec.working_dir.clone();
+        let program = Program::new(binary.kind, &Vec::from_iter(runner.texts(&self.target.spec).set));
         let install = move |it: &Installation<'_>, revision: &Revision| {
-            if it.is_unpinned(revision) {
+            let of_runs = Installation { dir: &of_runs, program: &program, ..*it };
+            if of_runs.is_unpinned(revision) {
                 return Err(PrepareError::Unpinned);
             }
             Directory::open(it.dir)?;
             it.install(revision, Some(&content))?;
             // After an apply here, the state has this agent's paths.
-            let has_applied =
-                || Installation { dir: &of_runs, ..*it }.placement().is_ok_and(|it| it.applied_by().is_some());
-            Ok(it.placement()?.check_paths(&content).or_else(|moved| if has_applied() { Ok(()) } else { Err(moved) }))
+            let has_applied = || of_runs.placement().is_ok_and(|it| it.applied_by().is_some());
+            let paths = it.placement()?.check_paths(&content, &program.data_dir);
+            Ok(paths.or_else(|moved| if has_applied() { Ok(()) } else { Err(moved) }))
         };
         let paths = self.on_disk(&binary, install).await?;
         if known.is_none() {
