@@ -42,7 +42,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-pub use check::{Check, ClusterSummary, Finding, Program, Summary, TaskSummary};
+pub use check::{BlocksSummary, Check, ClusterSummary, Finding, Program, RolloutSummary, Summary, TaskSummary};
 pub use diagnostic::{Diagnostic, Report, Severity};
 pub use object_context::ObjectContext;
 pub use overrides::Overrides;

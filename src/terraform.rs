@@ -38,6 +38,7 @@ pub mod last_backend;
 pub mod literal;
 pub mod location;
 pub mod module_variables;
+pub mod outputs;
 pub mod plan_json;
 pub mod resource_changes;
 pub mod revision;

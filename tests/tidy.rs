@@ -12,10 +12,11 @@ const CORE: &[(&str, &[&str])] = &[
     ("ids", &[]),
     ("hold", &["ids"]),
     ("revision", &["ids"]),
-    ("task", &["cluster", "hold", "ids", "revision", "rules", "workspace"]), // Only `cluster::Now`, see below.
-    ("delegation", &["cluster", "revision", "task"]),                        // Its clock, its lease and its timing.
-    ("journal", &["cluster", "records", "task"]), // One layer with `records`, which names its types.
+    ("task", &["cluster", "hold", "ids", "revision", "rollout", "rules", "workspace"]), // Only `cluster::Now`, see below.
+    ("delegation", &["cluster", "revision", "task"]), // Its clock, its lease and its timing.
+    ("journal", &["cluster", "records", "task"]),     // One layer with `records`, which names its types.
     ("roster", &["revision", "rules", "task"]),
+    ("rollout", &["rules", "task"]), // One layer with `task`, whose definitions and data it reads.
     ("parts", &[]),
     ("workspace", &[]),
     ("extensible", &[]), // Every module may use it.
@@ -24,7 +25,19 @@ const CORE: &[(&str, &[&str])] = &[
     ("access", &[]),
     (
         "records",
-        &["access", "cluster", "hold", "journal", "keyring", "parts", "revision", "roster", "task", "workspace"],
+        &[
+            "access",
+            "cluster",
+            "hold",
+            "journal",
+            "keyring",
+            "parts",
+            "revision",
+            "rollout",
+            "roster",
+            "task",
+            "workspace",
+        ],
     ),
     ("restore", &["cluster", "hold", "ids", "journal", "records", "state"]),
     ("commit", &["cluster", "records", "rules"]),
@@ -40,6 +53,7 @@ const CORE: &[(&str, &[&str])] = &[
             "parts",
             "records",
             "revision",
+            "rollout",
             "roster",
             "rules",
             "task",

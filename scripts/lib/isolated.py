@@ -19,8 +19,11 @@ def fail(why: str) -> NoReturn:
     sys.exit(f"{Path(sys.argv[0]).name}: {why}")
 
 
-def isolate(packages: list[str]) -> Path:
-    """Fetches the packages, and starts this script again in its namespaces. Returns a directory for its files."""
+def isolate(packages: list[str], finders: dict[str, Path] | None = None) -> Path:
+    """Fetches the packages, and starts this script again in its namespaces. Returns a directory for its files.
+
+    `finders`: for each further program, the script that prints its path. All programs are on the PATH afterwards.
+    """
     if WORK in os.environ:
         run("ip", "link", "set", "lo", "up")
         urllib.request.install_opener(urllib.request.build_opener(urllib.request.ProxyHandler({})))
@@ -29,9 +32,12 @@ def isolate(packages: list[str]) -> Path:
         fail("this test needs root")
     programs = [run(REPO / "scripts/fetch-conda", package).strip() + "/bin" for package in packages]
     env = {name: value for name, value in os.environ.items() if not name.lower().endswith("_proxy")}
-    env["PATH"] = ":".join([*programs, env["PATH"]])
     with tempfile.TemporaryDirectory(prefix="quorate-test-") as work:
         Path(work).chmod(0o755)
+        Path(work, "found").mkdir()
+        for name, finder in (finders or {}).items():
+            Path(work, "found", name).symlink_to(REPO / run(finder).strip())
+        env["PATH"] = ":".join([f"{work}/found", *programs, env["PATH"]])
         unshare = ["unshare", "--net", "--pid", "--mount-proc", "--kill-child"]
         env |= {WORK: work, "HOME": work}
         status = subprocess.run([*unshare, sys.executable, "-B", *sys.argv], env=env, check=False).returncode

@@ -104,6 +104,7 @@ answers! {
     Deployment: Answer::Deployment(report) => report;
     Option<String>: Answer::Held(why) => why;
     Option<Arc<Pause>>: Answer::Pause(pause) => pause;
+    crate::rollout::Outputs: Answer::Outputs(outputs) => outputs;
     InputsView: Answer::Inputs(inputs) => inputs;
     Option<MemberId>: Answer::SteppedDown(successor) => Some(successor), Answer::Done => None;
 }

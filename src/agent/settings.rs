@@ -11,6 +11,7 @@ use quorate_proto::seal::Ring;
 
 pub use crate::coordinator::Mode;
 use crate::peer::{at_rest, tiebreaker};
+use crate::rollout::Blocks;
 use crate::run::Secrets;
 use crate::task::LogBounds;
 use crate::task::spec::{Executor, Executors, RunEnv, TaskSpec};
@@ -40,6 +41,8 @@ pub struct Reloaded {
     pub tasks: Vec<TaskSpec>,
     /// The inventories.
     pub inventories: Vec<source::inventory::Settings>,
+    /// The targets and windows.
+    pub blocks: Blocks,
     /// Changed settings, other than tasks, that need a restart.
     pub needs_restart: Vec<String>,
 }
@@ -108,6 +111,8 @@ pub struct Storage {
 pub struct TaskSettings {
     /// The tasks.
     pub specs: Vec<TaskSpec>,
+    /// The targets and windows that they name.
+    pub blocks: Blocks,
     /// Reads the files again; `None`: there are none.
     pub reload: Option<Arc<dyn Reload>>,
     /// The settings of Consul, for the tasks that use it.

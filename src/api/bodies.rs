@@ -24,6 +24,7 @@ mod pause;
 mod plans;
 mod resources;
 mod revisions;
+mod rollout;
 mod runs;
 mod snapshot;
 mod sync;
@@ -46,6 +47,7 @@ pub use self::pause::{PauseBody, PauseStatus, PauseWanted};
 pub use self::plans::{DriftBody, DriftSeen, PlanBody, PlanDecided, PlanDecision, PlanSummary, PlanText};
 pub use self::resources::{ResourceChangeBody, RunChangesBody, StateOutput, StateResource, StateResources};
 pub use self::revisions::{RevisionBody, RevisionModule, Upgrade};
+pub use self::rollout::{OutputBody, OutputsBody};
 pub use self::runs::{
     CauseBody, ChangedInputsBody, EventBody, EventsBody, InputChanged, LogBody, LogPiece, RunBody, RunRequested,
     RunText, Runs,

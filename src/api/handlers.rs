@@ -28,6 +28,7 @@ pub(super) mod peers;
 pub(super) mod query;
 pub(super) mod refusal;
 pub(super) mod rendered;
+pub(super) mod rollout;
 pub(super) mod runs;
 pub(super) mod schema;
 pub(super) mod snapshot;

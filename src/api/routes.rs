@@ -31,7 +31,7 @@ pub(crate) use self::route::{Handler, Streamed, WithoutLeader};
 use super::handlers::state_resources;
 use super::handlers::{
     agent, approve, cancel, cluster, deploy, events, executors, health, hidden, history, inventories, keyring, manual,
-    members, patch, pause, peers, refusal, runs, snapshot, state, state_move, status, tasks, tokens, upgrade,
+    members, patch, pause, peers, refusal, rollout, runs, snapshot, state, state_move, status, tasks, tokens, upgrade,
 };
 use super::limits::{DEPLOY_BODY, SNAPSHOT_BODY, STATE_BODY, STATE_CALL_BODY, STATE_CONTENT};
 use super::ui;
@@ -242,6 +242,11 @@ routes! {
             .answers::<PlanText>(200, "The plan.")
             .fails(&[404, 500]);
     // Inputs have values of keys and metadata of services.
+    GET "/v1/tasks/{name}/outputs", GET_OUTPUTS => leader async rollout::outputs, OPERATE_TASK, [slashes, read_timeout] =>
+        describe("showOutputs", "The outputs of a task's last success; an addition to CTS")
+            .about("Sensitive outputs have no value. 409: the task has stored no outputs, and the message says why.")
+            .answers::<OutputsBody>(200, "The outputs.")
+            .fails(&[404, 409, 500]);
     GET "/v1/tasks/{name}/inputs", GET_INPUTS => leader async approve::inputs, OPERATE_TASK, [slashes, read_timeout] =>
         describe("showInputs", "The current inputs of a task; an addition to CTS")
             .about(

@@ -13,6 +13,7 @@ mod inputs;
 mod logs;
 mod manual;
 mod names;
+mod outputs;
 mod resources;
 mod run;
 mod upgrade;
@@ -106,6 +107,9 @@ pub(super) enum TaskCommand {
     /// Run a task without the data that Consul hides, after its token lost rights on purpose
     #[command(override_usage = "quorate task accept-hidden [-help] [options] <task name>")]
     AcceptHidden(hidden::AcceptArgs),
+    /// Print the outputs of a task's last successful run
+    #[command(override_usage = "quorate task outputs [-help] [options] <task name>")]
+    Outputs(outputs::OutputsArgs),
     /// Print the log of a run
     #[command(override_usage = "quorate task logs [-help] [options] <task name>")]
     Logs(logs::LogsArgs),
@@ -149,6 +153,7 @@ pub(super) fn run(command: TaskCommand, program: Program) -> Result<(), Failure>
         TaskCommand::Reject(args) => approve::reject(&args),
         TaskCommand::Upgrade(args) => upgrade::upgrade(&args),
         TaskCommand::AcceptHidden(args) => hidden::accept(&args),
+        TaskCommand::Outputs(args) => outputs::outputs(&args),
         TaskCommand::Logs(args) => logs::logs(&args),
     }
     .map_err(|failure| failure.named(program))

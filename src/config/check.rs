@@ -1,9 +1,11 @@
 //! The output of `quorate config check`: a summary of a valid configuration, and all findings.
 
+mod rollout;
 mod summary;
 
 use serde::Serialize;
 
+pub use self::rollout::{BlocksSummary, RolloutSummary};
 pub use self::summary::{ClusterSummary, Summary, TaskSummary};
 use super::diagnostic::{Diagnostic, Report};
 use super::settings::Settings;

@@ -295,6 +295,19 @@ driver "terraform" {
 
 # ---- tasks: there are none by default
 
+# A device that tasks name in `targets`: how many of their runs touch it at once, and the time between their starts.
+# target "fw-1" {
+#   max_parallel = 1
+#   min_interval = "0s"
+# }
+
+# Hours that tasks name in `only_in` or `never_in`.
+# window "night" {
+#   cron     = "0 22 * * MON-THU"
+#   duration = "4h"
+#   timezone = "Europe/Berlin"
+# }
+
 # task {
 #   name        = "render-haproxy"   # letters, digits, _ and -; also the name of its directory and workspace
 #   description = ""

@@ -49,6 +49,8 @@ raw! {
         warn_behind: std::time::Duration = "warn_behind",
         high_availability: cluster::RawHighAvailability = "high_availability",
         task: Many<task::RawTask> = "task",
+        target: Many<Labelled> = "target",
+        window: Many<Labelled> = "window",
         terraform_provider: Many<Value> = "terraform_provider",
         service: Many<consul::RawService> = "service",
         license: RawLicense = "license",

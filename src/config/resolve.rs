@@ -25,6 +25,7 @@ mod policy;
 mod provider;
 mod query;
 mod role;
+mod rollout;
 mod run_options;
 mod runs;
 mod schedule;
@@ -106,6 +107,9 @@ pub(super) fn settings(raw: &RawRoot, world: &ConfigContext<'_>, problems: &mut 
         terraform: terraform.clone(),
     };
     let tasks = task::tasks(raw, &context, world, problems);
+    let blocks = rollout::blocks(raw, context.timezone.as_deref(), problems);
+    rollout::references(raw, &tasks, &blocks, problems);
+    rollout::ignored_arguments(&tasks, world, problems);
     paths::created(raw, world, problems);
     paths::overlaps(raw, &tasks, &data_dir, world, problems);
     let mode = cluster.as_ref().map(|cluster| cluster.cluster.mode);
@@ -151,6 +155,7 @@ pub(super) fn settings(raw: &RawRoot, world: &ConfigContext<'_>, problems: &mut 
         },
         cluster,
         tasks,
+        blocks,
         terraform,
         sources: Sources {
             consul: asked.then_some(consul),

@@ -50,6 +50,8 @@ pub struct Settings {
     pub cluster: Option<HighAvailability>,
     /// In order of configuration.
     pub tasks: Vec<task::spec::TaskSpec>,
+    /// The targets and windows that tasks name.
+    pub blocks: crate::rollout::Blocks,
     /// The driver and its providers.
     pub terraform: terraform::Settings,
     /// The servers from which tasks get data and secrets.

@@ -25,7 +25,7 @@ pub use show::to_object;
 pub(super) use show::whole;
 
 /// The fields of a task object: every key of a task, except those that confine its runs or name paths of an agent.
-const FIELDS: [&str; 24] = [
+const FIELDS: [&str; 30] = [
     "name",
     "description",
     "enabled",
@@ -35,6 +35,12 @@ const FIELDS: [&str; 24] = [
     "providers",
     "variables",
     "sensitive_variables",
+    "parallelism",
+    "targets",
+    "only_in",
+    "never_in",
+    "after",
+    "outputs",
     "condition",
     "module_input",
     "buffer_period",
@@ -148,7 +154,7 @@ fn input_blocks(said: &Value) -> Result<Option<Value>, String> {
     let Value::Object(fields) = said else {
         return if said.is_null() { Ok(None) } else { Err("`module_input` must be an object".to_owned()) };
     };
-    only(fields, &["services", "consul_kv", "members"], "module_input")?;
+    only(fields, &["services", "consul_kv", "members", "outputs"], "module_input")?;
     let mut blocks = Map::new();
     for (name, body) in fields.iter().filter(|(_, body)| !body.is_null()) {
         blocks.insert(name.replace('_', "-"), settled(body)?);

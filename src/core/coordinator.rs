@@ -18,6 +18,7 @@
 //! | [`successes`] | which scheduled commands have succeeded although their agent could not store that |
 //! | [`revisions`] | the revision of each run, and those that wait for a confirmation |
 //! | [`definitions`] | what follows when files count, or a task gets another revision |
+//! | [`rollout`] | what is stored about chains and targets, and which names a task may have |
 //! | [`delegator`] | the answers to members that execute runs |
 //! | [`sequence`] | the modes that run or inspect each task once |
 //! | [`events`] | what the leader tells about its tasks and the members |
@@ -50,6 +51,7 @@ mod recovery;
 mod removals;
 mod renames;
 mod revisions;
+mod rollout;
 mod runs;
 mod sequence;
 mod snapshot;
@@ -95,6 +97,7 @@ use crate::cluster::{Event, Lease, View};
 use crate::commit::ProposeError;
 use crate::delegation::calls::{Call, ExecutorProcess, Reply, RunEnd};
 use crate::revision::{Content, Order, Revision};
+use crate::rollout::Blocks;
 use crate::roster::{ModuleCopy, Roster, TaskRevision};
 use crate::rules::Rule;
 use crate::task::{self, Data, MemberInput, Query, RunId, TaskName, TaskSpec};
@@ -270,13 +273,14 @@ impl Coordinator {
         match request {
             Request::StepDown => self.tenure.step_down(id, state),
             Request::Leave => self.tenure.leave(id, state),
-            Request::Reload(files, _) if !self.tenure.takes_changes(state) => {
+            Request::Reload(files, _, blocks) if !self.tenure.takes_changes(state) => {
                 state.roster.set_files(files);
                 state.is_reloaded = true;
+                state.tasks.set_blocks(blocks);
                 state.emit(Output::Answer(id, Ok(Answer::Done)));
             }
-            Request::Reload(files, copies) => {
-                match definitions::reload(files, copies, &mut self.runs, &self.recovery, state) {
+            Request::Reload(files, copies, blocks) => {
+                match definitions::reload(files, copies, blocks, &mut self.runs, &self.recovery, state) {
                     Ok(difference) => state.answer(id, Ok(Answer::Reloaded(difference))),
                     Err(error) => state.answer_unchanged(id, Err(error)),
                 }
@@ -296,6 +300,11 @@ impl Coordinator {
             }
             _ => state.emit(Output::Answer(id, Err(ChangeError::NotLeading))),
         }
+    }
+
+    /// The targets and windows of this agent's files at its start.
+    pub fn handle_blocks(&mut self, blocks: Blocks) {
+        self.state.tasks.set_blocks(blocks);
     }
 
     /// This agent shall hand over and end.
@@ -496,6 +505,7 @@ impl Coordinator {
                 self.changes.outdate(&task);
             }
             state.tasks.settle_changes(state.time.now, state.time.wall);
+            rollout::record(state);
             let Some(output) = state.tasks.poll_output() else { break };
             match output {
                 task::Output::Start(mut start) => {

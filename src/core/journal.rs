@@ -48,6 +48,9 @@ pub struct JournalEntry {
     /// The number of its revision, if it was delegated.
     #[serde(default, skip_serializing_if = "is_default")]
     pub revision: Option<u64>,
+    /// The targets that it holds until it is over.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub targets: BTreeSet<String>,
     /// Its inputs, if it was delegated. They are in a register of their own, because the entry is not encrypted.
     #[serde(skip)]
     pub inputs: Option<RunInputs>,
@@ -69,6 +72,7 @@ impl JournalEntry {
             placed: None,
             begun: None,
             revision: None,
+            targets: BTreeSet::new(),
             inputs: None,
             unknown: UnknownFields::default(),
         }

@@ -19,6 +19,7 @@ pub mod parts;
 pub mod records;
 pub mod restore;
 pub mod revision;
+pub mod rollout;
 pub mod roster;
 pub mod rules;
 pub mod state;

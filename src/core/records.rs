@@ -41,6 +41,7 @@ use crate::hold::Hold;
 use crate::journal::{JournalEntry, RunInputs};
 use crate::parts::{PART_PREFIX, PartSet};
 use crate::revision::Content;
+use crate::rollout::Progress;
 use crate::roster;
 use crate::task::report::RunEvent;
 use crate::task::{Accepted, Query, Seen, TaskName};
@@ -105,6 +106,8 @@ pub const BASELINE: Record<BTreeSet<u64>> = Record::binary("baseline/", 6);
 pub const WORKSPACE: Record<Workspace> = Record::json("workspace/", 7);
 /// What the leaders after a restore must know about it. Older agents ignore it, so it is written for them too.
 pub const RESTORE_POINT: Record<RestorePoint> = Record::json("restore-point", 7);
+/// The instances and outputs that a task of a chain has applied, and those of its attempts since.
+pub const PROGRESS: Record<Progress> = Record::compressed_json("progress/", 7).owned_by(Owner::Task);
 /// A drained member, and who drained it.
 pub const DRAINED: Record<String> = Record::new(
     "drained/",
@@ -188,6 +191,7 @@ const CURRENT: &[Register] = &[
     BASELINE.register,
     WORKSPACE.register,
     RESTORE_POINT.register,
+    PROGRESS.register,
     DRAINED.register,
     STEPPED_DOWN.register,
     PAUSE.register,

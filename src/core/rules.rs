@@ -71,6 +71,14 @@ pub enum Rule {
     PlanNamesInputs,
     /// A task is behind when its condition sees other data than at its last success.
     CompareInputs,
+    /// A task gets a new instance only when the tasks before it certainly have it.
+    AdditionsForward,
+    /// A task keeps a removed instance while a task behind it may have it.
+    RemovalsBackward,
+    /// A new leader reads what the tasks of a chain have applied and attempted.
+    ProgressOutlivesLeader,
+    /// The run of a former leader holds its targets until it is certainly over.
+    TargetOutlivesLeader,
 }
 
 /// The rules in force.

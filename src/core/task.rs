@@ -68,4 +68,5 @@ pub use report::TaskReport;
 pub use run_kind::RunKind;
 pub use seen::Seen;
 pub use spec::TaskSpec;
+pub(crate) use tasks::Answer;
 pub use tasks::{AdoptedRun, Cancelling, Settings, TaskError, Tasks, Unfinished};

@@ -57,7 +57,12 @@ impl Files {
         self.variable_files.add(&settings.metadata.variable_files);
         let (tasks, inventories) = (settings.tasks.clone(), settings.sources.inventories.clone());
         self.objects.set_defaults(&settings.api.objects);
-        Ok(Reloaded { tasks, inventories, needs_restart: changed(&self.running, &without_tasks(settings)) })
+        Ok(Reloaded {
+            tasks,
+            blocks: settings.blocks.clone(),
+            inventories,
+            needs_restart: changed(&self.running, &without_tasks(settings)),
+        })
     }
 }
 
@@ -67,6 +72,7 @@ fn without_tasks(mut settings: Settings) -> Settings {
     settings.tasks = Vec::new();
     settings.sources.inventories = Vec::new();
     settings.api.objects.inventories = None;
+    settings.blocks = crate::rollout::Blocks::default();
     settings.api.objects.buffer = None;
     settings.api.objects.timezone = None;
     settings.metadata.warnings = Vec::new();

@@ -103,6 +103,7 @@ pub(super) fn of_runtime(
         storage: Storage { data_dir: settings.data_dir, at_rest },
         tasks: TaskSettings {
             specs: settings.tasks,
+            blocks: settings.blocks,
             reload,
             consul,
             inventories: settings.sources.inventories,

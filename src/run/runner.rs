@@ -24,6 +24,7 @@ mod manual;
 mod mask;
 mod module;
 mod output_tail;
+mod outputs;
 mod prepare;
 mod processes;
 mod progress;

@@ -54,6 +54,8 @@ struct Modules {
 
 #[derive(Deserialize)]
 struct Module {
+    #[serde(rename = "Key", default)]
+    key: String,
     #[serde(rename = "Dir")]
     dir: String,
 }
@@ -87,6 +89,15 @@ fn fingerprint(dir: &Path, binary: &Binary) -> io::Result<String> {
         }
     }
     Ok(hash.finalize().to_hex().to_string())
+}
+
+/// The names and contents of the configuration files of a task's module, as `init` has installed it.
+pub(super) fn module_files(dir: &Path, data_dir: Option<&str>, task: &str) -> io::Result<Vec<(Vec<u8>, Vec<u8>)>> {
+    let tree = Directory::existing(&dir.join(data_dir.unwrap_or(DATA_DIR)))?
+        .inside("modules")?
+        .read("modules.json", FILE_MAX)?;
+    let module = serde_json::from_slice::<Modules>(&tree)?.modules.into_iter().find(|module| module.key == task);
+    configuration(&Directory::followed(&dir.join(module.ok_or(io::ErrorKind::NotFound)?.dir))?)
 }
 
 fn absent(error: io::Error) -> io::Result<Vec<u8>> {

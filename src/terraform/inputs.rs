@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use serde_json::{Map, Value};
 
+use crate::rollout::OutputsByTask;
 use crate::task::members::{self, MemberInput};
 use crate::task::run_data::{Subject, parts};
 use crate::task::spec::TaskSpec;
@@ -22,6 +23,8 @@ pub struct Inputs {
     pub members: Map<String, Value>,
     /// The answers to queries, at least to those whose data the task renders.
     pub data: BTreeMap<Query, Arc<Data>>,
+    /// The outputs that the task takes from other tasks.
+    pub outputs: OutputsByTask,
 }
 
 impl Inputs {

@@ -37,6 +37,8 @@ pub enum StepKind {
     ApplyPlan,
     /// Changes real resources.
     Apply,
+    /// Prints the outputs as JSON.
+    Output,
 }
 
 impl StepKind {
@@ -54,7 +56,7 @@ impl StepKind {
     }
 
     /// All steps.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::Init,
         Self::WorkspaceNew,
         Self::WorkspaceSelect,
@@ -66,6 +68,7 @@ impl StepKind {
         Self::ShowPlan,
         Self::ApplyPlan,
         Self::Apply,
+        Self::Output,
     ];
 
     /// The word in logs and in the errors of CTS (`error tf-apply for 'X'`).
@@ -79,6 +82,7 @@ impl StepKind {
             Self::Validate => "validate",
             Self::Plan | Self::SavePlan => "plan",
             Self::ShowPlan => "show",
+            Self::Output => "output",
             Self::Apply | Self::ApplyPlan => "apply",
         }
     }
@@ -97,6 +101,15 @@ pub struct Step {
     pub tolerated: &'static [&'static str],
     /// It prints a line of JSON for each event ([`super::events`]), not text for people.
     pub events: bool,
+}
+
+impl Step {
+    /// Sets how many operations Terraform makes at once, if this step makes any.
+    pub fn limit(&mut self, parallelism: u16) {
+        for word in self.argv.iter_mut().filter(|word| word.as_encoded_bytes().starts_with(b"-parallelism=")) {
+            *word = format!("-parallelism={parallelism}").into();
+        }
+    }
 }
 
 /// The command line of a step. `plan` prints text for people, for the API. `apply` prints events if the version can.
@@ -120,6 +133,7 @@ pub fn step(binary: &Binary, task: &str, kind: StepKind) -> Step {
         ],
         StepKind::WorkspaceNew => &["workspace", "new", "-no-color", task],
         StepKind::WorkspaceSelect => &["workspace", "select", "-no-color", task],
+        StepKind::Output => &["output", "-no-color", "-json"],
         StepKind::StatePull => &["state", "pull"],
         StepKind::StatePush => &["state", "push", "-no-color", EARLIER_FILE],
         StepKind::Validate => &["validate", "-no-color", "-json"],

@@ -8,6 +8,7 @@
 //! | `terraform.tfvars.tmpl` | the queries for this data: for people, never read back |
 //! | `providers.auto.tfvars` | values of the providers, in plain text, except those from templates |
 //! | `variables.module.tf`, `variables.auto.tfvars` | the task's own variables, when it has some |
+//! | `quorate-outputs.tf` | the module's outputs, when the task exports them: see [`super::outputs`] |
 //!
 //! Every file begins with a note that it is generated. The contents are pure functions of their arguments. Only
 //! [`write()`] accesses the disk, and it does not touch files whose contents stay the same.
@@ -15,6 +16,7 @@
 mod main_tf;
 mod names;
 mod rendered;
+mod taken_outputs;
 mod template;
 mod tfvars;
 mod variables;
@@ -25,6 +27,8 @@ use std::path::Path;
 use crate::task::Query;
 use crate::task::spec::{TaskSpec, TerraformWork};
 
+pub(super) use self::names::depth;
+pub use self::taken_outputs::secret_outputs;
 use super::backend::Chosen;
 use super::directory::{Directory, DirectoryError};
 use super::hcl::{Body, quoted};
@@ -173,7 +177,7 @@ fn put(dir: &Path, files: Vec<(&'static str, Option<String>)>) -> Result<Written
 /// Whether a task's directory gets a file of this name.
 pub fn is_generated_name(name: &str) -> bool {
     let values = [TFVARS, "terraform.tfvars.tmpl", "providers.auto.tfvars", "variables.auto.tfvars"];
-    ["main.tf", "variables.tf", "variables.module.tf"].contains(&name) || values.contains(&name)
+    ["main.tf", "variables.tf", "variables.module.tf", super::outputs::FILE].contains(&name) || values.contains(&name)
 }
 
 /// Whether the directory has Terraform files, and neither this program nor CTS has written there.

@@ -39,6 +39,7 @@ mod rename;
 mod replication;
 mod requests;
 mod revisions;
+mod rollout;
 mod snapshot;
 mod standby;
 mod state;

@@ -10,6 +10,7 @@ mod files;
 mod merge;
 mod moving;
 mod paths;
+mod rollout;
 mod syntax;
 
 const KEY: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=";

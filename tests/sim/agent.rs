@@ -9,6 +9,7 @@
 //! Two agents have a `witness` in Consul, `replacements` changes the voters, and `restores` takes the data back to a snapshot.
 //! `files` gives each run its revision, `revisions` changes and checks those, and `stories` rolls files out step by step.
 //! `events` and `sync` check what the leaders tell. The environment is that of `cluster`.
+//! `devices` has tasks with an order, a target and a window.
 //!
 //! # Not here
 //!
@@ -17,6 +18,7 @@
 mod backends;
 mod checks;
 mod clients;
+mod devices;
 mod editions;
 mod events;
 mod executor;
@@ -179,6 +181,25 @@ fn removing_any_rule_of_the_agent_breaks_a_promise() {
         assert_eq!(kept.result, Ok(()), "{} {} fails with all rules", scenario.name, found.seed);
     }
     assert_eq!(unnoticed, [], "the rule is not in force, or no checker bites");
+}
+
+#[test]
+fn removing_any_rule_or_key_of_a_rollout_breaks_its_promise() {
+    let (site, all) = (Scenario::DEVICES, Rules::default());
+    for (scenario, rules, promise) in [
+        (site, Rules::without(Rule::AdditionsForward), "order"),
+        (site, Rules::without(Rule::RemovalsBackward), "order"),
+        (site, Rules::without(Rule::ProgressOutlivesLeader), "order"),
+        (site, Rules::without(Rule::TargetOutlivesLeader), "interval"),
+        (Scenario::DEVICES_DELEGATED, Rules::without(Rule::TargetOutlivesLeader), "target"),
+        (Scenario { weaken: |task| task.run.rollout.only_in.clear(), ..site }, all, "window"),
+        (Scenario { weaken: |task| task.inputs.clear(), ..site }, all, "outputs"),
+    ] {
+        let run = |seed| run(&scenario, rules, seed, false);
+        let band = run_band(scenario.name, 1..300, run, |found| found.invariant == promise);
+        println!("{promise}, {rules:?}: {band}");
+        assert!(band.failures.iter().any(|found| found.violation.invariant == promise), "{promise}: {band}");
+    }
 }
 
 #[test]

@@ -138,8 +138,10 @@ impl EventLoop {
         let settings = coordinator_settings(&all, execution.is_shared);
         let view = peer.views.borrow().clone();
         let (completed, completions) = mpsc::unbounded_channel();
+        let mut coordinator = Coordinator::new(settings.clone(), all.tasks.specs, view, seed.tasks, time());
+        coordinator.handle_blocks(all.tasks.blocks);
         let mut this = Self {
-            coordinator: Coordinator::new(settings.clone(), all.tasks.specs, view, seed.tasks, time()),
+            coordinator,
             files: Files::new(all.tasks.reload, peer.replica.clone(), &execution, settings.is_witness),
             reports_to: None,
             me: all.id,

@@ -116,7 +116,7 @@ impl Files {
         reply: ReloadReply,
         roster: &Roster,
     ) -> Option<(Request, Answerer)> {
-        let (Reloaded { tasks, needs_restart, .. }, copies) = match loaded {
+        let (Reloaded { tasks, blocks, needs_restart, .. }, copies) = match loaded {
             Ok(loaded) => loaded,
             Err(report) => {
                 refuse(reply, report);
@@ -144,7 +144,7 @@ impl Files {
             Err(ChangeError::Invalid(why)) => refuse(reply, why),
             Err(error) => send(reply, Err(error)),
         };
-        Some((Request::Reload(tasks, copies), Box::new(answerer)))
+        Some((Request::Reload(tasks, copies, blocks), Box::new(answerer)))
     }
 
     /// A follower reports its files regularly, because a module may have changed. `is_due`: the leader is new.

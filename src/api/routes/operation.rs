@@ -149,6 +149,7 @@ mod tests {
         ("POST", "/v1/tasks/{name}/cancel", "operate task"),
         ("POST", "/v1/tasks/{name}/accept-hidden", "admin whole"),
         ("GET", "/v1/tasks/{name}/plan", "operate task"),
+        ("GET", "/v1/tasks/{name}/outputs", "operate task"),
         ("GET", "/v1/tasks/{name}/inputs", "operate task"),
         ("POST", "/v1/tasks/{name}/approve", "operate task"),
         ("POST", "/v1/tasks/{name}/deploy", "admin task"),

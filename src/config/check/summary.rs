@@ -6,6 +6,7 @@ use std::fmt::Write;
 use quorate_proto::identity::AgentRole;
 use serde::Serialize;
 
+use super::rollout::{BlocksSummary, RolloutSummary};
 use crate::api::tls::Tls;
 use crate::clock;
 use crate::cluster::settings::LeadershipMode;
@@ -43,6 +44,9 @@ pub struct Summary {
     pub executors: &'static str,
     /// The tasks in the order of the configuration.
     pub tasks: Vec<TaskSummary>,
+    /// The targets and windows.
+    #[serde(flatten)]
+    pub blocks: BlocksSummary,
 }
 
 /// The cluster it belongs to.
@@ -94,6 +98,9 @@ pub struct TaskSummary {
     /// The next times of its schedule, if it has one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub schedule: Option<Upcoming>,
+    /// Its targets, its windows and the tasks before it.
+    #[serde(flatten)]
+    pub rollout: RolloutSummary,
 }
 
 impl From<&Settings> for Summary {
@@ -119,7 +126,8 @@ impl From<&Settings> for Summary {
                 Executors::Leader => "leader",
                 Executors::Members => "members",
             },
-            tasks: settings.tasks.iter().map(|task| TaskSummary::new(task, &local_zone)).collect(),
+            tasks: settings.tasks.iter().map(|task| TaskSummary::new(task, settings, &local_zone)).collect(),
+            blocks: BlocksSummary::new(&settings.blocks),
         }
     }
 }
@@ -149,7 +157,7 @@ impl From<&HighAvailability> for ClusterSummary {
 }
 
 impl TaskSummary {
-    fn new(task: &TaskSpec, local_zone: &str) -> Self {
+    fn new(task: &TaskSpec, settings: &Settings, local_zone: &str) -> Self {
         Self {
             name: task.name.to_string(),
             enabled: task.enabled,
@@ -159,6 +167,7 @@ impl TaskSummary {
                 Condition::Services { .. } => "services change".to_owned(),
                 Condition::CatalogServices { .. } => "catalog changes".to_owned(),
                 Condition::ConsulKv { kv, .. } => format!("key {} changes", kv.path),
+                Condition::None if !task.run.rollout.after.is_empty() => "other tasks succeed".to_owned(),
                 Condition::None => "take-over only".to_owned(),
             },
             runs: match &task.work {
@@ -168,6 +177,7 @@ impl TaskSummary {
             buffer: task
                 .buffer
                 .map_or_else(|| "none".to_owned(), |buffer| format!("{} to {}", show(buffer.min), show(buffer.max))),
+            rollout: RolloutSummary::new(&task.run.rollout, &settings.blocks),
             run_on: task.run.run_on.clone(),
             schedule: Upcoming::of(task, local_zone, &clock::wall()),
         }
@@ -204,6 +214,7 @@ impl Summary {
         if shared {
             self.write_executors(out)?;
         }
+        self.blocks.write(out)?;
         if self.tasks.is_empty() {
             return writeln!(out, "tasks    none");
         }
@@ -216,6 +227,9 @@ impl Summary {
             if let Some(schedule) = &task.schedule {
                 writeln!(out, "{:8} {:width$}  {}", "", "", schedule.zone())?;
                 writeln!(out, "{:8} {:width$}  next: {}", "", "", schedule.times())?;
+            }
+            for line in task.rollout.lines() {
+                writeln!(out, "{:8} {:width$}  {line}", "", "")?;
             }
             if shared && task.run_on != RunOn::default() {
                 let spread = if task.run_on.spread { ", on the one with the fewest runs" } else { "" };

@@ -35,6 +35,12 @@ raw! {
         module_input: Many<Labelled> = "module_input",
         variable_files: Vec<Spanned<String>> = "variable_files",
         variables: BTreeMap<String, Spanned<Literal>> = "variables",
+        parallelism: u16 = "parallelism",
+        targets: Vec<Spanned<String>> = "targets",
+        only_in: Vec<Spanned<String>> = "only_in",
+        never_in: Vec<Spanned<String>> = "never_in",
+        after: Vec<Spanned<String>> = "after",
+        outputs: bool = "outputs",
         buffer_period: RawBuffer = "buffer_period",
         working_dir: String = "working_dir",
         grace: Duration = "grace",
@@ -58,6 +64,12 @@ raw! {
         terraform_version: String = "terraform_version",
         terraform_cloud_workspace: Value = "terraform_cloud_workspace",
     }
+    /// `target "<name>"`
+    RawTarget { max_parallel: u16 = "max_parallel", min_interval: Duration = "min_interval" }
+    /// `window "<name>"`
+    RawWindow { cron: String = "cron", duration: Duration = "duration", timezone: String = "timezone" }
+    /// `module_input "outputs"`
+    RawOutputs { tasks: Vec<Spanned<String>> = "tasks" }
     /// `run_env`
     RawRunEnv {
         inherit: String = "inherit",

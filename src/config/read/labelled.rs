@@ -42,7 +42,7 @@ fn known_label(keyword: &str, key: &str) -> bool {
     match keyword {
         "driver" => key.starts_with("terraform"),
         "condition" | "module_input" | "source_input" => {
-            ["services", "catalog-services", "consul-kv", "schedule", "members"].contains(&key)
+            ["services", "catalog-services", "consul-kv", "schedule", "members", "outputs"].contains(&key)
         }
         "witness" => key == "consul",
         _ => true,

@@ -10,7 +10,7 @@ use crate::config::tree::Entry;
 use crate::task::spec::{Condition, ModuleInput};
 
 const CONDITIONS: [&str; 5] = ["services", "catalog-services", "consul-kv", "schedule", "members"];
-const INPUTS: [&str; 3] = ["services", "consul-kv", "members"];
+const INPUTS: [&str; 4] = ["services", "consul-kv", "members", "outputs"];
 
 /// The condition, with the place of its label. `default_zone`: the `timezone` of the top level.
 pub(super) fn condition(
@@ -21,7 +21,9 @@ pub(super) fn condition(
     let entries = entries(task.condition.as_ref());
     let Some((first, more)) = entries.split_first() else {
         // A condition that could not be read is already reported.
-        let said = task.condition.is_some() || task.broken.iter().any(|key| matches!(*key, "condition" | "services"));
+        let said = task.condition.is_some()
+            || task.after.is_some()
+            || task.broken.iter().any(|key| matches!(*key, "condition" | "services"));
         if let (None, false, Some(name)) = (&task.services, said, &task.name) {
             let message = format!("task {} has no condition", name.value);
             let warning = Diagnostic::warning(message).at(&name.span, "runs when a leader begins");
@@ -98,6 +100,7 @@ pub(super) fn inputs(task: &RawTask, condition: &Condition, problems: &mut Probl
             "consul-kv" => {
                 inputs.extend(query::kv(entry, QueryUse::Input, problems).map(|(kv, _)| ModuleInput::ConsulKv(kv)));
             }
+            "outputs" => inputs.extend(super::rollout::outputs_input(entry, problems)),
             other => problems.add(unsupported("module_input", other, entry, &INPUTS)),
         }
     }

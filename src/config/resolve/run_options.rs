@@ -31,6 +31,7 @@ pub(super) fn task(task: &RawTask, work: &Work, problems: &mut Problems) -> RunO
         sensitive: sensitive(task, work, problems),
         revokes_secrets: task.policy.iter().flat_map(|policy| &policy.value.revoke_secrets).any(|it| it.value),
         review: review(task, work, problems),
+        rollout: super::rollout::task(task, work, problems),
         drift: drift(task, work, problems),
         holds_lost_apply: holds_lost_apply(task, work, problems),
         applies_unchanged: task.skip_unchanged.as_ref().is_some_and(|it| !it.value),
@@ -152,6 +153,10 @@ pub(super) fn run_env(raw: Option<&Spanned<RawRunEnv>>, problems: &mut Problems)
         } else if !plain || value.value.contains('\0') {
             let message = format!("{name:?} cannot be set in an environment");
             problems.add(Diagnostic::error(message).at(&value.key, "expected NAME = \"value\""));
+        } else if name.starts_with("TF_CLI_ARGS") && value.value.contains("-parallelism") {
+            let warning =
+                Diagnostic::warning(format!("-parallelism in {name} has no effect on a task with a `module`"));
+            problems.add(warning.at(&value.key, "the agent's own flag wins").help("set `parallelism` in the task"));
         }
     }
     let set = set.map(|(name, value)| (name.clone(), value.value.clone())).collect();

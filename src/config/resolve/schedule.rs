@@ -24,16 +24,18 @@ pub(super) fn schedule(entry: &Entry, default_zone: Option<&str>, problems: &mut
         }
         return Condition::None;
     };
-    match Cron::in_zone(&cron.value, timezone.as_deref()) {
-        Ok(schedule) => {
-            for doubt in doubts(&schedule, &clock::wall()) {
-                let warning = Diagnostic::weak(format!("the schedule {:?} {}", cron.value, doubt.message));
-                problems.add(warning.at(&cron.span, "it is read as by CTS").help(doubt.help));
-            }
-        }
-        Err(error) => problems.add(refused(&cron, &error)),
-    }
+    self::cron(&cron, timezone.as_deref(), problems);
     Condition::Schedule { cron: cron.value, timezone }
+}
+
+/// Reads a schedule, and warns if it may not mean what its author wants.
+pub(super) fn cron(cron: &Spanned<String>, zone: Option<&str>, problems: &mut Problems) -> Option<Cron> {
+    let schedule = Cron::in_zone(&cron.value, zone).inspect_err(|error| problems.add(refused(cron, error))).ok()?;
+    for doubt in doubts(&schedule, &clock::wall()) {
+        let warning = Diagnostic::weak(format!("the schedule {:?} {}", cron.value, doubt.message));
+        problems.add(warning.at(&cron.span, "it is read as by CTS").help(doubt.help));
+    }
+    Some(schedule)
 }
 
 /// The name of a zone as the database writes it; `None`: none is given.

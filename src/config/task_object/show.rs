@@ -58,6 +58,9 @@ pub(in crate::config) fn whole(spec: &TaskSpec, context: &ObjectContext) -> Valu
     for (key, value) in run_keys(spec) {
         put(&key, value);
     }
+    for (key, value) in json!(spec.run.rollout).as_object().into_iter().flatten() {
+        put(key, value.clone());
+    }
     put("condition", condition(&spec.condition));
     put("module_input", spec.inputs.iter().map(input).collect::<Map<_, _>>().into());
     let scheduled = matches!(spec.condition, Condition::Schedule { .. });
@@ -136,6 +139,7 @@ fn condition(condition: &Condition) -> Value {
 
 fn input(input: &ModuleInput) -> (String, Value) {
     match input {
+        ModuleInput::Outputs(tasks) => ("outputs".to_owned(), json!({"tasks": tasks})),
         ModuleInput::Members => ("members".to_owned(), json!({})),
         ModuleInput::Services(it) => ("services".to_owned(), services(it)),
         ModuleInput::ConsulKv(it) => ("consul_kv".to_owned(), kv(it)),

@@ -76,7 +76,11 @@ fn runs_have_the_fingerprints_of_the_second_release() {
     let members = [member];
     let line = |spec: &TaskSpec| {
         let data: BTreeMap<_, _> = spec.queries().into_iter().map(|it| (it.clone(), Arc::new(answer(&it)))).collect();
-        let inputs = task::Inputs { members: Some(task::members::render(&members)), data: data.clone() };
+        let inputs = task::Inputs {
+            members: Some(task::members::render(&members)),
+            data: data.clone(),
+            ..task::Inputs::default()
+        };
         let module = if let Work::Terraform(work) = &spec.work {
             let mut state = backend::choose(settings.terraform.backend.as_ref(), None, &DefaultBackend::Local);
             state.env.extend(workspace::by_env(spec, work, &settings.terraform).unwrap());

@@ -41,6 +41,8 @@ pub enum Feature {
     Pause,
     /// A snapshot is restored, after which the epoch jumps.
     Restore,
+    /// A task has targets, windows, outputs, `after` or `parallelism`.
+    Rollout,
     /// Stored values are encrypted.
     AtRest,
     /// Members other than the leader execute runs.
@@ -92,7 +94,9 @@ impl Feature {
             | Self::RetryLater
             | Self::Relays
             | Self::LateSuccess => 6,
-            Self::StateLocations | Self::ExtensibleRecords | Self::WholeRevisions | Self::Inventory => 7,
+            Self::StateLocations | Self::ExtensibleRecords | Self::WholeRevisions | Self::Inventory | Self::Rollout => {
+                7
+            }
         }
     }
 
@@ -103,6 +107,7 @@ impl Feature {
             Self::ConsulWitness => "`witness \"consul\"`",
             Self::Approval => "the review of plans",
             Self::Pause => "a pause",
+            Self::Rollout => "a task with targets, windows, outputs, `after` or `parallelism`",
             Self::Restore => "the restore of a snapshot",
             Self::AtRest => "`at_rest`",
             Self::Delegation => "`executors = \"members\"`",

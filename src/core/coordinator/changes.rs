@@ -136,6 +136,11 @@ impl Changes {
                 Progress::Unchanged(Answer::Held(cx.state.tasks.held(&task)))
             }),
             Request::AcceptHidden { by, task } => cx.accept_hidden(&task, &by).map(done),
+            Request::ShowOutputs { task } => cx
+                .task(&task)
+                .and_then(|spec| super::rollout::outputs(&spec, cx.state))
+                .map(Answer::Outputs)
+                .map(Progress::Unchanged),
             Request::ShowInputs { task } => cx.inputs(&task).map(Answer::Inputs).map(Progress::Unchanged),
             Request::Reload(..) | Request::StepDown | Request::Leave | Request::ForceLeave { .. } => {
                 unreachable!("other machines handle these")
@@ -227,6 +232,7 @@ impl Changes {
         let feature = if is_upgrade { Feature::Revisions } else { Feature::WholeRevisions };
         state.view.version.require(feature).map_err(|why| ChangeError::Conflict(why.to_string()))?;
         let submission = state.roster.plan(task, source, by.kept(), &definitions::leader(state))?;
+        super::rollout::check_definition(&submission.spec, state)?;
         if state.roster.has(task) { cx.check_providers(&submission.spec) } else { cx.check_new(&submission.spec) }?;
         self.try_submission(id, submission, RunKind::Inspect, Next::ShowRevision, cx)
     }
@@ -251,6 +257,7 @@ impl Changes {
         if cx.state.tasks.is_provisional(task) {
             return Err(TaskError::Active(task.clone()).into());
         }
+        super::rollout::check_definition(&spec, cx.state)?;
         if from.is_some() { cx.check_providers(&spec) } else { cx.check_new(&spec) }?;
         // A new revision may be what ends another obstacle, so only a pause refuses it.
         let runs = spec.enabled && !spec.runs_only_on_schedule();
@@ -414,6 +421,10 @@ fn admit(request: &Request, force: bool, state: &State) -> Result<(), ChangeErro
             state.admit(spec, RunKind::FirstApply, force)
         }
         Request::Run { task, .. } => ask(task, RunKind::Apply),
+        Request::Delete { task, .. } => super::rollout::check_removal(task, state),
+        Request::Manual {
+            task, run: run @ crate::task::manual::ManualRun::Destroy { deletes_task: true, .. }, ..
+        } => super::rollout::check_removal(task, state).and_then(|()| ask(task, run.kind())),
         Request::Manual { task, run, .. } => ask(task, run.kind()),
         Request::SetEnabled { task, enabled: true, run: RunMode::Now, .. } => {
             state.roster.task(task).map_or(Ok(()), |spec| ask_enabled(spec, force))
@@ -421,7 +432,7 @@ fn admit(request: &Request, force: bool, state: &State) -> Result<(), ChangeErro
         Request::Decide { task, approved: true, .. } if let Some(spec) = state.roster.task(task) => {
             // An approved plan may wait for its time.
             let all = state.tasks.refusals(&spec, RunKind::Apply, force, state.time.now, state.time.wall);
-            let refusal = all.iter().find(|it| it.until().is_none() || it.kind == ObstacleKind::Paused);
+            let refusal = all.iter().find(|it| it.kind != ObstacleKind::Window);
             refusal.map_or(Ok(()), |obstacle| Err(ChangeError::stopped(task, obstacle)))
         }
         _ => Ok(()),

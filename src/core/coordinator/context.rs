@@ -49,6 +49,7 @@ impl Context<'_> {
         let state = &*self.state;
         state.check_decodable(&spec.name)?;
         state.check_storable(spec)?;
+        super::rollout::check_definition(spec, state)?;
         if state.tasks.being_removed().any(|removed| removed.name == spec.name) {
             return Err(ChangeError::Exists(spec.name.clone()));
         }
@@ -99,6 +100,7 @@ impl Context<'_> {
 
     pub(super) fn delete(&mut self, task: &TaskName, by: &Caller) -> Result<(), ChangeError> {
         let time = self.state.time;
+        super::rollout::check_removal(task, self.state)?;
         match self.state.roster.delete(task, by.kept(), time.wall.timestamp()) {
             Ok(()) => {
                 baselines::keep(task, self.state);
@@ -237,7 +239,7 @@ impl Context<'_> {
         let missing = spec.queries().into_iter().filter(|query| !inputs.data.contains_key(query));
         Ok(InputsView {
             missing: missing.map(|query| query.to_string()).collect(),
-            inputs: inputs.document(&spec).to_map(),
+            inputs: inputs.hidden().document(&spec).to_map(),
         })
     }
 }

@@ -20,6 +20,7 @@ use crate::hold::{self, Hold, Reason, dismiss_command};
 use crate::records::tasks::{self, PartialTask, StoredTasks};
 use crate::records::{REPORTERS, REVISION_CONTENT};
 use crate::revision::{Cause, Origin};
+use crate::rollout::Blocks;
 use crate::roster::{Agents, Change, Difference, Leader, ModuleCopies, Report, Reporters, Standing, Task};
 use crate::rules::Rule;
 use crate::task::{ObstacleKind, TaskName, TaskSpec};
@@ -201,6 +202,7 @@ pub(super) fn handle_report(
 pub(super) fn reload(
     specs: Vec<TaskSpec>,
     copies: ModuleCopies,
+    blocks: Blocks,
     runs: &mut Runs,
     recovery: &Recovery,
     state: &mut State,
@@ -210,6 +212,8 @@ pub(super) fn reload(
     if let Some(conflict) = state.shared_provider(roster.tasks().iter().rev()) {
         return Err(ChangeError::Invalid(conflict));
     }
+    super::rollout::check_all(&roster.tasks())?;
+    state.tasks.set_blocks(blocks);
     state.roster = roster;
     let (still_deleted, waiting) =
         (state.roster.deleted(), state.roster.waiting(&leader.agents.leader, &leader.agents));

@@ -19,6 +19,7 @@ use crate::hold;
 use crate::records::Pause;
 use crate::records::plans::PlanView;
 use crate::revision::RevisionId;
+use crate::rollout::{Blocks, Outputs};
 use crate::roster::{Difference, Machine, ModuleCopies, RosterError, Source};
 use crate::rules::Rules;
 use crate::task::manual::{ManualResult, ManualRun};
@@ -129,8 +130,10 @@ pub enum Request {
     AcceptHidden { by: Caller, task: TaskName },
     /// The inputs of a run that would start now.
     ShowInputs { task: TaskName },
-    /// Any agent: these are the tasks and modules of its files now. A follower answers [`Answer::Done`].
-    Reload(Vec<TaskSpec>, ModuleCopies),
+    /// Any agent: these are the tasks, modules, targets and windows of its files now. A follower answers [`Answer::Done`].
+    Reload(Vec<TaskSpec>, ModuleCopies, Blocks),
+    /// The outputs of the last success, without the sensitive values.
+    ShowOutputs { task: TaskName },
     /// Hand over the leadership. The answer comes when it has ended.
     StepDown,
     /// Remove a member that is down, and its vote.
@@ -174,6 +177,8 @@ pub enum Answer {
     Pause(Option<Arc<Pause>>),
     /// To [`Request::ShowInputs`].
     Inputs(InputsView),
+    /// To [`Request::ShowOutputs`].
+    Outputs(Outputs),
     /// To [`Request::Reload`], on the leader.
     Reloaded(Difference),
     /// To [`Request::StepDown`]: the expected successor.

@@ -131,7 +131,7 @@ pub(super) fn forget(task: &TaskName, state: &mut State) {
 
 /// The plan of a task, if it is approved. `now`: the basis of the run that asks, if it is known.
 pub(super) fn approved(task: &TaskName, now: Option<&Basis>, state: &State) -> Option<ApprovedPlan> {
-    let plan = state.plans.get(task).filter(|plan| plan.decision.as_ref().is_some_and(|it| it.approved))?;
+    let plan = state.plans.get(task).filter(|plan| plan.is_approved())?;
     let now = now.cloned().unwrap_or_else(|| unknown_basis(plan.id, present_review(task, state)));
     Some(ApprovedPlan { task: task.clone(), plan: plan.clone(), comparison: compare(task, &now, state) })
 }

@@ -33,6 +33,7 @@ use crate::records::plans::{self, PlanView};
 use crate::records::tasks::StoredTasks;
 use crate::records::{self, Cancellation, Owner, RunRequest, SteppedDown, Values, history};
 use crate::records::{CANCELLATION, DRAINED, RUN_REQUEST, STEPPED_DOWN};
+use crate::rollout::Progress;
 use crate::roster::ModuleCopies;
 use crate::rules::Rule;
 use crate::task::report::{RunEvent, RunResult};
@@ -71,6 +72,7 @@ pub struct Stored {
     after_restore: AfterRestore,
     drained: BTreeSet<MemberId>,
     pause: StoredPause,
+    progress: BTreeMap<TaskName, Progress>,
     last_seen: LastSeen,
     unable: BTreeSet<MemberId>,
     /// Tasks with a record that cannot be decoded, and its key.
@@ -106,6 +108,7 @@ impl Stored {
             accepted,
             stepped_down: STEPPED_DOWN.get(values, ""),
             pause: StoredPause::read(values),
+            progress: records::PROGRESS.decode_all(values, &mut undecodable),
             cancellations,
             plans: plans::all(values),
             terraform_runs,
@@ -227,6 +230,7 @@ impl Recovery {
             state.tasks.note_promise(&task, ticket, by, accepted.map_or(Accepted::Everything, |(_, it)| it.clone()));
         }
 
+        super::rollout::take_over(stored.progress, &journal, epoch, state);
         let unfinished = self.note_former_runs(epoch, journal, state);
         definitions::end_take_over(runs, self, state);
         let (since, tasks) = (self.since, state.tasks.all_specs().count());
@@ -411,6 +415,8 @@ fn heard_success(run: &JournalEntry, state: &State) -> Option<Heard> {
 
 /// Ends an interrupted run in the journal, and gives it its event.
 fn close(task: &TaskName, run: &JournalEntry, state: &mut State) {
+    state.tasks.release_former_run(task, run.run, heard_success(run, state).is_some());
+    super::rollout::record(state);
     let Some(epoch) = state.recorder.epoch().filter(|_| !state.undecodable.contains_key(task)) else { return };
     if !state.roster.is_known(task) {
         return state.recorder.write(records::forget(Owner::Run, task));

@@ -87,6 +87,7 @@ impl Attempt {
                 instances: state.tasks.instances_of(run).cloned(),
                 ..RunInputs::new(run, start.attempt, start.inputs.hash(&start.spec))
             }),
+            targets: start.spec.run.rollout.targets.clone(),
             ..JournalEntry::new(start.epoch, run, agent, millis(start.spec.grace))
         };
         Self {
@@ -166,6 +167,7 @@ impl Runs {
         | Call::ForgetPlan { run, .. }
         | Call::KeepWorkspace { run, .. }
         | Call::KeepRevision { run, .. }
+        | Call::Outputs { run, .. }
         | Call::Changes { run, .. }) = call
         else {
             return false;
@@ -180,6 +182,7 @@ impl Runs {
         | Call::ForgetPlan { from, run }
         | Call::KeepWorkspace { from, run, .. }
         | Call::KeepRevision { from, run, .. }
+        | Call::Outputs { from, run, .. }
         | Call::Changes { from, run, .. }) = &call
         else {
             return state.emit(Output::Reply(id, Reply::Refused("that is for executors".to_owned())));
@@ -216,6 +219,12 @@ impl Runs {
                 super::workspaces::keep(&task, workspace, state);
                 state.change_holds(&task, &Change::Release(Reason::StateNotFound));
             }
+            Call::Outputs { outputs, .. } => match serde_json::from_slice(&outputs) {
+                Ok(outputs) => state.tasks.note_outputs(run, outputs),
+                Err(_) => {
+                    return state.emit(Output::Reply(id, Reply::Refused("the outputs cannot be read".to_owned())));
+                }
+            },
             Call::Changes { changes, .. } => {
                 // They are written with the end of the run.
                 state.tasks.note_resources(run, changes);
@@ -233,6 +242,7 @@ impl Runs {
         attempt.entry.placed = attempt.executor.as_ref().map(|process| Placed { boot: process.boot, outlives_ms });
         attempt.entry.revision = attempt.executor.as_ref().and(state.revisions.of_run(run)).map(|it| it.number);
         attempt.is_entered = true;
+        state.tasks.note_begun(run, state.time.now);
         state.record_run(&attempt.task, &attempt.entry);
         state.events.note_start(&attempt.task, run, &state.tasks);
     }

@@ -1,5 +1,5 @@
 //! CTS's modes `-once` and `-inspect`. The agent runs or inspects each task once, in the order of the configuration, and
-//! ends. There are no retries and no buffer periods. The first error ends the agent.
+//! ends. A task that depends on others comes after them. There are no retries and no buffer periods. The first error ends the agent.
 
 use std::collections::VecDeque;
 
@@ -8,6 +8,7 @@ use tracing::info;
 use super::recorder::Held;
 use super::state::State;
 use super::{ChangeError, Mode, Output, Plan};
+use crate::rollout::chain::Chains;
 use crate::task::{Outcome, RunId, RunKind, TaskName, TaskSpec};
 
 /// See the module.
@@ -28,6 +29,9 @@ impl Sequence {
             }
             Mode::Once | Mode::Inspect(_) => state.roster.tasks().into(),
         };
+        let chains = Chains::new(state.tasks.all_specs());
+        let rank = |task: &TaskSpec| state.tasks.spec(&task.name).map(|spec| chains.rank(spec));
+        self.tasks.make_contiguous().sort_by_cached_key(rank);
         if self.tasks.is_empty() {
             info!("no tasks configured");
         }

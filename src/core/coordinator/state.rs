@@ -344,6 +344,7 @@ impl State {
     /// A task has this plan, or this decision about it. The caller writes it.
     pub(super) fn set_plan(&mut self, task: &TaskName, plan: PlanView) {
         let plan = Arc::new(plan);
+        self.tasks.set_approved(task, plan.is_approved());
         self.events.note(task, Happened::Plan(plan.clone()));
         self.plans.insert(task.clone(), plan);
         self.show_plan(task);
@@ -354,6 +355,7 @@ impl State {
     pub(super) fn take_plan(&mut self, task: &TaskName) -> bool {
         self.plan_bases.remove(task);
         let Some(plan) = self.plans.remove(task) else { return false };
+        self.tasks.set_approved(task, false);
         self.events.note(task, Happened::PlanGone(plan));
         self.show_plan(task);
         self.is_outdated = true;

@@ -152,6 +152,7 @@ impl Tenure {
             request,
             Request::Cancel { .. }
                 | Request::ShowInputs { .. }
+                | Request::ShowOutputs { .. }
                 | Request::ChangeHolds { .. }
                 | Request::ReplaceState { .. }
         );

@@ -162,6 +162,8 @@ pub enum Call {
     KeepWorkspace { from: ExecutorProcess, run: RunId, workspace: Vec<u8> },
     /// Follower: these are my files, a [`crate::roster::Report`] as JSON. The answer describes what has counted.
     Files { report: Vec<u8> },
+    /// Executor: the apply has succeeded. These are the outputs of its module, as JSON. Store them with the end.
+    Outputs { from: ExecutorProcess, run: RunId, outputs: Vec<u8> },
 }
 
 /// An answer.

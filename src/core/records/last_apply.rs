@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::revision::RevisionId;
+use crate::rollout::OutputsByTask;
 use crate::task::{Data, Inputs, Query, RunId};
 
 /// See the module. Another agent plans with it, to tell a real removal from a module that differs there. Each successful
@@ -20,16 +21,30 @@ pub struct LastApply {
     members: Option<Value>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     data: Vec<(Query, Arc<Data>)>,
+    /// Without the sensitive values. The plan gets the present ones.
+    #[serde(default, skip_serializing_if = "OutputsByTask::is_empty")]
+    outputs: OutputsByTask,
 }
 
 impl LastApply {
     /// For a run that has succeeded.
     pub fn new(run: RunId, revision: RevisionId, inputs: Inputs) -> Self {
-        Self { run, revision, members: inputs.members, data: inputs.data.into_iter().collect() }
+        Self {
+            run,
+            revision,
+            outputs: inputs.hidden().outputs,
+            members: inputs.members,
+            data: inputs.data.into_iter().collect(),
+        }
     }
 
     /// The inputs of that run.
     pub fn inputs(&self) -> Inputs {
-        Inputs { members: self.members.clone(), data: self.data.iter().cloned().collect() }
+        Inputs {
+            members: self.members.clone(),
+            data: self.data.iter().cloned().collect(),
+            outputs: self.outputs.clone(),
+            exports: false,
+        }
     }
 }

@@ -152,6 +152,11 @@ impl PlanView {
             }
         }
     }
+
+    /// Whether a person has approved it.
+    pub fn is_approved(&self) -> bool {
+        self.decision.as_ref().is_some_and(|decision| decision.approved)
+    }
 }
 
 /// A plan with its text and changes.

@@ -132,10 +132,13 @@ impl Cron {
 
     /// All times after `after`, as the clocks of the schedule's zone show them.
     pub fn times_after<Tz: TimeZone>(&self, after: &DateTime<Tz>) -> impl Iterator<Item = DateTime<FixedOffset>> {
-        std::iter::successors(self.next_after(after), |at| self.next_after(at)).filter_map(|at| {
-            let offset = self.offset(&at.timezone(), at.timestamp());
-            Some(at.with_timezone(&FixedOffset::east_opt(offset.try_into().ok()?)?))
-        })
+        std::iter::successors(self.next_after(after), |at| self.next_after(at)).map(|at| self.shown(&at))
+    }
+
+    /// A time as the clocks of the schedule's zone show it.
+    pub fn shown<Tz: TimeZone>(&self, at: &DateTime<Tz>) -> DateTime<FixedOffset> {
+        let offset = self.offset(&at.timezone(), at.timestamp()).try_into().ok().and_then(FixedOffset::east_opt);
+        offset.map_or_else(|| at.fixed_offset(), |offset| at.with_timezone(&offset))
     }
 
     /// The seconds by which the schedule's clocks are ahead of UTC.

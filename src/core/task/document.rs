@@ -41,6 +41,7 @@ pub(super) enum Field<'a> {
     Text(String),
     Number(u64),
     Members(&'a Value),
+    Outputs(BTreeMap<&'a str, &'a BTreeMap<String, Value>>),
     #[serde(serialize_with = "in_order")]
     Services(Vec<(String, Service<'a>)>),
     Catalog(&'a BTreeMap<String, Vec<String>>),
@@ -52,6 +53,11 @@ impl<'a> Field<'a> {
     pub(super) fn of(inputs: &'a Inputs, subject: Subject<'a>) -> Option<Self> {
         let query = match subject {
             Subject::Members => return inputs.members.as_ref().map(Self::Members),
+            Subject::Outputs => {
+                return Some(Self::Outputs(
+                    inputs.outputs.iter().map(|(task, it)| (task.as_str(), &it.values)).collect(),
+                ));
+            }
             Subject::Services(wanted) => return Some(Self::Services(services(inputs, wanted))),
             Subject::Catalog(query) => Query::from(query.clone()),
             Subject::Kv(query) => Query::from(query.clone()),

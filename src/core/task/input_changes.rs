@@ -390,7 +390,10 @@ mod tests {
     fn run_inputs(members: &[&str], data: Vec<(Query, Data)>) -> RunInputs {
         let members = members.iter().map(|id| ((*id).to_owned(), Value::Null)).collect();
         let data = data.into_iter().map(|(query, data)| (query, Arc::new(data))).collect();
-        RunInputs { spec: Arc::new(command("t")), inputs: Inputs { members: Some(Value::Object(members)), data } }
+        RunInputs {
+            spec: Arc::new(command("t")),
+            inputs: Inputs { members: Some(Value::Object(members)), data, ..Inputs::default() },
+        }
     }
 
     fn told(changes: &InputChanges) -> Vec<(&str, &str, [u32; 3])> {

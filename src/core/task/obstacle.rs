@@ -12,6 +12,11 @@ use super::RunKind;
 const ALL: &[RunKind] = RunKind::ALL;
 const CHANGES: &[RunKind] = &[RunKind::Apply, RunKind::FirstApply, RunKind::DriftCheck, RunKind::Destroy];
 const OWN: &[RunKind] = &[RunKind::Apply, RunKind::DriftCheck];
+const APPLIES: &[RunKind] = &[RunKind::Apply, RunKind::FirstApply];
+const WRITES: &[RunKind] = &[RunKind::Apply, RunKind::FirstApply, RunKind::Destroy];
+/// All that may reach a device.
+const PLANS: &[RunKind] =
+    &[RunKind::Apply, RunKind::FirstApply, RunKind::DriftCheck, RunKind::Inspect, RunKind::Terraform, RunKind::Destroy];
 const NONE: &[RunKind] = &[];
 
 macro_rules! obstacles {
@@ -48,18 +53,28 @@ obstacles! {
     ClusterVersion = "cluster-version", stops OWN, Waiver::None, Wait::Delay;
     /// A person has paused the cluster.
     Paused = "paused", stops CHANGES, Waiver::Force, Wait::Chosen;
+    /// The task names a target, a window or a task that the leader does not know.
+    Undefined = "undefined", stops PLANS, Waiver::None, Wait::Delay;
+    /// The windows of the task do not let it apply now.
+    Window = "window", stops WRITES, Waiver::Force, Wait::Chosen;
     /// The leader reads states to find out whether the task is a renamed one.
     RenameCheck = "rename-check", stops ALL, Waiver::None, Wait::Delay;
     /// A run of a former leader may still be alive.
     FormerRun = "former-run", stops ALL, Waiver::None, Wait::Delay;
     /// A source has not given its first answer.
     NoInputs = "no-inputs", stops ALL, Waiver::None, Wait::Delay;
+    /// A task whose outputs it takes has stored none.
+    NoOutputs = "no-outputs", stops PLANS, Waiver::None, Wait::Delay;
+    /// Its first apply waits for the first success of a task before it.
+    EarlierTask = "earlier-task", stops APPLIES, Waiver::None, Wait::Delay;
     /// `min_instances` or `max_change_percent` refuses the present inputs.
     Guard = "guard", stops OWN, Waiver::Loss, Wait::Delay;
     /// The task has failed too often in a row.
     Parked = "parked", stops OWN, Waiver::Request, Wait::Delay;
     /// This leader starts nothing more.
     HandOver = "hand-over", stops ALL, Waiver::None, Wait::Delay;
+    /// One of its targets is in use, or was used a short time ago.
+    Target = "target", stops PLANS, Waiver::None, Wait::Delay;
     /// The newest revision has failed its validation. Runs use the one before.
     RevisionRejected = "revision-rejected", stops NONE, Waiver::None, Wait::Behind;
     /// An agent has changed files that do not count yet.
@@ -87,6 +102,8 @@ obstacles! {
     Cancelled = "cancelled", stops NONE, Waiver::None, Wait::Delay;
     /// The last run has failed with all its attempts.
     Failed = "failed", stops NONE, Waiver::None, Wait::Delay;
+    /// Another task of its chain must add or remove an instance first. Its runs make all other changes.
+    Order = "order", stops NONE, Waiver::None, Wait::Behind;
     /// The task was created or enabled without a run.
     NotRun = "not-run", stops NONE, Waiver::None, Wait::Chosen;
 }

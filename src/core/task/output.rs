@@ -16,6 +16,7 @@ use super::run_data::{Subject, parts};
 use super::spec::TaskSpec;
 use super::sync::Behind;
 use super::{Data, Query};
+use crate::rollout::OutputsByTask;
 use crate::rules::{Rule, Rules};
 use crate::task::{RunId, RunKind, TaskName};
 use crate::workspace::Workspace;
@@ -163,9 +164,20 @@ pub struct Inputs {
     pub members: Option<Value>,
     /// The answers of the sources, one for each query of the task.
     pub data: BTreeMap<Query, Arc<Data>>,
+    /// The outputs that it takes from other tasks. Some may be secret: show [`Self::hidden`].
+    pub outputs: OutputsByTask,
+    /// Its run exports the outputs of its own module.
+    pub exports: bool,
 }
 
 impl Inputs {
+    /// The inputs as people may see them.
+    #[must_use]
+    pub fn hidden(&self) -> Self {
+        let outputs = self.outputs.iter().map(|(task, outputs)| (task.clone(), Arc::new(outputs.hidden())));
+        Self { outputs: outputs.collect(), ..self.clone() }
+    }
+
     /// The inputs of a command, under the names of the variables that a module would get: `services`,
     /// `catalog_services`, `consul_kv`, `members`, each in the same shape.
     pub fn document<'a>(&'a self, task: &'a TaskSpec) -> Document<'a> {
@@ -193,7 +205,8 @@ impl Inputs {
     /// A hash of these inputs and of the task's definition. Unlike the fingerprint of a run, it is the same on every
     /// agent and reads no files.
     pub fn hash(&self, task: &TaskSpec) -> Fingerprint {
-        let portable = TaskSpec { enabled: true, working_dir: std::path::PathBuf::new(), ..task.clone() };
+        let mut portable = TaskSpec { enabled: true, working_dir: std::path::PathBuf::new(), ..task.clone() };
+        portable.run.rollout.outputs = self.exports;
         let text = serde_json::to_vec(&(portable, self.document(task), self.only_watched(task)));
         *blake3::hash(&text.unwrap_or_default()).as_bytes()
     }
@@ -228,6 +241,8 @@ pub enum Trigger {
     Destroy,
     /// Its last run has failed, some time ago.
     Retry,
+    /// A task of its chain has succeeded, or has let an instance come or go.
+    After,
 }
 
 impl Trigger {
@@ -252,6 +267,7 @@ impl Trigger {
             Self::Terraform => "terraform",
             Self::Destroy => "destroy",
             Self::Retry => "retry",
+            Self::After => "after",
         }
     }
 
@@ -271,6 +287,7 @@ impl Trigger {
             Self::Terraform,
             Self::Destroy,
             Self::Retry,
+            Self::After,
         ];
         all.into_iter().find(|trigger| trigger.as_str() == word)
     }

@@ -63,6 +63,15 @@ impl Query {
         }
     }
 
+    /// Whether its answer could have an instance of the service with this name. Only the source evaluates a regexp.
+    pub fn may_list(&self, service: &str) -> bool {
+        match self {
+            Self::Inventory(InventoryQuery { services: Selector::Names(names), .. }) => names.contains(service),
+            Self::Consul(ConsulQuery::Service(query)) => query.name.eq_ignore_ascii_case(service),
+            other => other.lists_instances(),
+        }
+    }
+
     /// Whether its answer is a list of instances.
     pub fn lists_instances(&self) -> bool {
         match self {

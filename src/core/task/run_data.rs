@@ -14,6 +14,8 @@ pub enum Subject<'a> {
     Kv(&'a KvQuery),
     /// `members`.
     Members,
+    /// `outputs`.
+    Outputs,
 }
 
 impl Subject<'_> {
@@ -24,6 +26,7 @@ impl Subject<'_> {
             Self::Catalog(_) => "catalog_services",
             Self::Kv(_) => "consul_kv",
             Self::Members => "members",
+            Self::Outputs => "outputs",
         }
     }
 }
@@ -51,6 +54,7 @@ pub fn parts(task: &TaskSpec) -> Vec<Part<'_>> {
     };
     let input = |input| match input {
         &ModuleInput::Members => Subject::Members,
+        ModuleInput::Outputs(_) => Subject::Outputs,
         ModuleInput::Services(services) => Subject::Services(services),
         ModuleInput::ConsulKv(kv) => Subject::Kv(kv),
     };

@@ -9,6 +9,7 @@ use super::drift::Drift;
 use super::retry_later::RetryLater;
 use super::review::Review;
 use super::run_on::RunOn;
+use crate::rollout::Rollout;
 
 /// Shown to people in place of a secret.
 pub const HIDDEN: &str = "(sensitive value)";
@@ -44,6 +45,9 @@ pub struct RunOptions {
     /// After an apply that was killed or ended with its machine, the task is held and not only marked.
     #[serde(skip_serializing_if = "is_false")]
     pub holds_lost_apply: bool,
+    /// Its targets, its windows and its place among other tasks.
+    #[serde(flatten)]
+    pub rollout: Rollout,
     /// Which members may execute its runs.
     #[serde(skip_serializing_if = "RunOn::is_default")]
     pub run_on: RunOn,

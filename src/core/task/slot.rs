@@ -241,6 +241,8 @@ pub(super) struct Slot {
     pub(super) requests: Requests,
     pub(super) pending: Option<PendingTrigger>,
     pub(super) trial: Option<Trial>,
+    /// Its next run finds an approved plan.
+    pub(super) is_approved: bool,
     pub(super) former_run: Option<RunWait>,
     /// It has failed too often, and is left alone until this time.
     pub(super) parked: Option<Moment>,
@@ -325,6 +327,7 @@ impl Slot {
             requests: Requests::default(),
             pending: None,
             trial: None,
+            is_approved: false,
             former_run: None,
             parked: None,
             unplaced: None,
@@ -490,7 +493,7 @@ impl Slot {
     }
 
     /// The kind of its next run or attempt and since when that is due, whatever is in the way.
-    fn due(&self) -> Option<(RunKind, Duration)> {
+    pub(super) fn due(&self) -> Option<(RunKind, Duration)> {
         match (&self.trial, &self.run, &self.pending) {
             (Some(trial), ..) => Some((trial.kind, trial.since)),
             _ if !self.definition.exists() => None,
@@ -504,7 +507,16 @@ impl Slot {
 
     /// The obstacles that stop a run of this kind, and that no open request has waived.
     pub(super) fn stopped_by(&self, run: RunKind) -> impl Iterator<Item = &Obstacle> {
-        self.obstacles.iter().filter(move |it| it.kind.stops(run) && !self.waives(it.kind))
+        // A run that can only make a plan needs no window, so that people can approve by day what is applied at night.
+        let needs_approval = self.definition.spec.run.review.approval == super::spec::Approval::Always;
+        let only_plans = run == RunKind::Apply && needs_approval && !self.is_approved;
+        let passes = move |kind| self.waives(kind) || kind == ObstacleKind::Window && only_plans;
+        self.obstacles.iter().filter(move |it| it.kind.stops(run) && !passes(it.kind))
+    }
+
+    /// The definition that its next run gets.
+    pub(super) fn next_spec(&self) -> &TaskSpec {
+        self.trial.as_ref().map_or(&self.definition.spec, |trial| &trial.spec)
     }
 
     fn waives(&self, kind: ObstacleKind) -> bool {

@@ -94,6 +94,20 @@ impl TaskSpec {
         matches!(self.condition, Condition::Members { .. }) || self.inputs.contains(&ModuleInput::Members)
     }
 
+    /// The tasks whose outputs it gets.
+    pub fn takes_outputs_of(&self) -> impl Iterator<Item = &TaskName> {
+        self.inputs
+            .iter()
+            .filter_map(|it| if let ModuleInput::Outputs(tasks) = it { Some(tasks) } else { None })
+            .flatten()
+    }
+
+    /// The tasks that it names, in `after` or for their outputs.
+    pub fn depends_on(&self) -> impl Iterator<Item = &TaskName> {
+        let after = &self.run.rollout.after;
+        after.iter().chain(self.takes_outputs_of().filter(|task| !after.contains(*task)))
+    }
+
     /// All queries whose answers it needs, each once, in the order of the variables file: the condition's first.
     pub fn queries(&self) -> Vec<Query> {
         let mut queries = self.condition.queries();
@@ -193,13 +207,15 @@ pub enum ModuleInput {
     Services(Services),
     /// Keys and values.
     ConsulKv(KvQuery),
+    /// The outputs of these tasks.
+    Outputs(BTreeSet<TaskName>),
 }
 
 impl ModuleInput {
     /// The queries that it needs.
     pub fn queries(&self) -> Vec<Query> {
         match self {
-            Self::Members => Vec::new(),
+            Self::Members | Self::Outputs(_) => Vec::new(),
             Self::Services(services) => services.queries(),
             Self::ConsulKv(kv) => vec![Query::from(kv.clone())],
         }

@@ -26,6 +26,7 @@
 mod ending;
 mod gate;
 mod outbox;
+mod rollout;
 mod settle;
 mod slots;
 mod sources;
@@ -43,7 +44,8 @@ use self::ending::Ending;
 use self::outbox::Outbox;
 use self::settle::run_id;
 use self::slots::{SlotId, Slots};
-use self::sources::{Answer, Sources, concerns, follow};
+pub(crate) use self::sources::Answer;
+use self::sources::{Sources, concerns, follow};
 use super::fingerprint::digest;
 use super::history::{Basis, History};
 use super::manual::ManualRun;
@@ -63,6 +65,7 @@ use crate::cluster::version::TooOld;
 use crate::cluster::{ClusterVersion, Feature, Now};
 use crate::hold::Hold;
 use crate::revision::RevisionId;
+use crate::rollout::{Blocks, Targets};
 use crate::rules::{Rule, Rules};
 
 /// How often the wall clock is checked while a schedule waits. Timers do not notice when somebody sets it.
@@ -176,6 +179,8 @@ pub struct Tasks {
     /// The holds and marks, by task. They may be older than their task.
     holds: BTreeMap<TaskName, Vec<Hold>>,
     pub(super) sources: Sources,
+    blocks: Blocks,
+    targets: Targets,
     outbox: Outbox,
     /// Chooses executors; `None`: this agent runs everything.
     assigner: Option<Assigner>,
@@ -202,6 +207,8 @@ impl Tasks {
             version: ClusterVersion::default(),
             holds: BTreeMap::new(),
             sources: Sources::default(),
+            blocks: Blocks::default(),
+            targets: Targets::default(),
             outbox: Outbox::default(),
             assigner: None,
             tickets: 0,
@@ -419,6 +426,7 @@ impl Tasks {
 
     /// Defines a task, which comes after all others. It keeps what a task of this name had.
     fn define(&mut self, spec: TaskSpec) -> SlotId {
+        self.sources.order.undefine();
         let cron = self.cron_of(&spec);
         let Some(before) = self.slots.named(&spec.name) else { return self.slots.push(Slot::new(spec, cron)) };
         let mut slot = self.slots.remove(before);
@@ -452,6 +460,8 @@ impl Tasks {
     /// Refuses the requests for a removed task. Its slot stays at the end while it has a process.
     fn retire(&mut self, mut slot: Slot) {
         self.placed.remove(slot.name());
+        self.sources.order.undefine();
+        self.targets.leave_queue(slot.name());
         slot.requests.refuse("the task is gone");
         if let Some(trial) = slot.trial.take() {
             let outcome = Outcome::Interrupted("the task is gone".to_owned());
@@ -523,7 +533,10 @@ impl Tasks {
         let before = self.sources.data.insert(query.clone(), answer).map(|it| it.data);
         for id in self.slots.users(query) {
             self.slots.touch(id);
-            let Some(before) = &before else { continue };
+            let (order, task) = (&mut self.sources.order, self.slots[id].name());
+            order.note_answer(task);
+            // A task in a chain is triggered by what is chosen for it.
+            let Some(before) = before.as_ref().filter(|_| order.answer(task, query).is_none()) else { continue };
             let slot = &mut self.slots[id];
             slot.inputs.stale = true;
             if slot.definition.enabled
@@ -533,6 +546,7 @@ impl Tasks {
                 slot.ask(trigger, slot.definition.spec.buffer.or_else(|| follow(&slot.definition.spec)), at);
             }
         }
+        self.choose_inputs(true, at);
         self.settle(true, at);
     }
 
@@ -540,7 +554,10 @@ impl Tasks {
     pub fn handle_faults(&mut self, faults: BTreeMap<Query, super::Fault>) {
         let before = std::mem::replace(&mut self.sources.faults, faults);
         for query in before.keys().chain(self.sources.faults.keys()) {
-            self.slots.users(query).into_iter().for_each(|id| self.slots.touch(id));
+            for id in self.slots.users(query) {
+                self.slots.touch(id);
+                self.sources.order.note_answer(self.slots[id].name());
+            }
         }
         self.is_unsettled = true;
     }
@@ -581,7 +598,9 @@ impl Tasks {
         let ticks = ticks.map(|(wait, why)| (last.mono.saturating_add(wait), why));
         let place = self.assigner.as_ref().and_then(|it| it.poll_timeout(last.mono));
         let place = place.map(|at| (at, "full for too long"));
-        self.slots.next_timer().into_iter().chain(ticks).chain(place).min()
+        let target = self.targets.poll_timeout().map(|at| (at, "min_interval over"));
+        let order = self.sources.order.poll_timeout().map(|at| (at, "all answers have come"));
+        self.slots.next_timer().into_iter().chain(ticks).chain(place).chain(target).chain(order).min()
     }
 
     /// The next output.
@@ -812,6 +831,7 @@ impl Tasks {
         let Some(id) = self.slots.named_if(task, |slot| !slot.definition.removed) else { return };
         let mut slot = self.slots.remove(id);
         slot.definition.provisional = false;
+        self.sources.order.undefine();
         if !self.rules.keep(Rule::FirstRunSeesChanges) {
             slot.pending = None;
         }
@@ -891,6 +911,7 @@ impl Tasks {
             let text = "the end of a run that is not active was reported".to_owned();
             return self.outbox.log(Level::Warn, &TaskName::default(), Some(run), text);
         };
+        self.end_rollout(id, &outcome);
         self.ending(id, run, at).handle(outcome);
         if self.slots[id].definition.removed {
             // A removed task keeps no events, but a request may wait for the end of its run.
@@ -1143,6 +1164,7 @@ impl Tasks {
         let needs_member = self.assigner.as_ref().is_some_and(|it| !it.may_run_here(&spec.run.run_on));
         let needs = [
             (matches!(spec.condition, Condition::Schedule { timezone: Some(_), .. }), Feature::TimeZone),
+            (!spec.run.rollout.is_default() || spec.depends_on().next().is_some(), Feature::Rollout),
             (spec.run.review.is_on(), Feature::Approval),
             (spec.uses_inventory(), Feature::Inventory),
             (needs_member, Feature::Delegation),

@@ -12,6 +12,7 @@ mod pause;
 mod reload;
 mod retry;
 mod retry_later;
+mod rollout;
 mod schedule;
 mod sharing;
 mod sync;

@@ -14,6 +14,7 @@ use crate::cluster::{Feature, Lease};
 use crate::delegation::calls::{Call, ExecutorProcess, Reply};
 use crate::delegation::{Answer, DelegatedRuns, DelegationTiming, Rules};
 use crate::guardian::RunKey;
+use crate::rollout::Outputs;
 use crate::run::plans::Record;
 use crate::task::resource_changes::ResourceChanges;
 use crate::task::{RunId, TaskName};
@@ -183,6 +184,12 @@ impl DelegatedLeases {
         } else if is_understood {
             self.send_call(run, &call, CHANGES_TIMEOUT).await;
         }
+    }
+
+    /// Gives the leader the outputs of a successful apply. `Err`: it may not have them; the reason is for people.
+    pub(crate) async fn report_outputs(&self, run: RunId, outputs: &Outputs) -> Result<(), String> {
+        let outputs = serde_json::to_vec(outputs).map_err(|error| error.to_string())?;
+        done(self.call_with_retries(run, &Call::Outputs { from: self.from(), run, outputs }).await)
     }
 
     /// The waiting plan has been applied or replaced.

@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
+use quorate_core::extensible::is_default;
 use quorate_proto::Epoch;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::rollout::OutputsByTask;
 use crate::task::spec::{TaskSpec, Work};
 use crate::task::{Data, Fingerprint, Inputs, Query, RunId, RunKind, Start, Trigger};
 use crate::terraform;
@@ -27,6 +29,10 @@ pub(super) struct StartRecord {
     spec: TaskSpec,
     members: Option<Value>,
     data: Vec<(Query, Data)>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    outputs: OutputsByTask,
+    #[serde(default, skip_serializing_if = "is_default")]
+    exports: bool,
     unless: Option<Fingerprint>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     workspace: Option<Arc<Workspace>>,
@@ -53,6 +59,8 @@ impl StartRecord {
             spec,
             members: start.inputs.members.clone(),
             data,
+            outputs: start.inputs.outputs.clone(),
+            exports: start.inputs.exports,
             unless: start.unless,
             workspace: start.workspace.clone(),
             tickets: start.tickets.clone(),
@@ -87,7 +95,7 @@ impl StartRecord {
             tick: self.tick.and_then(|tick| chrono::DateTime::from_timestamp(tick, 0)),
             attempt: self.attempt,
             spec: Arc::new(spec),
-            inputs: Inputs { members: self.members, data },
+            inputs: Inputs { members: self.members, data, outputs: self.outputs, exports: self.exports },
             unless: self.unless,
             workspace: self.workspace,
             executor: None,

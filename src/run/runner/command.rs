@@ -7,6 +7,7 @@ use super::secrets::Environment;
 use super::stopped::{Stopped, blocking};
 use crate::guardian::{Cause, Exit, Spawn};
 use crate::rules::Rules;
+use crate::task::Start;
 use crate::terraform::directory::Directory;
 
 /// The file with the input, in the directory of the task.
@@ -51,12 +52,26 @@ impl CommandRun<'_> {
     pub(super) async fn execute(&self, spawn: Box<Spawn>) -> Result<(), Stopped> {
         let program = self.argv.first().map_or("", String::as_str);
         self.run.secrets.pass_on();
-        let ended = self.run.exec_program(*spawn, "command").await?;
+        let ended = self.run.exec_program(*spawn, "command").await;
+        self.hide_secret_outputs().await;
+        let ended = ended?;
         match (&ended.by, ended.exit) {
             (Cause::Itself, Exit::Code(0)) => Ok(()),
             (Cause::Itself, exit) => Err(Stopped::Failed(ended.with_tail(&format!("{program} ended with {exit}")))),
             (_, Exit::Code(status)) if self.run.start.succeeds_although_stopped(status, Rules::default()) => Ok(()),
             (by, _) => Err(Stopped::Interrupted(by.to_string())),
+        }
+    }
+
+    /// The file stays for people to read, without the sensitive outputs of other tasks.
+    async fn hide_secret_outputs(&self) {
+        let (start, dir) = (self.run.start, self.run.dir().to_owned());
+        if start.inputs.outputs.values().all(|outputs| outputs.sensitive.is_empty()) {
+            return;
+        }
+        let hidden = Start { inputs: start.inputs.hidden(), ..start.clone() }.document().to_bytes();
+        if let Err(stopped) = blocking(move || Directory::open(&dir)?.replace(INPUT, &hidden)).await {
+            self.run.note(&format!("{INPUT} still has sensitive outputs: {}", stopped.text()));
         }
     }
 }

@@ -94,6 +94,7 @@ impl InputHasher<'_> {
         let module = self.run.revision.as_ref().map(|revision| revision.module_hash());
         let hash = move || {
             state.env.extend(workspace::by_env(&spec, &work, &settings).map_err(|error| error.to_string())?);
+            state.env.extend(workspace::secret_outputs(&inputs.outputs).map_err(|error| error.to_string())?);
             let now = match module {
                 Some(Some(module)) => with_module(&module, &spec, &work, &inputs, &binary, &settings, &state)?,
                 Some(None) => return Err("the module is too large, or may read files outside of it".to_owned()),
@@ -109,7 +110,7 @@ impl InputHasher<'_> {
 /// The data of a run in the form for modules.
 pub(super) fn for_module(inputs: &crate::task::Inputs) -> Inputs {
     let members = inputs.members.as_ref().and_then(|members| members.as_object()).cloned();
-    Inputs { members: members.unwrap_or_default(), data: inputs.data.clone() }
+    Inputs { members: members.unwrap_or_default(), data: inputs.data.clone(), outputs: inputs.outputs.clone() }
 }
 
 /// Adds the content of a program. The run waits for this, and reading a large one into memory takes longer than hashing it.

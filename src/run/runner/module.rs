@@ -41,6 +41,8 @@ impl<'a> ModuleRun<'a> {
         let binary = run.wait_for(terraform.binary(&environment.own)).await?.map_err(Stopped::failed)?;
         let (shared, own) = (secrets.clone(), work.clone());
         state.env.extend(blocking(move || workspace::by_env(&shared.spec, &own, &shared.settings)).await?);
+        state.env.extend(workspace::secret_outputs(&run.start.inputs.outputs).map_err(Stopped::failed)?);
+        super::outputs::switch(run).await?;
         let env = environment.of_terraform(secrets, work, &state.env);
         let program = Program::new(binary.kind, &env);
         let (is_initialised, notes) = loop {

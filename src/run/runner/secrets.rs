@@ -210,6 +210,7 @@ impl Environment {
         for provider in texts.settings.providers.iter_mut().filter(|provider| providers.contains(&provider.name)) {
             provider.by_env = true;
         }
+        secrets.extend(start.inputs.outputs.values().flat_map(|outputs| outputs.secret_texts()));
         secrets.extend(named_secrets(&texts.settings, &texts.set));
         let mask =
             Mask::of(&secrets).map_err(|why| Stopped::Failed(format!("task {:?} cannot run: {why}", start.task)))?;

@@ -89,6 +89,9 @@ impl Steps<'_> {
         if kind.applies() && waits.is_none() {
             workspace.call_handlers().await?;
             Box::pin(location.keep_version()).await;
+            if run.start.inputs.exports {
+                Box::pin(super::outputs::report(workspace)).await?;
+            }
         }
         for warning in steps.take_warnings() {
             warn!(task = task.as_str(), warning, "terraform warns");

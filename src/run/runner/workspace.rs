@@ -62,13 +62,19 @@ impl Workspace<'_> {
     /// `printed` gets the output of a step that prints data.
     pub(super) async fn step(
         &self,
-        step: terraform::Step,
+        mut step: terraform::Step,
         env: &[(String, String)],
         printed: &mut Vec<u8>,
     ) -> Result<ProcessResult, Stopped> {
         use StepKind::Init;
         if !step.kind.is_setup() {
             self.settle_revision().await?;
+        }
+        if step.kind == StepKind::Validate && self.run.start.inputs.exports {
+            super::outputs::export(self).await?;
+        }
+        if let Some(parallelism) = self.run.start.spec.run.rollout.parallelism {
+            step.limit(parallelism);
         }
         let revision = self.run.revision.as_ref().filter(|_| step.kind == Init);
         if let Some(revision) = revision {
@@ -142,7 +148,11 @@ impl Workspace<'_> {
     ) -> Result<(ProcessResult, Vec<u8>), Stopped> {
         let run = self.run;
         run.note(&run.mask().hide_text(&format!("terraform {shown}")));
-        let argv = std::iter::once(self.binary.path.clone().into_os_string()).chain(words.iter().map(Into::into));
+        let mut argv = vec![self.binary.path.clone().into_os_string()];
+        argv.extend(words.iter().map(Into::into));
+        if let (["plan" | "refresh" | "import", ..], Some(limit)) = (words, run.start.spec.run.rollout.parallelism) {
+            argv.insert(2, format!("-parallelism={limit}").into());
+        }
         let mut spawn = run.spawn(argv, run.dir());
         spawn.env = os_env(&self.env);
         spawn.env.extend(workspace.map(|name| ("TF_WORKSPACE".into(), name.into())));
@@ -199,7 +209,7 @@ impl Workspace<'_> {
             spawn.env.retain(|(known, _)| known != name);
             spawn.env.push((name.into(), value.into()));
         }
-        let is_data = matches!(kind, StepKind::ShowPlan | StepKind::StatePull);
+        let is_data = matches!(kind, StepKind::ShowPlan | StepKind::StatePull | StepKind::Output);
         let listener = Listener::new(task, kind, events, self.terraform.settings.log && !is_data, self.progress);
         let mut listener = listener.hiding(run.mask().clone()).collecting(&run.resources);
         let ended = if is_data {

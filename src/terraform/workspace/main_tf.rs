@@ -7,6 +7,8 @@ use super::super::hcl::{Body, Expr, Reference};
 use super::super::inputs::extra;
 use super::super::{Backend, Provider, Settings};
 use super::names::CheckedTask;
+use super::taken_outputs;
+use crate::task::run_data::Subject;
 use crate::task::spec::{TaskSpec, TerraformWork};
 
 /// The argument of a provider that is only for the agent.
@@ -96,7 +98,8 @@ fn module(task: &TaskSpec, work: &TerraformWork, parts: &CheckedTask<'_>) -> Bod
     }
     body.attribute("services", variable("services"));
     for subject in extra(task) {
-        body.attribute(subject.variable(), variable(subject.variable()));
+        let name = subject.variable();
+        body.attribute(name, if subject == Subject::Outputs { taken_outputs::argument() } else { variable(name) });
     }
     if !parts.variables.is_empty() {
         body.blank();

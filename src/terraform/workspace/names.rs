@@ -112,7 +112,8 @@ fn arguments(
     Ok(())
 }
 
-fn depth(value: &Value) -> usize {
+/// How many lists and objects are nested in a value.
+pub(in crate::terraform) fn depth(value: &Value) -> usize {
     let inner = match value {
         Value::Array(items) => items.iter().map(depth).max(),
         Value::Object(items) => items.values().map(depth).max(),

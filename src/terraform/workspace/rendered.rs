@@ -35,6 +35,7 @@ pub(super) fn body(task: &TaskSpec, inputs: &Inputs) -> Result<Body, WorkspaceEr
                 }
                 _ => return Err(WorkspaceError::WrongData("consul_kv")),
             },
+            Subject::Outputs => super::taken_outputs::value(&inputs.outputs),
             Subject::Members => {
                 Expr::Map(inputs.members.iter().map(|(id, member)| (id.clone(), Expr::from(member))).collect())
             }

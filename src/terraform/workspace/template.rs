@@ -22,6 +22,7 @@ fn part(part: &Part<'_>) -> String {
         Subject::Services(wanted) => services(wanted, part.rendered),
         Subject::Catalog(query) => catalog(query, part.rendered),
         Subject::Kv(query) => keys(query, part.rendered),
+        Subject::Outputs => "{{ HCLOutputs | indent 2 }}\n".to_owned(),
         Subject::Members => {
             let body = "  \"{{ .ID }}\" = {\n{{ HCLMember $member | indent 4 }}\n  },\n";
             range("members := members", "member := $members", body, part.rendered)

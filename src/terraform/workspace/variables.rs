@@ -31,6 +31,10 @@ pub(super) fn rendered(task: &TaskSpec, parts: &CheckedTask<'_>, binary: &Binary
                 let of = Type::map(Type::Word("string"));
                 (Some("Consul KV definition protocol v0"), "Keys and values of Consul's KV store", of)
             }
+            Subject::Outputs => {
+                super::taken_outputs::declare_secrets(&mut body, binary);
+                (None, "Outputs of other tasks, by task and name", Type::Word("any"))
+            }
             Subject::Members => (None, "Agents of the cluster that runs the task, by id", members_type()),
             Subject::Services(_) => continue,
         };

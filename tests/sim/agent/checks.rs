@@ -101,6 +101,7 @@ impl World {
         let is_current = self.leader() == Some(life);
         self.check_pause(start, is_current);
         self.check_holds(start, is_current);
+        self.check_window(life, start);
         if is_current {
             self.check_guards(start);
             self.check_restore_pause(start);
@@ -187,6 +188,7 @@ impl World {
             self.check_reviews()?;
             self.check_guarded()?;
         }
+        self.check_devices()?;
         if self.checks.manual_run_at.max(self.checks.restored_at) < self.checks.requested_at {
             return Err(("request", format!("no run follows the request of {:?}", self.checks.requested_at)));
         }

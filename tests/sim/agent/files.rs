@@ -82,7 +82,7 @@ impl World {
             let files = scenario::files(&world.scenario, world.module, &world.hosts[host]);
             let mut roster = world.process(life).unwrap().coordinator.roster().clone();
             roster.set_files(files.clone());
-            let request = Request::Reload(files, world.read_modules(host, roster.to_read()));
+            let request = Request::Reload(files, world.read_modules(host, roster.to_read()), super::devices::blocks());
             let asked = world.now;
             let then = move |world: &mut Self, result: Result<Answer, ChangeError>| match result {
                 Ok(Answer::Reloaded(difference)) => world.note_reloaded(&difference, asked),

@@ -203,7 +203,8 @@ impl World {
             rules: self.rules,
         };
         let (files, view) = (scenario::files(&self.scenario, self.module, machine), Arc::new(cluster.view().clone()));
-        let coordinator = Coordinator::new(settings, files, view, seeds[1], time);
+        let mut coordinator = Coordinator::new(settings, files, view, seeds[1], time);
+        coordinator.handle_blocks(super::devices::blocks());
         machine.process = Some(Process {
             life,
             boot,
@@ -530,8 +531,9 @@ impl World {
                     return;
                 }
                 world.with_coordinator(life, |it, time| it.handle_data(&scenario::query(), &data, time));
-                if world.scenario.is_operated() {
-                    let data = Arc::new(world.guarded.data());
+                let has_devices = world.scenario.has_devices();
+                if world.scenario.is_operated() || has_devices {
+                    let data = Arc::new(if has_devices { world.devices.data() } else { world.guarded.data() });
                     world.with_coordinator(life, |it, time| it.handle_data(&scenario::services_query(), &data, time));
                 }
             }

@@ -165,6 +165,7 @@ impl World {
         }
         self.check_spawn(life, &start);
         self.resources.begin(&start);
+        self.touch_device(&start);
         self.prepare_success(life, &start);
         let length = if self.rng.percent(25) && !self.is_calm() {
             self.rng.range(SECOND, 3 * SECOND)
@@ -252,6 +253,7 @@ impl World {
             REVIEWED => (self.finish_reviewed(&start), None),
             GUARDED => (self.guarded.finish(&start), None),
             LAB | SITE => self.finish_lab(&start),
+            task if super::devices::has_task(task) => (self.finish_device(&start), None),
             _ => (Outcome::Success, None),
         };
         if done == Outcome::Success {
@@ -281,6 +283,9 @@ impl World {
         };
         self.later(life, 300, move |world| match start.task.as_str() {
             REVIEWED => world.end_reviewed(life, &start, outcome),
+            _ if start.inputs.exports && start.kind.applies() && outcome == Outcome::Success => {
+                world.report_outputs(life, &start);
+            }
             _ if world.guards_state(&start) && status != Some(0) => world.secure_state(life, &start, outcome),
             _ => world.end(life, start.run, outcome),
         });

@@ -46,7 +46,7 @@ pub(super) const OF_API: [&str; 2] = ["t0", "t1"];
 
 pub(super) const EVEN_SECONDS: &str = "*/2 * * * * * *";
 
-const RETRY_LATER: RetryLater =
+pub(super) const RETRY_LATER: RetryLater =
     RetryLater { enabled: Some(true), base: Duration::from_millis(300), cap: Duration::from_secs(1) };
 
 #[derive(Debug, Clone, Copy)]
@@ -175,8 +175,12 @@ impl Scenario {
     const UNSAVED: Self = Self { name: "agent-unsaved", ..Self::MIXED };
     const UNSAVED_DELEGATED: Self = Self { name: "agent-unsaved-delegated", ..Self::DELEGATED };
     pub(super) const BACKENDS: Self = Self { name: "agent-backends", ..Self::MIXED };
+    pub(super) const DEVICES: Self = Self { name: "agent-devices", ..Self::MIXED };
+    pub(super) const DEVICES_DELEGATED: Self = Self { name: "agent-devices-delegated", ..Self::DELEGATED };
     pub(super) const ALL: &[Self] = &[
         Self::BACKENDS,
+        Self::DEVICES,
+        Self::DEVICES_DELEGATED,
         Self::ONE_FAULT_SINGLE,
         Self::EDITIONS,
         Self::EDITIONS_DELEGATED,
@@ -268,6 +272,8 @@ impl Scenario {
             &["states copied"]
         } else if self.renames() {
             &["states moved"]
+        } else if self.has_devices() {
+            &["ordered removals"]
         } else if self.loses_states() {
             &["states rescued"]
         } else if self.restores() {
@@ -287,6 +293,10 @@ impl Scenario {
 
     pub(super) fn restores(&self) -> bool {
         [Self::RESTORES.name, Self::RESTORES_DELEGATED.name, Self::RESTORES_SINGLE.name].contains(&self.name)
+    }
+
+    pub(super) fn has_devices(&self) -> bool {
+        [Self::DEVICES.name, Self::DEVICES_DELEGATED.name].contains(&self.name)
     }
 
     pub(super) fn has_holds(&self) -> bool {
@@ -321,6 +331,11 @@ fn service() -> ServiceQuery {
 
 pub(super) fn services_query() -> Query {
     Query::from(service())
+}
+
+pub(super) fn on_services() -> Condition {
+    let services = Services::Names(vec![NamedService { query: service(), meta: BTreeMap::new() }]);
+    Condition::Services { services, use_as_module_input: true }
 }
 
 pub(super) fn on_consul() -> Condition {
@@ -359,6 +374,9 @@ pub(super) fn files(scenario: &Scenario, module_name: &str, host: &Host) -> Vec<
         // A run that has marked its task gets no second attempt.
         files[0].run.retry_later = RETRY_LATER;
     }
+    if scenario.has_devices() {
+        files.extend(super::devices::tasks());
+    }
     if scenario.is_operated() {
         files.extend(operated(scenario.has_edits() && has_extra));
     }
@@ -378,8 +396,7 @@ fn operated(has_policy: bool) -> [TaskSpec; 4] {
     reviewed.run.review.policy.extend(has_policy.then(|| "policy".to_owned()));
     (reviewed.run.drift, reviewed.run.retry_later) = (Some(Drift { every: ms(300), corrects: true }), RETRY_LATER);
 
-    let services = Services::Names(vec![NamedService { query: service(), meta: BTreeMap::new() }]);
-    let mut guarded = command(GUARDED, Condition::Services { services, use_as_module_input: true });
+    let mut guarded = command(GUARDED, on_services());
     guarded.guards = Guards { min_instances: Some(MIN_INSTANCES.into()), max_change_percent: Some(50) };
     guarded.buffer = Some(Buffer { min: ms(100), max: ms(400) });
     (guarded.park, guarded.run.retry_later) = (Some(Park { after: 2, base: ms(400), cap: ms(1_500) }), RETRY_LATER);

@@ -11,6 +11,7 @@ use quorate_proto::BlobHash;
 use super::backends::Backends;
 use super::checks::Checks;
 use super::clients::Clients;
+use super::devices::Devices;
 use super::guards::Guarded;
 use super::holds::Holds;
 use super::host::{Host, Input};
@@ -78,6 +79,7 @@ pub(super) struct World {
     pub(super) reviews: Reviews,
     pub(super) resources: Resources,
     pub(super) guarded: Guarded,
+    pub(super) devices: Devices,
     pub(super) lab: Lab,
     pub(super) site: Site,
     pub(super) unsaved: Unsaved,
@@ -130,6 +132,7 @@ impl World {
             reviews: Reviews::default(),
             resources: Resources::default(),
             guarded: Guarded::default(),
+            devices: Devices::default(),
             lab: Lab::default(),
             site: Site::default(),
             unsaved: Unsaved::default(),
@@ -151,6 +154,9 @@ impl World {
         self.after(2 * SECOND, Self::inject_fault);
         if self.scenario.pauses {
             self.after(2 * SECOND, Self::operate);
+        }
+        if self.scenario.has_devices() {
+            self.after(SECOND, Self::deploy_instances);
         }
         if self.scenario.has_holds() {
             self.after(2 * SECOND, Self::change_holds);

@@ -76,6 +76,8 @@ impl Slot {
             ObstacleKind::Guard => is_idle && !self.has_plan() || self.due().is_some(),
             // Its end alone starts nothing.
             ObstacleKind::Parked => !is_idle,
+            // The plan can be decided before the window opens.
+            ObstacleKind::Window => !self.has_plan(),
             _ => true,
         })
     }

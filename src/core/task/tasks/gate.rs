@@ -36,16 +36,30 @@ impl Tasks {
             self.sources.failing(slot),
         ];
         let placed = self.placed.get(task).into_iter().flat_map(|placed| placed.values().cloned());
-        let mut all: Vec<Obstacle> = found.into_iter().flatten().chain(placed).collect();
+        let mut all: Vec<Obstacle> =
+            found.into_iter().flatten().chain(self.rollout_obstacles(slot, at)).chain(placed).collect();
         all.sort_by_key(|obstacle| obstacle.kind);
         all
     }
 
     /// Brings the obstacles of a slot up to date. Returns whether they have changed.
     pub(super) fn note_obstacles(&mut self, id: SlotId, at: Moment) -> bool {
+        let changed = self.store_obstacles(id, at);
+        // Only a task without other obstacles waits for its targets.
+        if self.queue_for_targets(id) { self.store_obstacles(id, at) || changed } else { changed }
+    }
+
+    fn store_obstacles(&mut self, id: SlotId, at: Moment) -> bool {
         let found = self.find_obstacles(&self.slots[id], at);
+        let window = self.next_window(&self.slots[id], at);
         self.slots.review(id, |slot| {
-            slot.obstacle_ends = found.iter().filter_map(Obstacle::until).filter(|end| *end > at.wall).min();
+            slot.obstacle_ends =
+                found.iter().filter_map(Obstacle::until).chain(window).filter(|end| *end > at.wall).min();
+            let has_ended =
+                |it: &Obstacle| it.kind.waiver() == Waiver::Force && found.iter().all(|now| now.kind != it.kind);
+            if slot.obstacles.iter().any(has_ended) {
+                catch_up_tick(slot, at.wall);
+            }
             std::mem::replace(&mut slot.obstacles, found) != slot.obstacles
         })
     }
@@ -98,15 +112,6 @@ impl Tasks {
             return;
         }
         self.slots.touch_all();
-        for slot in self.slots.iter_mut().filter(|_| self.pause.is_none()) {
-            if let (Some(tick), Some(pending)) = (slot.missed_tick(wall), &mut slot.pending)
-                && matches!(pending.trigger, Trigger::TakeOver | Trigger::Reload | Trigger::DriftCheck)
-            {
-                // A task with a trigger gets no ticks, and these triggers may end without a change.
-                (pending.trigger, slot.schedule.last_tick) = (Trigger::Schedule, Some(tick));
-                slot.require_run(tick);
-            }
-        }
         self.settle(true, Moment { mono: now.mono, wall });
     }
 
@@ -130,5 +135,16 @@ impl Tasks {
             pending.trigger = Trigger::Request;
         }
         self.unsettle(task);
+    }
+}
+
+/// A pause has ended, or a window has opened. A task with a trigger has got no ticks meanwhile, and some triggers may end
+/// without a change.
+fn catch_up_tick(slot: &mut Slot, now: DateTime<Local>) {
+    if let (Some(tick), Some(pending)) = (slot.missed_tick(now), &mut slot.pending)
+        && matches!(pending.trigger, Trigger::TakeOver | Trigger::Reload | Trigger::DriftCheck)
+    {
+        (pending.trigger, slot.schedule.last_tick) = (Trigger::Schedule, Some(tick));
+        slot.require_run(tick);
     }
 }

@@ -23,6 +23,7 @@ impl Tasks {
     /// The work after each input. `changed`: the input has changed a report.
     pub(super) fn settle(&mut self, mut changed: bool, at: Moment) {
         changed |= std::mem::take(&mut self.is_unsettled);
+        changed |= !self.choose_inputs(false, at).is_empty();
         changed |= self.pass_time(at);
         let mut concerned = self.slots.take_touched();
         for &id in &concerned {
@@ -31,6 +32,7 @@ impl Tasks {
             self.compare(id, at);
         }
         if self.lease.is_some() {
+            self.follow_rollout(at);
             while let Some((id, place)) = self.next_to_start(at) {
                 // An earlier start of this round may be in its way.
                 self.note_obstacles(id, at);
@@ -38,6 +40,8 @@ impl Tasks {
                     self.start(id, place, at);
                 }
                 self.slots.reindex(id);
+                self.queue_for_targets(id);
+                self.follow_rollout(at);
                 changed = true;
             }
             self.fail_stuck_trials();
@@ -134,7 +138,7 @@ impl Tasks {
         };
         let spec = &slot.definition.spec;
         let is_same = self.inputs_for(spec).hash(spec) == adopted;
-        let is_served = is_same && slot.requests.tickets.is_empty();
+        let is_served = is_same && slot.requests.tickets.is_empty() && !self.sources.order.is_owed(slot.name());
         let basis = is_same.then(|| self.sources.basis(spec));
         let slot = &mut self.slots[id];
         match (basis, &mut slot.run) {
@@ -190,6 +194,8 @@ impl Tasks {
             if unplaced != slot.unplaced {
                 self.slots[turn.id].unplaced = unplaced;
                 self.slots.reindex(turn.id);
+                // Its targets may be free for others now.
+                self.is_unsettled |= !self.slots[turn.id].next_spec().run.rollout.targets.is_empty();
             }
             if let Ok(place) = found {
                 return Some((turn.id, Some(place)));
@@ -216,7 +222,10 @@ impl Tasks {
             .as_ref()
             .filter(|pending| slot.run.is_none() && slot.trial.is_none() && pending.trigger == Trigger::TakeOver);
         let Some(cancelled) = slot.history.cancelled().filter(|_| pending.is_some()) else { return false };
-        let wanted = slot.is_requested() || slot.last_run.interrupted || cancelled.queued;
+        let wanted = slot.is_requested()
+            || slot.last_run.interrupted
+            || cancelled.queued
+            || self.sources.order.is_owed(slot.name());
         if wanted || cancelled.watched != self.sources.watched(&slot.definition.spec) {
             return false;
         }
@@ -264,6 +273,7 @@ impl Tasks {
         let (run, trigger, attempt, tickets) = (run.id, run.trigger, run.attempt.number, run.request.tickets.clone());
         // A retry follows an attempt that may have done half of its work.
         let first = attempt == 0 && slot.own_run().is_some() && !slot.last_run.interrupted && tickets.is_empty();
+        let first = first && !self.sources.order.must_run(slot.name());
         let may_skip = match trigger {
             Trigger::TakeOver => first && !self.settings.take_over_all,
             Trigger::Reload => first,
@@ -279,6 +289,7 @@ impl Tasks {
         let unless = slot.history.unchanged_since().filter(|_| may_skip);
         let task = slot.name().clone();
         let inputs = self.inputs_for(&spec);
+        self.begin_rollout(&task, run, kind);
         let executor = self.assign(id, run, place);
         if kind.applies() {
             self.note_inputs(id, attempt == 0, RunInputs { spec: spec.clone(), inputs: inputs.clone() });
@@ -327,7 +338,9 @@ impl Tasks {
             let unplaced = slot.unplaced.as_ref().filter(|unplaced| unplaced.is_for_good());
             let unplaced = unplaced.map(|why| format!("no member takes the run: {why}"));
             let refused = slot.stuck_at().map(|it| Outcome::Cancelled(format!("the run has not begun: {it}")));
-            if let Some(outcome) = refused.or(self.sources.fault(slot).or(unplaced).map(Outcome::Failure)) {
+            if let Some(outcome) =
+                refused.or(self.sources.fault(slot).or(unplaced).or(self.waits_in_vain(slot)).map(Outcome::Failure))
+            {
                 self.outbox.drop_trial(&mut self.slots[id], outcome);
                 self.is_unsettled = true;
             }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
+use crate::rollout::Order;
 use crate::task::fingerprint::digest;
 use crate::task::history::Basis;
 use crate::task::slot::Slot;
@@ -27,6 +28,8 @@ pub(in crate::task) struct Sources {
     pub(in crate::task) members: Option<Value>,
     /// A hash of the members.
     pub(super) members_digest: u64,
+    /// Chooses the instances and outputs of the tasks in chains.
+    pub(super) order: Order,
     /// The last answer to each query.
     pub(super) data: BTreeMap<Query, Answer>,
     /// Queries that fail at the moment, and why.
@@ -37,8 +40,8 @@ pub(in crate::task) struct Sources {
 
 /// The answer to a query, with the hashes that all its tasks need.
 #[derive(Debug)]
-pub(super) struct Answer {
-    pub(super) data: Arc<Data>,
+pub(crate) struct Answer {
+    pub(crate) data: Arc<Data>,
     /// The hashed name and the hashed contents of each instance.
     hashes: Vec<(u64, u64)>,
     /// A hash of what matters to a condition: not the output of health checks, and not the tags in the catalog.
@@ -47,7 +50,7 @@ pub(super) struct Answer {
 
 impl Answer {
     /// A change mostly concerns few of many instances. So those at both ends keep their hashes from the answer `before`.
-    pub(super) fn new(data: Arc<Data>, before: Option<&Self>) -> Self {
+    pub(crate) fn new(data: Arc<Data>, before: Option<&Self>) -> Self {
         let (old, known) = before.map(|it| (it.data.instances(), it.hashes.as_slice())).unwrap_or_default();
         let new = data.instances();
         let head = old.iter().zip(new).take_while(|(old, new)| old == new).count();
@@ -65,8 +68,8 @@ impl Answer {
 
 impl Sources {
     /// The answer that runs, guards and the comparison with the last success get.
-    fn answer(&self, query: &Query) -> Option<&Answer> {
-        self.data.get(query)
+    fn answer(&self, task: &str, query: &Query) -> Option<&Answer> {
+        self.data.get(query).map(|answer| self.order.answer(task, query).unwrap_or(answer))
     }
 
     /// [`Lag::watched`] for the present data.
@@ -75,7 +78,7 @@ impl Sources {
         spec.condition
             .queries()
             .iter()
-            .filter_map(|query| self.answer(query))
+            .filter_map(|query| self.answer(&spec.name, query))
             .map(|it| it.digest)
             .fold(members, u64::wrapping_add)
     }
@@ -93,10 +96,18 @@ impl Sources {
     /// The newest inputs of a task with this definition, as far as they are known.
     pub(super) fn inputs_for(&self, spec: &TaskSpec) -> Inputs {
         let data = spec.queries().into_iter().filter_map(|query| {
-            let data = Arc::clone(&self.answer(&query)?.data);
+            let data = Arc::clone(&self.answer(&spec.name, &query)?.data);
             Some((query, data))
         });
-        Inputs { members: self.members.clone().filter(|_| spec.takes_members()), data: data.collect() }
+        let outputs =
+            spec.takes_outputs_of().filter_map(|task| Some((task.clone(), self.order.outputs(task)?.clone())));
+        let exports = spec.run.rollout.outputs || self.order.exports(&spec.name);
+        Inputs {
+            members: self.members.clone().filter(|_| spec.takes_members()),
+            data: data.collect(),
+            outputs: outputs.collect(),
+            exports,
+        }
     }
 
     /// The first input that a task still needs.
@@ -171,7 +182,7 @@ impl Sources {
     pub(super) fn watched(&self, spec: &TaskSpec) -> Fingerprint {
         let mut hasher = blake3::Hasher::new();
         for query in spec.condition.queries() {
-            hasher.update(format!("{query}={:?};", self.answer(&query).map(|it| &it.data)).as_bytes());
+            hasher.update(format!("{query}={:?};", self.answer(&spec.name, &query).map(|it| &it.data)).as_bytes());
         }
         if matches!(spec.condition, Condition::Members { .. }) {
             hasher.update(format!("{:?}", self.members).as_bytes());
@@ -183,7 +194,7 @@ impl Sources {
     pub(super) fn instances(&self, spec: &TaskSpec) -> BTreeSet<u64> {
         spec.queries()
             .iter()
-            .filter_map(|query| self.answer(query))
+            .filter_map(|query| self.answer(&spec.name, query))
             .flat_map(|it| &it.hashes)
             .map(|(name, _)| *name)
             .collect()
@@ -217,7 +228,7 @@ pub(super) fn concerns(condition: &Condition, query: &Query, before: &Data, afte
 }
 
 /// The hash is stored, so it must be the same in all versions and on all machines.
-fn name(instance: &Instance) -> u64 {
+pub(super) fn name(instance: &Instance) -> u64 {
     let mut hasher = blake3::Hasher::new();
     for part in [instance.name.as_bytes(), &[0], instance.key().as_bytes()] {
         hasher.update(part);

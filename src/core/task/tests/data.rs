@@ -206,7 +206,7 @@ fn data_that_only_triggers_a_task_is_known_apart_from_its_inputs() {
         services: Services::Names(vec![named("web")]),
         use_as_module_input,
     };
-    let inputs = Inputs { members: None, data: BTreeMap::from([(service("web"), Arc::new(instances(&["w1"])))]) };
+    let inputs = Inputs { data: BTreeMap::from([(service("web"), Arc::new(instances(&["w1"])))]), ..Inputs::default() };
     let [given, watched] = [true, false].map(|given| TaskSpec { condition: condition(given), ..command("a") });
     assert!(inputs.only_watched(&given).is_none() && inputs.document(&given).to_map().contains_key("services"));
     assert!(

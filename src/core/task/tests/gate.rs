@@ -13,9 +13,14 @@ const TABLE: &str = "
     held            x      x      x      .        .        .          x        x        x
     cluster-version x      .      x      .        .        .          .        x        x
     paused          x      x      x      .        .        .          x        x        .
+    undefined       x      x      x      x        .        x          x        x        x
+    window          x      x      .      .        .        .          x        x        .
     rename-check    x      x      x      x        x        x          x        x        x
     former-run      x      x      x      x        x        x          x        x        x
     no-inputs       x      x      x      x        x        x          x        x        x
+    no-outputs      x      x      x      x        .        x          x        x        x
+    earlier-task    x      x      .      .        .        .          .        x        x
+    target          x      x      x      x        .        x          x        x        x
     guard           x      .      x      .        .        .          .        x        x
     parked          x      .      x      .        .        .          .        .        .
     hand-over       x      x      x      x        x        x          x        x        x

@@ -1,0 +1,25 @@
+# Publishes the balancer as www.site.test, and each instance under its id.
+
+variable "services" {
+  type = map(object({ id = string, address = string, port = number }))
+}
+
+variable "outputs" {
+  type = object({ balancer = object({ address = string }) })
+}
+
+locals {
+  hosts = concat(
+    ["${var.outputs.balancer.address} www.site.test"],
+    [for server in var.services : "${server.address} ${server.id}.site.test"],
+  )
+}
+
+resource "terraform_data" "hosts" {
+  triggers_replace = local.hosts
+
+  provisioner "local-exec" {
+    command     = "cd \"$SITE\" && echo \"$HOSTS\" > hosts.new && mv hosts.new hosts && kill -HUP \"$(cat dnsmasq.pid)\""
+    environment = { HOSTS = join("\n", local.hosts) }
+  }
+}

@@ -1,0 +1,64 @@
+# A firewall, a load balancer and a name server follow the service "web".
+# A new instance reaches them in this order, and a removed one leaves them in the opposite order.
+# This file is for all three agents. The script sets their ids and addresses with flags.
+
+high_availability {
+  cluster {
+    name = "site"
+    gossip {
+      expect = 3
+    }
+  }
+}
+
+consul {}
+
+# The targets limit the runs, so no change needs to wait in a buffer period.
+buffer_period {
+  enabled = false
+}
+
+target "nftables" {
+  min_interval = "2s"
+}
+
+target "haproxy" {}
+
+target "dnsmasq" {}
+
+task {
+  name        = "firewall"
+  module      = "./firewall"
+  targets     = ["nftables"]
+  parallelism = 1
+
+  condition "services" {
+    names = ["web"]
+  }
+}
+
+task {
+  name    = "balancer"
+  module  = "./balancer"
+  targets = ["haproxy"]
+  after   = ["firewall"]
+
+  condition "services" {
+    names = ["web"]
+  }
+}
+
+task {
+  name    = "dns"
+  module  = "./dns"
+  targets = ["dnsmasq"]
+  after   = ["balancer"]
+
+  condition "services" {
+    names = ["web"]
+  }
+
+  module_input "outputs" {
+    tasks = ["balancer"]
+  }
+}

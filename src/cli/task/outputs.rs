@@ -1,0 +1,41 @@
+//! `quorate task outputs`.
+
+use clap::Args;
+
+use super::names::one_name;
+use crate::api::bodies::{OutputBody, OutputsBody};
+use crate::api::endpoints::GET_OUTPUTS;
+use crate::cli::address::Address;
+use crate::cli::client::Client;
+use crate::cli::color::clean;
+use crate::cli::output::{Failure, pretty, print_stdout};
+use crate::task::spec::HIDDEN;
+
+/// Flags of `task outputs`.
+#[derive(Debug, Args)]
+pub(in crate::cli) struct OutputsArgs {
+    #[command(flatten)]
+    address: Address,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+    /// Name of the task
+    #[arg(value_name = "TASK NAME")]
+    names: Vec<String>,
+}
+
+/// Prints each output as `name = value`, with the value as JSON.
+pub(super) fn outputs(args: &OutputsArgs) -> Result<(), Failure> {
+    let name = one_name(&args.names, "outputs")?;
+    let client = Client::new(&args.address)?;
+    let value = client.call(GET_OUTPUTS.of(name))?;
+    if args.json {
+        return print_stdout(&pretty(&value));
+    }
+    let OutputsBody { outputs, .. } = client.typed(&value)?;
+    let line = |(name, OutputBody { value, sensitive })| {
+        clean(&format!("{name} = {}", if sensitive { HIDDEN.to_owned() } else { value.to_string() })) + "\n"
+    };
+    let text: String = outputs.into_iter().map(line).collect();
+    print_stdout(if text.is_empty() { "The module has no outputs.\n" } else { &text })
+}

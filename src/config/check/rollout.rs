@@ -1,0 +1,91 @@
+//! Targets, windows and order in the summary of a configuration.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+
+use chrono::{DateTime, FixedOffset, Local, SecondsFormat};
+use serde::Serialize;
+
+use crate::clock;
+use crate::rollout::{Blocks, Rollout, Target, Window};
+use crate::task::duration::show;
+
+/// Three openings show the rhythm of a window.
+const OPENINGS: usize = 3;
+
+/// The `target` and `window` blocks.
+#[derive(Debug, Clone, Serialize)]
+pub struct BlocksSummary {
+    targets: BTreeMap<String, TargetSummary>,
+    /// The present or next openings of each.
+    windows: BTreeMap<String, Vec<Opening>>,
+}
+
+#[derive(Debug, Clone, Serialize)]
+struct TargetSummary {
+    max_parallel: u16,
+    min_interval: String,
+}
+
+#[derive(Debug, Clone, Serialize)]
+struct Opening {
+    from: String,
+    until: String,
+}
+
+/// The keys of one task, and when its windows next let it apply.
+#[derive(Debug, Clone, Serialize)]
+pub struct RolloutSummary {
+    #[serde(flatten)]
+    keys: Rollout,
+    /// A time, `now` or `none`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    next_opening: Option<String>,
+}
+
+impl BlocksSummary {
+    pub(super) fn new(blocks: &Blocks) -> Self {
+        let target = |it: &Target| TargetSummary { max_parallel: it.max_parallel, min_interval: show(it.min_interval) };
+        let openings = |window: &Window| {
+            let next = window.openings(clock::wall().to_utc()).take(OPENINGS);
+            next.map(|[from, until]| Opening { from: time(from), until: time(until) }).collect()
+        };
+        Self {
+            targets: blocks.targets.iter().map(|(name, it)| (name.clone(), target(it))).collect(),
+            windows: blocks.windows.iter().map(|(name, it)| (name.clone(), openings(it))).collect(),
+        }
+    }
+
+    pub(super) fn write(&self, out: &mut String) -> std::fmt::Result {
+        for (name, TargetSummary { max_parallel, min_interval }) in &self.targets {
+            writeln!(out, "target   {name}: {max_parallel} at a time, at least {min_interval} between starts")?;
+        }
+        for (name, openings) in &self.windows {
+            writeln!(out, "window   {name} {}", if openings.is_empty() { "never opens again" } else { "is open" })?;
+            for Opening { from, until } in openings {
+                writeln!(out, "         from {} until {}", from.replace('T', " "), until.replace('T', " "))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl RolloutSummary {
+    pub(super) fn new(keys: &Rollout, blocks: &Blocks) -> Self {
+        let next = |_| match blocks.hours(keys).closed(clock::wall().to_utc()).map(|it| it.until.filter(|_| it.opens)) {
+            None => "now".to_owned(),
+            Some(None) => "none".to_owned(),
+            Some(Some(at)) => time(at.with_timezone(&Local).fixed_offset()),
+        };
+        Self { keys: keys.clone(), next_opening: keys.windows().next().map(next) }
+    }
+
+    pub(super) fn lines(&self) -> impl Iterator<Item = String> {
+        let next = self.next_opening.iter().map(|at| format!("next opening: {}", at.replace('T', " ")));
+        (!self.keys.is_default()).then(|| self.keys.to_string()).into_iter().chain(next)
+    }
+}
+
+fn time(at: DateTime<FixedOffset>) -> String {
+    at.to_rfc3339_opts(SecondsFormat::Secs, false)
+}

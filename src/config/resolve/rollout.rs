@@ -1,0 +1,190 @@
+//! The blocks `target` and `window`, and the keys with which a task names them and other tasks.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{ConfigContext, schedule};
+use crate::clock;
+use crate::config::diagnostic::{Diagnostic, Problems};
+use crate::config::raw::RawRoot;
+use crate::config::raw::task::{RawOutputs, RawTarget, RawTask, RawWindow};
+use crate::config::read::{Labelled, Many, Read as _, Spanned, nearest};
+use crate::config::tree::Entry;
+use crate::rollout::chain::{ChainError, Chains};
+use crate::rollout::{Blocks, Rollout, Target, Window};
+use crate::task::duration::show;
+use crate::task::spec::{ModuleInput, TaskSpec, Work};
+
+/// Longest name of a block.
+const NAME_MAX: usize = 64;
+/// Shortest window. Schedules count in seconds.
+const DURATION_MIN: std::time::Duration = std::time::Duration::from_secs(1);
+
+type Names = Spanned<Vec<Spanned<String>>>;
+
+/// All blocks. `default_zone`: the `timezone` of the top level.
+pub(super) fn blocks(raw: &RawRoot, default_zone: Option<&str>, problems: &mut Problems) -> Blocks {
+    let mut blocks = Blocks::default();
+    for (name, entry) in by_name("target", raw.target.as_ref(), problems) {
+        blocks.targets.extend(target(entry, problems).map(|target| (name.to_owned(), target)));
+    }
+    for (name, entry) in by_name("window", raw.window.as_ref(), problems) {
+        blocks.windows.extend(window(entry, default_zone, problems).map(|window| (name.to_owned(), window)));
+    }
+    blocks
+}
+
+/// The keys of one task.
+pub(super) fn task(task: &RawTask, work: &Work, problems: &mut Problems) -> Rollout {
+    if let Some(zero) = task.parallelism.as_ref().filter(|it| it.value == 0) {
+        let diagnostic =
+            Diagnostic::error("`parallelism` must be 1 or more").at(&zero.span, "nothing could be applied");
+        problems.add(diagnostic.help("leave it out for 10"));
+    }
+    let outputs = task.outputs.as_ref().filter(|it| it.value);
+    let keys = [("parallelism", task.parallelism.as_ref().map(|it| &it.key)), ("outputs", outputs.map(|it| &it.key))];
+    for (name, key) in keys {
+        if let (Work::Command { .. }, Some(key)) = (work, key) {
+            let diagnostic = Diagnostic::error(format!("`{name}` needs a task with a `module`"));
+            problems.add(diagnostic.at(key, "this task runs a command").help("remove it"));
+        }
+    }
+    Rollout {
+        parallelism: task.parallelism.as_ref().map(|it| it.value),
+        targets: names(task.targets.as_ref()),
+        only_in: names(task.only_in.as_ref()),
+        never_in: names(task.never_in.as_ref()),
+        after: names(task.after.as_ref()),
+        outputs: outputs.is_some(),
+    }
+}
+
+/// `module_input "outputs"`.
+pub(super) fn outputs_input(entry: &Entry, problems: &mut Problems) -> Option<ModuleInput> {
+    let raw = RawOutputs::read(&entry.value, "module_input.outputs", problems)?;
+    let tasks = names(raw.tasks.as_ref());
+    if tasks.is_empty() && raw.broken.is_empty() {
+        let diagnostic = Diagnostic::error("`module_input \"outputs\"` needs `tasks`");
+        problems.add(diagnostic.at(&entry.key_span, "no task is named").help("for example tasks = [\"firewall\"]"));
+    }
+    Some(ModuleInput::Outputs(tasks))
+}
+
+/// Checks what the tasks of the files name.
+pub(super) fn references(raw: &RawRoot, tasks: &[TaskSpec], blocks: &Blocks, problems: &mut Problems) {
+    let chains = Chains::new(tasks);
+    for (block, spec) in raw.task.iter().flat_map(|tasks| &tasks.value.0).zip(tasks) {
+        let task = &block.value;
+        defined("target", task.targets.as_ref(), raw.target.as_ref(), problems);
+        defined("window", task.only_in.as_ref(), raw.window.as_ref(), problems);
+        defined("window", task.never_in.as_ref(), raw.window.as_ref(), problems);
+        let closed = blocks.hours(&spec.run.rollout).closed(clock::wall().to_utc()).filter(|closed| !closed.opens);
+        if let Some((closed, key)) = closed.zip(task.only_in.as_ref().or(task.never_in.as_ref())) {
+            let before = closed.until.map(|until| format!(" before {}", until.date_naive())).unwrap_or_default();
+            let warning = Diagnostic::warning(format!("the windows of task {} have no opening{before}", spec.name));
+            let help = "check the schedules of its windows; `never_in` wins over `only_in`";
+            problems.add(warning.at(&key.span, "it applies only with -force").help(help));
+        }
+        let Err(error) = chains.check(spec) else { continue };
+        let (other, help) = match &error {
+            // One message for each cycle is enough.
+            ChainError::Cycle(names) if names.iter().min() != Some(&spec.name) => continue,
+            ChainError::Cycle(names) => (&names[1], "remove one of these dependencies".to_owned()),
+            ChainError::Unknown(_, name) => {
+                let known: Vec<&str> = tasks.iter().map(|task| task.name.as_str()).collect();
+                (name, suggestion(name, &known, "a task of the files can name only other tasks of the files"))
+            }
+            ChainError::NoModule(_, name) | ChainError::Named(name, _) => (name, "use `after` alone".to_owned()),
+        };
+        let in_after = task.after.iter().flat_map(|it| &it.value).find(|it| *other == it.value).map(|it| &it.span);
+        let place = in_after.or(task.module_input.as_ref().map(|it| &it.key)).unwrap_or(&block.key);
+        problems.add(Diagnostic::error(error.to_string()).at(place, "named here").help(help));
+    }
+}
+
+/// Warns about flags for Terraform in the environment of the agent, which no run gets.
+pub(super) fn ignored_arguments(tasks: &[TaskSpec], world: &ConfigContext<'_>, problems: &mut Problems) {
+    let has_modules = tasks.iter().any(|task| task.module().is_some());
+    for name in world.env.keys().filter(|name| has_modules && name.starts_with("TF_CLI_ARGS")) {
+        let warning = Diagnostic::warning(format!("{name} of the agent's environment is not passed to Terraform"));
+        problems.add(warning.help("set `parallelism` in the task, and other flags in `set` of its `run_env`"));
+    }
+}
+
+fn target(entry: &Entry, problems: &mut Problems) -> Option<Target> {
+    let raw = RawTarget::read(&entry.value, &format!("target.{}", entry.key), problems)?;
+    if let Some(zero) = raw.max_parallel.as_ref().filter(|it| it.value == 0) {
+        let diagnostic = Diagnostic::error("`max_parallel` of a target must be 1 or more");
+        problems.add(diagnostic.at(&zero.span, "its tasks would never run").help("leave it out for 1"));
+    }
+    let min_interval = raw.min_interval.map(|it| it.value).unwrap_or_default();
+    Some(Target { max_parallel: raw.max_parallel.map_or(1, |it| it.value), min_interval })
+}
+
+fn window(entry: &Entry, default_zone: Option<&str>, problems: &mut Problems) -> Option<Window> {
+    let raw = RawWindow::read(&entry.value, &format!("window.{}", entry.key), problems)?;
+    let has_zone = super::given(raw.timezone.as_ref()).is_some() || default_zone.is_some();
+    for (key, is_given, example) in [
+        ("cron", raw.cron.is_some(), "0 22 * * MON-THU"),
+        ("duration", raw.duration.is_some(), "4h"),
+        // The local time may differ between agents, and the window would move at a take-over.
+        ("timezone", has_zone, "Europe/Berlin"),
+    ] {
+        if !is_given && !raw.broken.contains(&key) {
+            let diagnostic = Diagnostic::error(format!("window {:?} needs `{key}`", entry.key));
+            problems
+                .add(diagnostic.at(&entry.key_span, "missing here").help(format!("for example {key} = {example:?}")));
+        }
+    }
+    if let Some(short) = raw.duration.as_ref().filter(|it| it.value < DURATION_MIN) {
+        let diagnostic = Diagnostic::error(format!("`duration` of a window must be at least {}", show(DURATION_MIN)));
+        problems.add(diagnostic.at(&short.span, "no run could start").help("for example duration = \"4h\""));
+    }
+    let zone = schedule::timezone(raw.timezone.as_ref(), problems);
+    let cron = schedule::cron(&raw.cron?, zone.as_deref().or(default_zone), problems)?;
+    Some(Window { cron, duration: raw.duration?.value })
+}
+
+fn entries(blocks: Option<&Spanned<Many<Labelled>>>) -> impl Iterator<Item = &Entry> {
+    blocks.into_iter().flat_map(|many| &many.value.0).flat_map(|block| &block.value.0)
+}
+
+fn by_name<'a>(
+    kind: &str,
+    blocks: Option<&'a Spanned<Many<Labelled>>>,
+    problems: &mut Problems,
+) -> BTreeMap<&'a str, &'a Entry> {
+    let mut all = BTreeMap::new();
+    for entry in entries(blocks) {
+        let name = entry.key.as_str();
+        let is_plain = name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.:".contains(c));
+        if !is_plain || !(1..=NAME_MAX).contains(&name.len()) {
+            let expected = format!("expected letters, digits, `-`, `_`, `.`, `:`; at most {NAME_MAX}");
+            problems.add(Diagnostic::error(format!("{name:?} cannot name a {kind}")).at(&entry.key_span, expected));
+        }
+        if let Some(first) = all.insert(name, entry) {
+            let diagnostic = Diagnostic::error(format!("two `{kind}` blocks are named {name:?}"));
+            let diagnostic = diagnostic.at(&entry.key_span, "again here").at(&first.key_span, "first here");
+            problems.add(diagnostic.help("rename or remove one of the two"));
+        }
+    }
+    all
+}
+
+/// Refuses names without a block.
+fn defined(kind: &str, names: Option<&Names>, blocks: Option<&Spanned<Many<Labelled>>>, problems: &mut Problems) {
+    let Some(names) = names else { return };
+    let known: Vec<&str> = entries(blocks).map(|entry| entry.key.as_str()).collect();
+    for name in names.value.iter().filter(|name| !known.contains(&name.value.as_str())) {
+        let help = suggestion(&name.value, &known, &format!("add {kind} {:?} {{ .. }} at the top level", name.value));
+        let diagnostic = Diagnostic::error(format!("there is no {kind} {:?}", name.value));
+        problems.add(diagnostic.at(&name.span, "named here").help(help));
+    }
+}
+
+fn suggestion(name: &str, known: &[&str], otherwise: &str) -> String {
+    nearest(name, known).map_or_else(|| otherwise.to_owned(), |near| format!("did you mean {near:?}?"))
+}
+
+fn names<Name: From<String> + Ord>(raw: Option<&Names>) -> BTreeSet<Name> {
+    raw.iter().flat_map(|names| &names.value).map(|name| name.value.clone().into()).collect()
+}

@@ -1,0 +1,96 @@
+//! Stores and takes over what [`crate::rollout`] knows, and checks the names that tasks have.
+
+use std::collections::BTreeMap;
+
+use quorate_proto::Epoch;
+use quorate_proto::message::VALUE_MAX;
+
+use super::ChangeError;
+use super::state::State;
+use crate::journal::Journal;
+use crate::records::PROGRESS;
+use crate::rollout::chain::{ChainError, Chains};
+use crate::rollout::{Order, Outputs, Progress, Targets};
+use crate::rules::Rule;
+use crate::task::{TaskName, TaskSpec};
+
+/// A new leader has read the registers. Each run without an end holds its targets until `recovery` closes it.
+pub(super) fn take_over(mut stored: BTreeMap<TaskName, Progress>, journal: &Journal, epoch: Epoch, state: &mut State) {
+    let (rules, time, mut targets) = (state.settings.rules, state.time, Targets::default());
+    for (task, entry) in journal.0.iter().filter(|_| rules.keep(Rule::TargetOutlivesLeader)) {
+        // A start in the future is one by a clock that was ahead.
+        let ago = time.wall.timestamp_micros().saturating_sub(entry.begun.as_ref().map_or(0, |begun| begun.at));
+        let ago = std::time::Duration::from_micros(ago.try_into().unwrap_or_default());
+        targets.inherit(&entry.targets, (!entry.finished).then_some((task, entry.run)), ago, time.now.mono);
+    }
+    stored.retain(|_, _| rules.keep(Rule::ProgressOutlivesLeader));
+    for (task, progress) in &mut stored {
+        progress.note_journal(journal.0.get(task).map(|entry| entry.run));
+    }
+    state.tasks.restore_rollout(Order::new(stored, epoch, state.view.restored, rules), targets);
+    for spec in state.tasks.specs().collect::<Vec<_>>() {
+        state.tasks.set_approved(&spec.name, state.plans.get(&spec.name).is_some_and(|plan| plan.is_approved()));
+    }
+}
+
+/// Adds the changed records to the present decision.
+pub(super) fn record(state: &mut State) {
+    while let Some((task, progress)) = state.tasks.poll_progress() {
+        let entry = progress.map(|progress| {
+            let whole = PROGRESS.put(&task, progress);
+            // A write that the cluster refuses would stop all later ones.
+            let fits = whole.value.as_ref().is_some_and(|value| value.len() < VALUE_MAX / 2);
+            if fits { whole } else { PROGRESS.put(&task, &progress.without_instances()) }
+        });
+        if state.is_recovered && state.check_decodable(&task).is_ok() {
+            state.recorder.write([entry.unwrap_or_else(|| PROGRESS.delete(&task))]);
+        }
+    }
+}
+
+/// The outputs of a task as people may see them.
+pub(super) fn outputs(task: &TaskSpec, state: &State) -> Result<Outputs, ChangeError> {
+    let name = &task.name;
+    let why = match state.tasks.outputs(name) {
+        Some(outputs) => return Ok(outputs.hidden()),
+        None if task.module().is_none() => "runs a command, and only a module has outputs",
+        None if state.tasks.exports(name) => "has no outputs yet: its next successful run stores them",
+        None => "does not store its outputs: set `outputs = true` in it",
+    };
+    Err(ChangeError::Conflict(format!("task '{name}' {why}")))
+}
+
+/// Refuses a new or changed task that names something unknown, or closes a cycle.
+pub(super) fn check_definition(spec: &TaskSpec, state: &State) -> Result<(), ChangeError> {
+    let missing = state.tasks.blocks().missing(&spec.run.rollout);
+    if !missing.is_empty() {
+        let (name, missing) = (&spec.name, missing.join(" and "));
+        return Err(ChangeError::Invalid(format!(
+            "task '{name}' names {missing}, which the leader's files do not define"
+        )));
+    }
+    if spec.depends_on().next().is_none() && !state.roster.has(&spec.name) {
+        return Ok(());
+    }
+    let others = state.tasks.all_specs().filter(|other| state.roster.has(&other.name));
+    Ok(Chains::new(others.chain([spec])).check_change(spec)?)
+}
+
+/// Refuses the deletion of a task that others name.
+pub(super) fn check_removal(task: &TaskName, state: &State) -> Result<(), ChangeError> {
+    let naming = state.tasks.all_specs().filter(|it| it.depends_on().next().is_some() && state.roster.has(&it.name));
+    Ok(Chains::new(naming).check_removal(task)?)
+}
+
+/// Refuses a reload after which these would be all tasks, if one of them names a task that is gone, or is in a cycle.
+pub(super) fn check_all(tasks: &[TaskSpec]) -> Result<(), ChangeError> {
+    let chains = Chains::new(tasks);
+    Ok(tasks.iter().try_for_each(|task| chains.check(task))?)
+}
+
+impl From<ChainError> for ChangeError {
+    fn from(error: ChainError) -> Self {
+        let text = error.to_string();
+        if matches!(error, ChainError::Named(..)) { Self::Conflict(text) } else { Self::Invalid(text) }
+    }
+}

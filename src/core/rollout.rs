@@ -1,0 +1,112 @@
+//! How changes reach a real network: one at a time, in the right order, at the allowed hours. Pure.
+//!
+//! | module | decides |
+//! |---|---|
+//! | `target` | whether a device can take another run |
+//! | `window` | when a task may apply |
+//! | [`chain`] | which tasks depend on which, and whether that is valid |
+//! | `progress` | what a task of a chain has applied, as the cluster stores it |
+//! | `order` | which instances and outputs such a task gets, and when another task makes it due |
+//!
+//! # Not here
+//!
+//! Starting runs. `task` asks these machines, and turns each wait into an obstacle.
+
+pub mod chain;
+mod order;
+mod outputs;
+mod progress;
+mod target;
+mod window;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+pub use self::order::{Changed, HeldBack, Order};
+pub use self::outputs::{OUTPUTS_MAX, Outputs, OutputsByTask};
+pub use self::progress::{Effect, Progress};
+pub use self::target::{Target, TargetWait, Targets};
+pub use self::window::{Closed, Hours, Window};
+use crate::extensible::is_default;
+use crate::task::TaskName;
+
+/// The keys of a task that say how its changes are rolled out.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Rollout {
+    /// Terraform's `-parallelism`; `None`: 10.
+    #[serde(skip_serializing_if = "is_default")]
+    pub parallelism: Option<u16>,
+    /// The devices that its runs touch.
+    #[serde(skip_serializing_if = "is_default")]
+    pub targets: BTreeSet<String>,
+    /// It applies only while one of these windows is open. Empty: at any time.
+    #[serde(skip_serializing_if = "is_default")]
+    pub only_in: BTreeSet<String>,
+    /// It does not apply while one of these windows is open.
+    #[serde(skip_serializing_if = "is_default")]
+    pub never_in: BTreeSet<String>,
+    /// The tasks that come before it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub after: BTreeSet<TaskName>,
+    /// Its outputs are stored even if no task takes them.
+    #[serde(skip_serializing_if = "is_default")]
+    pub outputs: bool,
+}
+
+impl Rollout {
+    /// Whether no key is set.
+    pub fn is_default(&self) -> bool {
+        is_default(self)
+    }
+
+    /// The names of its windows.
+    pub fn windows(&self) -> impl Iterator<Item = &String> {
+        self.only_in.union(&self.never_in)
+    }
+}
+
+impl fmt::Display for Rollout {
+    /// The keys that are set, in one line.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fn listed(key: &str, names: impl IntoIterator<Item = impl ToString>) -> Option<String> {
+            let names: Vec<String> = names.into_iter().map(|name| name.to_string()).collect();
+            (!names.is_empty()).then(|| format!("{key} {}", names.join(", ")))
+        }
+        let keys = [
+            listed("after", &self.after),
+            listed("targets", &self.targets),
+            listed("only in", &self.only_in),
+            listed("never in", &self.never_in),
+            listed("parallelism", self.parallelism),
+            self.outputs.then(|| "stores its outputs".to_owned()),
+        ];
+        f.write_str(&keys.into_iter().flatten().collect::<Vec<_>>().join("; "))
+    }
+}
+
+/// The `target` and `window` blocks of an agent. Those of the leader count.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Blocks {
+    /// By name.
+    pub targets: BTreeMap<String, Target>,
+    /// By name.
+    pub windows: BTreeMap<String, Window>,
+}
+
+impl Blocks {
+    /// The blocks that a task names and that are missing here, each as `target "fw-1"`.
+    pub fn missing(&self, task: &Rollout) -> Vec<String> {
+        let targets = task.targets.iter().filter(|name| !self.targets.contains_key(*name));
+        let windows = task.windows().filter(|name| !self.windows.contains_key(*name));
+        targets.map(|name| format!("target {name:?}")).chain(windows.map(|name| format!("window {name:?}"))).collect()
+    }
+
+    /// The hours at which a task may apply, as far as its windows are defined.
+    pub fn hours(&self, task: &Rollout) -> Hours<'_> {
+        let named = |names: &BTreeSet<String>| names.iter().filter_map(|it| self.windows.get_key_value(it)).collect();
+        Hours { only_in: named(&task.only_in), never_in: named(&task.never_in) }
+    }
+}

@@ -1,0 +1,138 @@
+//! The tasks that name each other, with `after` or `module_input "outputs"`.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use crate::task::{TaskName, TaskSpec};
+
+/// Why tasks cannot be defined in this way. Nothing has changed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ChainError {
+    /// The first task names the second, which does not exist.
+    #[error("task '{0}' depends on task '{1}', which does not exist")]
+    Unknown(TaskName, TaskName),
+    /// The first task takes the outputs of the second, which runs a command.
+    #[error("task '{0}' takes the outputs of task '{1}', but only a module has outputs, and '{1}' runs a command")]
+    NoModule(TaskName, TaskName),
+    /// Each of these tasks names the next. The last is the first again.
+    #[error("tasks depend on each other in a cycle: {}", .0.join(" after "))]
+    Cycle(Vec<TaskName>),
+    /// The task cannot be removed, because the others name it.
+    #[error("task '{}' cannot be removed, because other tasks depend on it: {}. Change or remove them first", .0, .1.join(", "))]
+    Named(TaskName, Vec<TaskName>),
+}
+
+/// The definitions of tasks by name.
+#[derive(Debug)]
+pub struct Chains<'a>(BTreeMap<&'a str, &'a TaskSpec>);
+
+impl<'a> Chains<'a> {
+    /// A later definition replaces an earlier one with its name.
+    pub fn new(tasks: impl IntoIterator<Item = &'a TaskSpec>) -> Self {
+        Self(tasks.into_iter().map(|task| (task.name.as_str(), task)).collect())
+    }
+
+    /// Checks the names that this task has.
+    pub fn check(&self, task: &'a TaskSpec) -> Result<(), ChainError> {
+        if let Some(unknown) = task.depends_on().find(|name| !self.0.contains_key(name.as_str())) {
+            return Err(ChainError::Unknown(task.name.clone(), unknown.clone()));
+        }
+        if let Some(command) = task.takes_outputs_of().find(|name| self.0[name.as_str()].module().is_none()) {
+            return Err(ChainError::NoModule(task.name.clone(), command.clone()));
+        }
+        let named_by = self.reach(task, TaskSpec::depends_on);
+        let Some(last) = named_by.get(&task.name) else { return Ok(()) };
+        let back = std::iter::successors(Some(last), |name| named_by.get(**name).filter(|_| ***name != task.name));
+        let mut cycle: Vec<TaskName> = [&task.name].into_iter().chain(back.copied()).cloned().collect();
+        cycle.reverse();
+        Err(ChainError::Cycle(cycle))
+    }
+
+    /// Checks a new or changed task, and the tasks that name it.
+    pub fn check_change(&self, task: &'a TaskSpec) -> Result<(), ChainError> {
+        self.check(task)?;
+        self.dependents(&task.name).try_for_each(|dependent| self.check(dependent))
+    }
+
+    /// Checks that no task names this one.
+    pub fn check_removal(&self, task: &TaskName) -> Result<(), ChainError> {
+        let names: Vec<TaskName> = self.dependents(task).map(|other| other.name.clone()).collect();
+        if names.is_empty() { Ok(()) } else { Err(ChainError::Named(task.clone(), names)) }
+    }
+
+    /// The tasks that come before this one by `after`, directly or through others.
+    pub fn earlier(&self, task: &'a TaskSpec) -> impl Iterator<Item = &'a TaskSpec> {
+        let names = self.reach(task, |task| task.run.rollout.after.iter()).into_keys();
+        names.filter(|name| **name != task.name).filter_map(|name| self.0.get(name.as_str()).copied())
+    }
+
+    /// A number that is greater than that of each task on which this one depends.
+    pub fn rank(&self, task: &'a TaskSpec) -> usize {
+        self.reach(task, TaskSpec::depends_on).len()
+    }
+
+    /// A task with all that it depends on and all that depend on it, earlier ones first. Empty: it is in no chain.
+    pub fn around(&self, task: &'a TaskSpec) -> Vec<&'a TaskSpec> {
+        let before: BTreeSet<&TaskName> = self.reach(task, TaskSpec::depends_on).into_keys().collect();
+        let is_behind = |other| self.reach(other, TaskSpec::depends_on).contains_key(&task.name);
+        let mut all: Vec<&TaskSpec> = self.0.values().copied().collect();
+        all.retain(|other| other.name == task.name || before.contains(&other.name) || is_behind(other));
+        all.sort_by_cached_key(|task| self.rank(task));
+        if all.len() > 1 { all } else { Vec::new() }
+    }
+
+    fn dependents(&self, task: &TaskName) -> impl Iterator<Item = &'a TaskSpec> {
+        self.0.values().copied().filter(move |other| other.name != *task && other.depends_on().any(|name| name == task))
+    }
+
+    /// The names that these links lead to from a task, each with the task that names it on the shortest way.
+    fn reach<Names: Iterator<Item = &'a TaskName>>(
+        &self,
+        from: &'a TaskSpec,
+        links: impl Fn(&'a TaskSpec) -> Names,
+    ) -> BTreeMap<&'a TaskName, &'a TaskName> {
+        let (mut named_by, mut open) = (BTreeMap::new(), VecDeque::from([from]));
+        while let Some(task) = open.pop_front() {
+            for name in links(task) {
+                named_by.entry(name).or_insert_with(|| {
+                    open.extend(self.0.get(name.as_str()));
+                    &task.name
+                });
+            }
+        }
+        named_by
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::task::spec::{ModuleInput, Work};
+
+    #[test]
+    fn a_refusal_has_the_names() {
+        let refusal = |tasks: &[TaskSpec]| Chains::new(tasks).check(&tasks[0]).unwrap_err().to_string();
+        let cycle = [task("a", &["b"]), task("b", &["c", "d"]), task("c", &[]), task("d", &["a"])];
+        assert!(refusal(&cycle).ends_with(": a after b after d after a"), "{}", refusal(&cycle));
+        assert!(refusal(&[task("a", &["a"])]).ends_with(": a after a"));
+        assert_eq!(refusal(&[task("a", &["x"])]), "task 'a' depends on task 'x', which does not exist");
+        let taker = TaskSpec { inputs: vec![ModuleInput::Outputs(["b".into()].into())], ..task("a", &[]) };
+        assert!(refusal(&[taker, task("b", &[])]).contains("'b' runs a command"));
+        let removal = Chains::new(&cycle).check_removal(&"c".into());
+        assert_eq!(removal, Err(ChainError::Named("c".into(), vec!["b".into()])));
+    }
+
+    #[test]
+    fn two_ways_to_a_task_are_no_cycle_and_a_sibling_is_not_in_the_chain() {
+        let tasks = [task("dns", &["lb", "fw"]), task("lb", &["fw"]), task("fw", &[]), task("log", &["fw"])];
+        let chains = Chains::new(&tasks);
+        assert_eq!(chains.check_change(&tasks[1]), Ok(()));
+        let names: Vec<&str> = chains.around(&tasks[1]).iter().map(|task| task.name.as_str()).collect();
+        assert_eq!(names, ["fw", "lb", "dns"]);
+    }
+
+    fn task(name: &str, after: &[&str]) -> TaskSpec {
+        let mut task = TaskSpec::new(name, Work::Command { argv: Vec::new() });
+        task.run.rollout.after = after.iter().map(|name| (*name).into()).collect();
+        task
+    }
+}

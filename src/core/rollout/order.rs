@@ -1,0 +1,349 @@
+//! What `after` and `module_input "outputs"` mean for the inputs of tasks, and for when they are due.
+//!
+//! Additions flow forward and removals backward. A later task gets a new instance when the earlier ones certainly have it,
+//! and an earlier task keeps a removed one while a later one may have it (`choice.rs`). That only chooses inputs, so no task
+//! waits for the end of another's run.
+//!
+//! # Invariant
+//!
+//! If a task certainly has an instance that a later task may have, each of its applies has that instance.
+
+mod choice;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_proto::Epoch;
+
+pub use self::choice::HeldBack;
+use self::choice::{Choice, Chooser};
+use super::Outputs;
+use super::chain::Chains;
+use super::progress::{self, Attempt, Basis, Effect, InstanceId, Listed, Progress};
+use crate::extensible::UnknownFields;
+use crate::rules::Rules;
+use crate::task::{Answer, Data, Instance, Query, RunId, TaskName, TaskSpec};
+
+/// The newest answer to each query.
+type Answers = BTreeMap<Query, Answer>;
+
+/// The tasks that are in a chain or export outputs, as one leader knows them.
+#[derive(Debug, Default)]
+pub struct Order {
+    rules: Rules,
+    epoch: Epoch,
+    /// The places follow from the present definitions.
+    is_defined: bool,
+    links: BTreeMap<TaskName, Link>,
+    /// Tasks whose inputs must be chosen again.
+    outdated: BTreeSet<TaskName>,
+    /// Tasks whose progress must be written, or deleted.
+    unsaved: BTreeSet<TaskName>,
+}
+
+/// One task.
+#[derive(Debug, Default)]
+struct Link {
+    place: Place,
+    progress: Progress,
+    /// Those of `progress`.
+    certain: BTreeSet<InstanceId>,
+    possible: BTreeSet<InstanceId>,
+    /// `None`: an answer is missing.
+    choice: Option<Choice>,
+    has_other_outputs: bool,
+    /// The successes of earlier tasks that have triggered it.
+    announced: BTreeMap<TaskName, RunId>,
+}
+
+/// What follows for a task from the definitions.
+#[derive(Debug, Default)]
+struct Place {
+    after: BTreeSet<TaskName>,
+    /// The tasks that name it.
+    dependents: BTreeSet<TaskName>,
+    /// The tasks before and behind it that have instances as it has, also through tasks without any.
+    earlier: BTreeSet<TaskName>,
+    later: BTreeSet<TaskName>,
+    /// Its queries for instances.
+    queries: Vec<Query>,
+    exports: bool,
+}
+
+/// The inputs of a task were chosen again.
+#[derive(Debug, Default)]
+pub struct Changed {
+    /// The task.
+    pub task: TaskName,
+    /// The queries for which it gets another answer than before.
+    pub queries: Vec<Query>,
+    /// It gains or loses an instance, and other tasks of its chain have instances too.
+    pub has_other_instances: bool,
+    /// A task that it names has other outputs than before.
+    pub has_other_outputs: bool,
+    /// An earlier task has succeeded.
+    pub is_due: bool,
+}
+
+impl Order {
+    /// What the leader of `epoch` finds. Records from before the epoch `restored` are those of a snapshot.
+    pub fn new(stored: BTreeMap<TaskName, Progress>, epoch: Epoch, restored: Epoch, rules: Rules) -> Self {
+        let link = |(task, progress): (TaskName, Progress)| {
+            let announced = progress.begun_after().clone();
+            let (is_restored, mut link) =
+                (progress.epoch < restored.0, Link { progress, announced, ..Link::default() });
+            link.update(if is_restored { Progress::distrust } else { |_: &mut Progress| () });
+            (task, link)
+        };
+        Self { rules, epoch, links: stored.into_iter().map(link).collect(), ..Self::default() }
+    }
+
+    /// A task was added, changed or removed.
+    pub fn undefine(&mut self) {
+        self.is_defined = false;
+    }
+
+    /// Whether [`Self::define`] was called since.
+    pub fn is_defined(&self) -> bool {
+        self.is_defined
+    }
+
+    /// These are all tasks now.
+    pub fn define(&mut self, tasks: &[&TaskSpec]) {
+        self.is_defined = true;
+        let mut places = places(tasks);
+        for (task, _) in self.links.extract_if(.., |task, _| !places.contains_key(task)) {
+            self.outdated.insert(task.clone());
+            self.unsaved.insert(task);
+        }
+        while let Some((task, place)) = places.pop_first() {
+            let (is_new, served) = (!self.links.contains_key(&task), self.successes(&place.after));
+            let link = self.links.entry(task.clone()).or_default();
+            link.place = place;
+            if is_new {
+                // Successes from before its time do not trigger a task.
+                link.announced.clone_from(&served);
+                self.update(&task, |progress| progress.served = served);
+            }
+            self.outdated.insert(task);
+        }
+    }
+
+    /// The answer to one of the queries of this task has changed, or has begun or ceased to fail.
+    pub fn note_answer(&mut self, task: &TaskName) {
+        let Some(Link { place, .. }) = self.links.get(task) else { return };
+        self.outdated.extend(place.later.iter().chain(&place.earlier).chain([task]).cloned());
+    }
+
+    /// An attempt starts with the chosen instances. One that destroys the resources has none.
+    pub fn begin(&mut self, task: &TaskName, run: RunId, destroys: bool) {
+        let Some(link) = self.links.get(task) else { return };
+        let chosen = link.choice.as_ref().filter(|_| !destroys);
+        let instances = chosen.and_then(|choice| listed(&link.place.queries, &choice.answers)).unwrap_or_default();
+        let serves = self.successes(&link.place.after);
+        let attempt = Attempt { run, instances, serves, outputs: None, unknown: UnknownFields::default() };
+        self.update(task, |progress| progress.begin(attempt));
+    }
+
+    /// That attempt has read these outputs.
+    pub fn note_outputs(&mut self, task: &TaskName, run: RunId, outputs: Outputs) {
+        self.update(task, |progress| {
+            if let Some(attempt) = progress.attempt.as_mut().filter(|attempt| attempt.run == run) {
+                attempt.outputs = Some(Arc::new(outputs));
+            }
+        });
+    }
+
+    /// That attempt has ended. A former leader may have begun it.
+    pub fn end(&mut self, task: &TaskName, run: RunId, effect: Effect) {
+        if self.links.get(task).and_then(|link| link.progress.attempt.as_ref()).is_some_and(|it| it.run == run) {
+            let before = self.outputs(task).cloned();
+            self.update(task, |progress| progress.end(effect));
+            if self.outputs(task) != before.as_ref() {
+                for dependent in self.links[task].place.dependents.clone() {
+                    self.links.entry(dependent).and_modify(|link| link.has_other_outputs = true);
+                }
+            }
+        }
+    }
+
+    /// Chooses the inputs again that may have changed. `had`: if a task has succeeded before it joined its chain, whether it
+    /// may have applied an instance.
+    pub(crate) fn choose<Had: Fn(&Instance) -> bool>(
+        &mut self,
+        answers: &Answers,
+        is_failing: &dyn Fn(&Query) -> bool,
+        had: impl Fn(&TaskName) -> Option<Had>,
+        now: Duration,
+    ) -> Vec<Changed> {
+        let is_due = |link: &Link| link.choice.as_ref().and_then(|it| it.expires).is_some_and(|at| at <= now);
+        self.outdated.extend(self.links.iter().filter(|(_, link)| is_due(link)).map(|(task, _)| task.clone()));
+        for task in self.outdated.clone() {
+            let new = self.links.get(&task).filter(|link| link.progress.basis == Basis::New);
+            if let Some((mut present, had)) = new.and_then(|it| listed(&it.place.queries, answers).zip(had(&task))) {
+                present.iter_mut().for_each(|(_, instances)| Arc::make_mut(instances).retain(&had));
+                self.update(&task, |progress| progress.join(present));
+            }
+        }
+        let mut changes = Vec::new();
+        while let Some(task) = self.outdated.pop_first() {
+            let chooser = Chooser { links: &self.links, answers, is_failing, rules: self.rules, now };
+            let found = self.links.get(&task).map(|link| (chooser.choose(link), self.successes(&link.place.after)));
+            let mut changed = Changed { task, ..Changed::default() };
+            if let Some((link, (choice, successes))) = self.links.get_mut(&changed.task).zip(found) {
+                if let Some((choice, before)) = choice.as_ref().zip(link.choice.as_ref()) {
+                    (changed.queries, changed.has_other_instances) = choice.differences(before);
+                }
+                changed.has_other_instances &= !link.place.earlier.is_empty() || !link.place.later.is_empty();
+                changed.has_other_outputs = std::mem::take(&mut link.has_other_outputs);
+                changed.is_due = has_news(&successes, &link.announced);
+                (link.choice, link.announced) = (choice, successes);
+            }
+            changes.push(changed);
+        }
+        changes
+    }
+
+    /// When the inputs must be chosen again without any other input, by `Now::mono`.
+    pub fn poll_timeout(&self) -> Option<Duration> {
+        self.links.values().filter_map(|link| link.choice.as_ref()?.expires).min()
+    }
+
+    /// The next record to write. Without a value it is deleted.
+    pub fn poll_unsaved(&mut self) -> Option<(TaskName, Option<&Progress>)> {
+        let task = self.unsaved.pop_first()?;
+        let progress = self.links.get(&task).map(|link| &link.progress);
+        Some((task, progress))
+    }
+
+    /// The answer that a task gets in place of that of the source.
+    pub(crate) fn answer(&self, task: &str, query: &Query) -> Option<&Answer> {
+        self.links.get(task)?.choice.as_ref()?.answers.get(query)
+    }
+
+    /// The changes that a task may not make yet.
+    pub fn held_back(&self, task: &str) -> &[HeldBack] {
+        self.links.get(task).and_then(|link| link.choice.as_ref()).map_or(&[], |choice| &choice.held_back)
+    }
+
+    /// The earlier task without which a task cannot make its first apply. Nothing says which instances the task has, so
+    /// any choice could remove some that are in use.
+    pub fn waits_for(&self, task: &str) -> Option<&TaskName> {
+        let link = self.links.get(task).filter(|link| link.is_unknown())?;
+        let is_awaited = |name: &&TaskName| match self.links.get(*name).map(|earlier| earlier.progress.basis) {
+            Some(Basis::Success) => false,
+            Some(Basis::Joined | Basis::Restored) => link.place.earlier.contains(*name),
+            Some(Basis::New) | None => true,
+        };
+        link.place.after.union(&link.place.earlier).find(is_awaited)
+    }
+
+    /// The earlier task whose answers such a first apply must see, to know which instances both watch.
+    pub fn undecided(&self, task: &str) -> Option<&TaskName> {
+        self.links.get(task).filter(|link| link.is_unknown())?.choice.as_ref()?.undecided.as_ref()
+    }
+
+    /// Whether an earlier task has succeeded since the newest attempt of this one began.
+    pub fn is_owed(&self, task: &str) -> bool {
+        self.links
+            .get(task)
+            .is_some_and(|link| has_news(&self.successes(&link.place.after), link.progress.begun_after()))
+    }
+
+    /// Whether a run of this task is needed even if its inputs are those of its last success.
+    pub fn must_run(&self, task: &str) -> bool {
+        self.links.get(task).is_some_and(|link| {
+            link.lacks_outputs() || has_news(&self.successes(&link.place.after), &link.progress.served)
+        })
+    }
+
+    /// The tasks of which others need to know more: their outputs, or their instances.
+    pub fn unreported(&self) -> BTreeSet<TaskName> {
+        let lacks_instances = |link: &Link| !link.place.later.is_empty() && link.progress.basis != Basis::Success;
+        let lacking = self.links.iter().filter(|(_, link)| link.lacks_outputs() || lacks_instances(link));
+        lacking.filter(|(_, link)| !link.place.dependents.is_empty()).map(|(task, _)| task.clone()).collect()
+    }
+
+    /// Whether the runs of this task export the outputs of its module.
+    pub fn exports(&self, task: &str) -> bool {
+        self.links.get(task).is_some_and(|link| link.place.exports)
+    }
+
+    /// The outputs of the last success of a task.
+    pub fn outputs(&self, task: &str) -> Option<&Arc<Outputs>> {
+        self.links.get(task)?.progress.outputs.as_ref()
+    }
+
+    fn successes(&self, tasks: &BTreeSet<TaskName>) -> BTreeMap<TaskName, RunId> {
+        tasks.iter().filter_map(|task| Some((task.clone(), self.links.get(task)?.progress.success?))).collect()
+    }
+
+    fn update(&mut self, task: &TaskName, change: impl FnOnce(&mut Progress)) {
+        let Some(link) = self.links.get_mut(task) else { return };
+        link.progress.epoch = self.epoch.0;
+        link.update(change);
+        self.outdated.extend(link.place.dependents.iter().cloned());
+        self.unsaved.insert(task.clone());
+        self.note_answer(task);
+    }
+}
+
+impl Link {
+    fn update(&mut self, change: impl FnOnce(&mut Progress)) {
+        change(&mut self.progress);
+        self.certain = self.progress.certain();
+        self.possible = self.progress.possible().map(|(_, instance)| progress::id(instance)).collect();
+    }
+
+    fn is_unknown(&self) -> bool {
+        matches!(self.progress.basis, Basis::New | Basis::Restored)
+    }
+
+    fn lacks_outputs(&self) -> bool {
+        self.place.exports && self.progress.outputs.is_none()
+    }
+}
+
+fn has_news(successes: &BTreeMap<TaskName, RunId>, known: &BTreeMap<TaskName, RunId>) -> bool {
+    successes.iter().any(|(task, run)| known.get(task) != Some(run))
+}
+
+fn places(tasks: &[&TaskSpec]) -> BTreeMap<TaskName, Place> {
+    let queries = |task: &TaskSpec| task.queries().into_iter().filter(Query::lists_instances).collect::<Vec<_>>();
+    let named: BTreeSet<&TaskName> = tasks.iter().flat_map(|task| task.depends_on()).collect();
+    let is_linked =
+        |task: &&TaskSpec| task.run.rollout.outputs || task.depends_on().next().is_some() || named.contains(&task.name);
+    let linked = || tasks.iter().copied().filter(is_linked);
+    let alone = |task: &TaskSpec| Place {
+        after: task.run.rollout.after.clone(),
+        queries: queries(task),
+        exports: task.run.rollout.outputs,
+        ..Place::default()
+    };
+    let mut places: BTreeMap<TaskName, Place> = linked().map(|task| (task.name.clone(), alone(task))).collect();
+    let chains = Chains::new(linked());
+    for task in linked() {
+        for name in task.depends_on() {
+            let Some(place) = places.get_mut(name) else { continue };
+            place.dependents.insert(task.name.clone());
+            place.exports |= task.takes_outputs_of().any(|taken| taken == name);
+        }
+        for earlier in chains.earlier(task).map(|earlier| &earlier.name) {
+            if !places[earlier].queries.is_empty() && !places[&task.name].queries.is_empty() {
+                places.entry(earlier.clone()).or_default().later.insert(task.name.clone());
+                places.entry(task.name.clone()).or_default().earlier.insert(earlier.clone());
+            }
+        }
+    }
+    places
+}
+
+/// The instances in the answers to these queries. `None`: an answer is missing.
+fn listed(queries: &[Query], answers: &Answers) -> Option<Listed> {
+    let of = |query: &Query| match answers.get(query)?.data.as_ref() {
+        Data::Services(instances) => Some((query.clone(), instances.clone())),
+        Data::Catalog(_) | Data::Kv(_) => None,
+    };
+    queries.iter().map(of).collect()
+}

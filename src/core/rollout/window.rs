@@ -1,0 +1,142 @@
+//! Change windows. They are a function of the wall clock, so nothing is stored and every leader finds the same.
+
+use std::time::Duration;
+
+use chrono::{DateTime, FixedOffset, TimeDelta, Utc};
+
+use crate::task::Cron;
+
+/// The search for an opening ends after so many windows, because `never_in` may cover all of them.
+const STEPS_MAX: usize = 2_000;
+
+/// A `window` block: it opens at each time of a schedule.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Window {
+    /// With its time zone.
+    pub cron: Cron,
+    /// How long it stays open. A change of the clocks makes it neither longer nor shorter.
+    pub duration: Duration,
+}
+
+impl Window {
+    /// Its openings that are not over at this time, each with its end, in its own zone.
+    pub fn openings(&self, at: DateTime<Utc>) -> impl Iterator<Item = [DateTime<FixedOffset>; 2]> {
+        let spans = std::iter::successors(self.span(at), |(_, end)| self.span(*end));
+        spans.map(|(start, end)| [start, end].map(|time| self.cron.shown(&time)))
+    }
+
+    /// The first opening that ends after this time.
+    fn span(&self, at: DateTime<Utc>) -> Option<(DateTime<Utc>, DateTime<Utc>)> {
+        let duration = TimeDelta::from_std(self.duration).ok()?;
+        let start = self.cron.next_after(&at.checked_sub_signed(duration)?)?;
+        Some((start, start.checked_add_signed(duration)?))
+    }
+}
+
+/// The windows of one task, with their names.
+#[derive(Debug)]
+pub struct Hours<'a> {
+    pub(super) only_in: Vec<(&'a String, &'a Window)>,
+    pub(super) never_in: Vec<(&'a String, &'a Window)>,
+}
+
+/// A task is outside of its hours.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Closed {
+    /// Which window says so, for people.
+    pub why: String,
+    /// The task may not apply before this time. `None`: it never may.
+    pub until: Option<DateTime<Utc>>,
+    /// It may apply at that time. Otherwise the search has ended there.
+    pub opens: bool,
+}
+
+impl Hours<'_> {
+    /// `None`: the task may apply at this time.
+    pub fn closed(&self, now: DateTime<Utc>) -> Option<Closed> {
+        let why = match self.frozen(now) {
+            Some((name, _)) => format!("the task never applies in window '{name}', which is open"),
+            None if self.allowed_from(now) == Some(now) => return None,
+            None => {
+                let names: Vec<String> = self.only_in.iter().map(|(name, _)| format!("'{name}'")).collect();
+                format!("the task applies only in window {}", names.join(" or "))
+            }
+        };
+        let mut at = now;
+        for _ in 0..STEPS_MAX {
+            let Some(allowed) = self.allowed_from(at) else { return Some(Closed { why, until: None, opens: false }) };
+            let Some((_, end)) = self.frozen(allowed) else {
+                return Some(Closed { why, until: Some(allowed), opens: true });
+            };
+            at = end;
+        }
+        Some(Closed { why, until: Some(at), opens: false })
+    }
+
+    /// When one of the windows next opens or closes.
+    pub fn next_change(&self, now: DateTime<Utc>) -> Option<DateTime<Utc>> {
+        let spans = self.only_in.iter().chain(&self.never_in).filter_map(|(_, window)| window.span(now));
+        spans.map(|(start, end)| if start > now { start } else { end }).min()
+    }
+
+    /// The first time from `at` on that `only_in` allows.
+    fn allowed_from(&self, at: DateTime<Utc>) -> Option<DateTime<Utc>> {
+        if self.only_in.is_empty() {
+            return Some(at);
+        }
+        self.only_in.iter().filter_map(|(_, window)| Some(window.span(at)?.0.max(at))).min()
+    }
+
+    /// A window of `never_in` that is open at this time, and its end.
+    fn frozen(&self, at: DateTime<Utc>) -> Option<(&String, DateTime<Utc>)> {
+        let spans = self.never_in.iter().filter_map(|(name, window)| Some((*name, window.span(at)?)));
+        spans.filter(|(_, (start, _))| *start <= at).map(|(name, (_, end))| (name, end)).max_by_key(|(_, end)| *end)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rollout::{Blocks, Rollout};
+
+    #[test]
+    fn a_window_has_its_start_and_lacks_its_end() {
+        let opens = |now| closed(&["night"], &[], now).map(|closed| closed.until.unwrap());
+        assert_eq!(opens("2027-01-04T21:59:59.9+01:00"), Some(time("2027-01-04T22:00:00+01:00")));
+        assert_eq!(opens("2027-01-04T22:00:00+01:00"), None);
+        assert_eq!(opens("2027-01-08T01:59:59.9+01:00"), None, "Thursday's window reaches into Friday");
+        assert_eq!(opens("2027-01-08T02:00:00+01:00"), Some(time("2027-01-11T22:00:00+01:00")));
+        assert_eq!(opens("2027-03-26T12:00:00+01:00"), Some(time("2027-03-29T22:00:00+02:00")), "summer time");
+    }
+
+    #[test]
+    fn never_in_wins_and_any_window_of_only_in_suffices() {
+        let frozen = closed(&["night"], &["new-year"], "2027-01-04T23:00:00+01:00").unwrap();
+        assert_eq!((frozen.until, frozen.opens), (Some(time("2027-01-06T00:00:00+01:00")), true));
+        assert!(frozen.why.contains("'new-year'"), "{}", frozen.why);
+        assert_eq!(closed(&["night", "new-year"], &[], "2027-01-02T12:00:00+01:00"), None);
+    }
+
+    #[test]
+    fn a_task_may_have_no_opening() {
+        let now = "2027-01-04T12:00:00+01:00";
+        assert_eq!(closed(&["past"], &[], now).unwrap().until, None);
+        assert!(!closed(&["night"], &["night"], now).unwrap().opens);
+        assert_eq!(closed(&[], &["past"], now), None);
+    }
+
+    fn time(text: &str) -> DateTime<Utc> {
+        text.parse().unwrap()
+    }
+
+    fn closed(only_in: &[&str], never_in: &[&str], now: &str) -> Option<Closed> {
+        let all = [("night", "0 22 * * MON-THU", 4), ("new-year", "0 0 1 1 *", 120), ("past", "0 0 1 1 * 2020", 1)];
+        let windows = all.map(|(name, cron, hours)| {
+            let cron = Cron::in_zone(cron, Some("Europe/Berlin")).unwrap();
+            (name.to_owned(), Window { cron, duration: Duration::from_hours(hours) })
+        });
+        let names = |all: &[&str]| all.iter().map(|name| (*name).to_owned()).collect();
+        let task = Rollout { only_in: names(only_in), never_in: names(never_in), ..Rollout::default() };
+        Blocks { windows: windows.into(), ..Blocks::default() }.hours(&task).closed(time(now))
+    }
+}

@@ -1,0 +1,267 @@
+//! Connects the tasks with [`crate::rollout`]: it gets their starts and ends, and its waits become obstacles.
+
+use std::sync::Arc;
+
+use chrono::{DateTime, Local};
+
+use super::Tasks;
+use super::slots::SlotId;
+use super::sources::{self, Sources};
+use crate::cluster::{Feature, Now};
+use crate::rollout::{Blocks, Changed, Closed, Effect, Order, Outputs, Progress, TargetWait, Targets};
+use crate::task::report::RunResult;
+use crate::task::slot::{Moment, Slot};
+use crate::task::spec::Condition;
+use crate::task::{Instance, NoExecutor, Obstacle, ObstacleKind, Outcome, RunId, RunKind, TaskName, Trigger};
+
+impl Tasks {
+    /// Sets the targets and windows of this agent's files.
+    pub fn set_blocks(&mut self, blocks: Blocks) {
+        if self.blocks != blocks {
+            (self.blocks, self.is_unsettled) = (blocks, true);
+            self.slots.touch_all();
+        }
+    }
+
+    /// The targets and windows of this agent's files.
+    pub fn blocks(&self) -> &Blocks {
+        &self.blocks
+    }
+
+    /// Takes over what former leaders have stored. Call it before [`Tasks::handle_lease`].
+    pub fn restore_rollout(&mut self, order: Order, targets: Targets) {
+        (self.sources.order, self.targets) = (order, targets);
+    }
+
+    /// The journal gets the present attempt of this run.
+    pub fn note_begun(&mut self, run: RunId, now: Now) {
+        self.is_unsettled |= self.targets.note_begun(run, now.mono);
+    }
+
+    /// The present attempt of a run has read these outputs. They count if it succeeds.
+    pub fn note_outputs(&mut self, run: RunId, outputs: Outputs) {
+        if let Some(id) = self.started(run) {
+            self.sources.order.note_outputs(self.slots[id].name(), run, outputs);
+        }
+    }
+
+    /// The run of a former leader is certainly over.
+    pub fn release_former_run(&mut self, task: &TaskName, run: RunId, has_succeeded: bool) {
+        self.is_unsettled |= self.targets.release(run) || has_succeeded;
+        if has_succeeded {
+            self.sources.order.end(task, run, Effect::Applied);
+        }
+    }
+
+    /// Sets whether the next run of a task finds an approved plan.
+    pub fn set_approved(&mut self, task: &str, is_approved: bool) {
+        if let Some(id) = self.slots.named_if(task, |slot| slot.is_approved != is_approved) {
+            (self.slots[id].is_approved, self.is_unsettled) = (is_approved, true);
+        }
+    }
+
+    /// The next record that must be written before any process starts. Without a value it is deleted.
+    pub fn poll_progress(&mut self) -> Option<(TaskName, Option<&Progress>)> {
+        self.sources.order.poll_unsaved()
+    }
+
+    /// The outputs of the last success of a task.
+    pub fn outputs(&self, task: &str) -> Option<&Arc<Outputs>> {
+        self.sources.order.outputs(task)
+    }
+
+    /// Whether the next success of a task stores its outputs.
+    pub fn exports(&self, task: &str) -> bool {
+        self.sources.order.exports(task)
+    }
+
+    /// An attempt starts with the inputs that are chosen now.
+    pub(super) fn begin_rollout(&mut self, task: &TaskName, run: RunId, kind: RunKind) {
+        self.targets.take(task, run);
+        if kind.applies() || kind == RunKind::Destroy {
+            self.sources.order.begin(task, run, kind == RunKind::Destroy);
+        }
+    }
+
+    /// No process is left of an attempt.
+    pub(super) fn end_rollout(&mut self, id: SlotId, outcome: &Outcome) {
+        let slot = &self.slots[id];
+        let Some(run) = &slot.run else { return };
+        self.targets.release(run.id);
+        let effect = match (outcome, run.kind.applies()) {
+            _ if self.lease != Some(run.epoch) => return,
+            (Outcome::Success, true) => Effect::Applied,
+            (Outcome::Success, false) | (Outcome::Unchanged, true) => Effect::Confirmed,
+            (Outcome::Planned(_) | Outcome::Unchanged, _) => Effect::Untouched,
+            _ if run.attempt.ended.is_some() => Effect::Partial,
+            (Outcome::Interrupted(_), _) => Effect::None,
+            _ => Effect::Untouched,
+        };
+        self.sources.order.end(slot.name(), run.id, effect);
+    }
+
+    /// Brings the inputs and the obstacles up to date that a start or the queue of a target has changed.
+    pub(super) fn follow_rollout(&mut self, at: Moment) {
+        let mut affected = self.choose_inputs(false, at);
+        self.is_unsettled |= !affected.is_empty();
+        loop {
+            let waiting = self.targets.take_affected(&self.blocks.targets, at.mono);
+            affected.extend(waiting.iter().filter_map(|task| self.slots.named(task)));
+            if affected.is_empty() {
+                return;
+            }
+            for id in std::mem::take(&mut affected) {
+                self.slots.touch(id);
+                self.note_obstacles(id, at);
+            }
+            self.outbox.changed();
+        }
+    }
+
+    /// Chooses the inputs of the tasks in chains, and triggers them. Returns those that it has touched. `by_source`: the
+    /// cause is a new answer, so buffer periods apply. A change that another task passes on has waited already.
+    pub(super) fn choose_inputs(&mut self, by_source: bool, at: Moment) -> Vec<SlotId> {
+        if self.lease.is_none() || !self.version.allows(Feature::Rollout) {
+            return Vec::new();
+        }
+        if !self.sources.order.is_defined() {
+            self.define_chains(at);
+        }
+        let had = |task: &TaskName| {
+            let history = &self.slots[self.slots.named(task)?].history;
+            let had = move |it: &Instance| history.applied().is_none_or(|applied| applied.contains(&sources::name(it)));
+            history.kept().events.iter().any(|event| event.result == RunResult::Success).then_some(had)
+        };
+        let Sources { order, data, faults, .. } = &mut self.sources;
+        let mut touched = Vec::new();
+        for changed in order.choose(data, &|query| faults.contains_key(query), had, at.mono) {
+            let Some(id) = self.slots.named(&changed.task) else { continue };
+            trigger(&mut self.slots[id], &changed, by_source, at);
+            touched.push(id);
+        }
+        touched
+    }
+
+    /// A task of which others now need the outputs or the instances runs, to report them.
+    fn define_chains(&mut self, at: Moment) {
+        // The inspection of a task that does not exist yet must not run another task.
+        let only_looks = |slot: &Slot| {
+            let kind = slot.trial.as_ref().map(|trial| trial.kind).or(slot.run.as_ref().map(|run| run.kind));
+            slot.definition.provisional && kind.is_some_and(|kind| !kind.applies())
+        };
+        let linked = self.slots.iter().filter(|slot| !slot.definition.removed && !only_looks(slot));
+        let (order, specs) = (&mut self.sources.order, linked.map(|slot| &*slot.definition.spec).collect::<Vec<_>>());
+        let before = order.unreported();
+        order.define(&specs);
+        for task in order.unreported().difference(&before).filter(|_| !self.only_trials) {
+            if let Some(id) = self.slots.named_if(task, |slot| slot.definition.runs_at_reload()) {
+                self.slots[id].ask(Trigger::Reload, None, at);
+            }
+        }
+    }
+
+    /// Lets a due task wait in the queues of its targets, unless it has another obstacle. Returns whether that has changed.
+    pub(super) fn queue_for_targets(&mut self, id: SlotId) -> bool {
+        let slot = &self.slots[id];
+        let targets = &slot.next_spec().run.rollout.targets;
+        let is_free = |kind| slot.stopped_by(kind).all(|it| it.kind == ObstacleKind::Target);
+        let is_placed = !slot.unplaced.as_ref().is_some_and(NoExecutor::is_for_good);
+        let may_start = is_placed && (slot.trial.is_some() || !self.only_trials);
+        match slot.due().filter(|(kind, _)| !targets.is_empty() && ObstacleKind::Target.stops(*kind)) {
+            Some((kind, since)) if may_start && is_free(kind) => self.targets.join_queue(slot.name(), targets, since),
+            _ => self.targets.leave_queue(slot.name()),
+        }
+    }
+
+    /// The obstacles that come from the targets, the windows and the chain of a task.
+    pub(super) fn rollout_obstacles(&self, slot: &Slot, at: Moment) -> impl Iterator<Item = Obstacle> {
+        let (task, spec, order) = (slot.name(), slot.next_spec(), &self.sources.order);
+        let mut missing = self.blocks.missing(&spec.run.rollout);
+        missing.extend(spec.depends_on().filter(|it| self.existing(it).is_err()).map(|it| format!("task {it:?}")));
+        let held_back: Vec<String> = order.held_back(task).iter().map(ToString::to_string).collect();
+        let first = |what: &str, other: &TaskName| format!("the task waits for the first {what} of task '{other}'");
+        let awaited = order.waits_for(task).map(|other| first("success", other));
+        let awaited = awaited.or_else(|| order.undecided(task).map(|other| first("instances", other)));
+        [
+            (!missing.is_empty()).then(|| {
+                let text = format!("the leader's files must define {}, which the task names", missing.join(" and "));
+                ObstacleKind::Undefined.by_person("quorate reload", text)
+            }),
+            self.blocks.hours(&spec.run.rollout).closed(at.wall.to_utc()).map(|closed| outside(task, closed)),
+            self.lacks_outputs(slot).map(|other| ObstacleKind::NoOutputs.by_itself(first("outputs", other))),
+            awaited.map(|text| ObstacleKind::EarlierTask.by_itself(text)),
+            self.targets.wait(task, &self.blocks.targets, at.mono).map(|(wait, target)| waiting(target, wait, at)),
+            (!held_back.is_empty()).then(|| ObstacleKind::Order.by_itself(held_back.join(", and "))),
+        ]
+        .into_iter()
+        .flatten()
+    }
+
+    /// When one of the windows of a task next opens or closes.
+    pub(super) fn next_window(&self, slot: &Slot, at: Moment) -> Option<DateTime<Local>> {
+        self.blocks.hours(&slot.next_spec().run.rollout).next_change(at.wall.to_utc()).map(Into::into)
+    }
+
+    /// Why the trial run of a task would wait for ever for another task.
+    pub(super) fn waits_in_vain(&self, slot: &Slot) -> Option<String> {
+        let kind = slot.trial.as_ref()?.kind;
+        let (other, lacks) = match self.lacks_outputs(slot).filter(|_| ObstacleKind::NoOutputs.stops(kind)) {
+            Some(other) if !self.exports(other) => {
+                return Some(format!("task '{other}' does not store its outputs yet: set `outputs = true` in it"));
+            }
+            Some(other) => (other, "has no outputs"),
+            None => (self.sources.order.waits_for(slot.name()).filter(|_| kind.applies())?, "has not succeeded"),
+        };
+        let will_run = |it: &Slot| (it.run.is_some() || it.pending.is_some()) && it.stuck_at().is_none();
+        let is_coming = self.slots.named_if(other, will_run).is_some() && !self.only_trials;
+        (!is_coming).then(|| format!("task '{other}' {lacks} yet, and must run first"))
+    }
+
+    fn lacks_outputs<'a>(&self, slot: &'a Slot) -> Option<&'a TaskName> {
+        slot.next_spec().takes_outputs_of().find(|task| self.outputs(task).is_none())
+    }
+}
+
+fn trigger(slot: &mut Slot, changed: &Changed, by_source: bool, at: Moment) {
+    slot.inputs.stale |= !changed.queries.is_empty() || changed.has_other_outputs;
+    if !slot.definition.enabled || slot.definition.removed {
+        return;
+    }
+    let is_scheduled = matches!(slot.definition.spec.condition, Condition::Schedule { .. });
+    // A change that was held back stays as old as it is.
+    let held_since = slot.history.kept().sync.obstructed.filter(|_| changed.has_other_instances && !by_source);
+    if let Some(since) = held_since.filter(|_| !is_scheduled) {
+        slot.require_run(since.time());
+    }
+    let spec = &slot.definition.spec;
+    let buffer = spec.buffer.filter(|_| by_source);
+    if changed.is_due {
+        slot.ask(Trigger::After, None, at);
+    } else if spec.condition.queries().iter().any(|query| changed.queries.contains(query)) {
+        slot.ask(Trigger::Services, buffer, at);
+    } else if changed.has_other_instances && !is_scheduled {
+        // Its instances are only a `module_input`, but other tasks wait until it has applied them.
+        slot.ask(Trigger::After, buffer, at);
+    }
+}
+
+fn outside(task: &TaskName, Closed { why, until, opens }: Closed) -> Obstacle {
+    match until.filter(|_| opens) {
+        Some(until) => ObstacleKind::Window.until(until.into(), why),
+        None => {
+            ObstacleKind::Window.by_person(format!("quorate task run -force {task}"), why + ", and no opening is near")
+        }
+    }
+}
+
+fn waiting(target: &str, wait: TargetWait, at: Moment) -> Obstacle {
+    let kind = ObstacleKind::Target;
+    match wait {
+        TargetWait::Queued => kind.by_itself(format!("other tasks have waited longer for target '{target}'")),
+        TargetWait::Busy(tasks) => kind.by_itself(format!("target '{target}' is in use by {}", tasks.join(", "))),
+        TargetWait::Interval(until) => {
+            let text = format!("the min_interval of target '{target}' has not passed since its last run began");
+            kind.until(at.plus(until.saturating_sub(at.mono)).wall, text)
+        }
+    }
+}

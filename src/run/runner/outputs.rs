@@ -1,0 +1,36 @@
+//! The part of a run that exports the outputs of its module and gives them to the leader.
+
+use super::run_context::RunContext;
+use super::stopped::{Stopped, blocking};
+use super::workspace::Workspace;
+use crate::guardian::Exit;
+use crate::terraform::directory::Directory;
+use crate::terraform::{StepKind, outputs, steps};
+
+/// Switches the export on or off in the directory of the task.
+pub(super) async fn switch(run: &RunContext<'_>) -> Result<(), Stopped> {
+    let (dir, exports) = (run.dir().to_owned(), run.start.inputs.exports);
+    blocking(move || outputs::switch(&Directory::open(&dir)?, exports)).await
+}
+
+/// Exports the outputs that the installed module has.
+pub(super) async fn export(workspace: &Workspace<'_>) -> Result<(), Stopped> {
+    let run = workspace.run;
+    let (dir, task, binary) = (run.dir().to_owned(), run.start.task.clone(), workspace.binary.clone());
+    let data_dir = workspace.env.iter().find(|(name, _)| name == "TF_DATA_DIR").map(|(_, dir)| dir.clone());
+    blocking(move || outputs::export(&dir, data_dir.as_deref(), &task, &binary)).await?;
+    run.chown_directory().await
+}
+
+/// Reads the outputs after an apply. The run succeeds only if the leader has them.
+pub(super) async fn report(workspace: &Workspace<'_>) -> Result<(), Stopped> {
+    let (run, task, mut json) = (workspace.run, &workspace.run.start.task, Vec::new());
+    let step = steps::step(&workspace.binary, task, StepKind::Output);
+    let ended = workspace.step(step, &workspace.env, &mut json).await?;
+    if ended.exit != Exit::Code(0) {
+        let said = String::from_utf8_lossy(&ended.stderr);
+        return Err(Stopped::Failed(format!("error tf-output for '{task}': {}\n\n{said}", ended.exit)));
+    }
+    let outputs = outputs::read(&json, |text| run.mask().hide_text(text) != text).map_err(Stopped::failed)?;
+    run.authority.delegated.report_outputs(run.start.run, &outputs).await.map_err(Stopped::Interrupted)
+}

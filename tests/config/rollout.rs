@@ -1,0 +1,62 @@
+//! Targets, windows and the tasks that name each other.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use quorate::config::{self, Check, Overrides};
+
+const BLOCKS: &str = r#"
+    target "fw-1" { min_interval = "30s" }
+    window "night" { cron = "0 22 * JAN MON-THU 2090"  duration = "4h"  timezone = "Europe/Berlin" }
+    task { name = "fw"  module = "a/b/c"  targets = ["fw-1"]  condition "services" { names = ["web"] } }
+"#;
+
+#[test]
+fn the_check_prints_the_next_openings() {
+    let checked = check(&task(r#"after = ["fw"]  only_in = ["night"]"#), &[]);
+    let text = checked.render(false, 100);
+    assert!(checked.ok && text.contains("after fw; only in night"), "{text}");
+    assert!(text.contains("from 2090-01-02 22:00:00+01:00 until 2090-01-03 02:00:00+01:00"), "{text}");
+}
+
+#[test]
+fn each_mistake_is_named_at_its_place() {
+    let window = |keys: &str| format!("window \"w\" {{ cron = \"0 1 * * *\"  {keys} }}");
+    let cycle = task(r#"after = ["u"]"#) + r#"task { name = "u"  command = ["true"]  after = ["t"] }"#;
+    for (text, is_ok, expected) in [
+        (task(r#"targets = ["fw1"]"#), false, "there is no target \"fw1\""),
+        (task(r#"never_in = ["day"]"#), false, "there is no window \"day\""),
+        (task(r#"after = ["FW"]"#), false, "task 'FW', which does not exist"),
+        (task(r#"module_input "outputs" { tasks = ["x"] }"#), false, "task 'x', which does not exist"),
+        (task(r#"module_input "outputs" {}"#), false, "needs `tasks`"),
+        (task("parallelism = 0"), false, "must be 1 or more"),
+        (task("outputs = true"), false, "needs a task with a `module`"),
+        (cycle, false, "t after u after t"),
+        (r#"target "fw-1" {}"#.to_owned(), false, "two `target` blocks"),
+        (r#"target "b" { max_parallel = 0 }"#.to_owned(), false, "must be 1 or more"),
+        (window(r#"duration = "1h""#), false, "needs `timezone`"),
+        (window(r#"duration = "0s"  timezone = "UTC""#), false, "must be at least 1s"),
+        (task(r#"only_in = ["night"]  never_in = ["night"]"#), true, "the windows of task t have no opening"),
+        (r#"run_env { set { TF_CLI_ARGS_apply = "-parallelism=1" } }"#.to_owned(), true, "has no effect"),
+    ] {
+        let Check { ok, diagnostics, .. } = check(&text, &[]);
+        let found = diagnostics.iter().filter(|it| it.message.contains(expected) && it.line == Some(5));
+        assert_eq!((ok, found.count()), (is_ok, 1), "{text}: {diagnostics:?}");
+    }
+}
+
+#[test]
+fn flags_for_terraform_in_the_environment_get_a_warning() {
+    let checked = check("", &[("TF_CLI_ARGS_apply", "-parallelism=1")]);
+    assert!(checked.ok && checked.diagnostics.iter().any(|it| it.message.starts_with("TF_CLI_ARGS_apply")));
+}
+
+fn task(keys: &str) -> String {
+    format!("task {{ name = \"t\"  command = [\"true\"]  {keys} }} ")
+}
+
+fn check(more: &str, env: &[(&str, &str)]) -> Check {
+    let env: BTreeMap<_, _> = env.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+    let text = format!("{BLOCKS}{more}");
+    Check::new(&config::load_text("a.hcl", &text, &Overrides::default(), &env, "host", Path::new("/srv")))
+}

@@ -1,0 +1,193 @@
+//! A firewall, a balancer and a name server that follow one service in order, and a commit after each change of the firewall.
+//!
+//! A process removes and adds any part of its instances as soon as it starts, and the rest only if it succeeds. The promises:
+//! no device has an instance that the one before it lacks, the runs of a target keep its limits, nothing applies outside of
+//! its window, and a task gets only outputs that a successful apply has made.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use quorate_core::coordinator::{Request, RunMode};
+use quorate_core::delegation::calls::{Call, Reply};
+use quorate_core::rollout::{Blocks, Outputs, Target, Window};
+use quorate_core::task::spec::{Condition, ModuleInput};
+use quorate_core::task::{Cron, Data, Instance, Outcome, RunId, Start, TaskSpec};
+
+use super::checks::Broken;
+use super::scenario::{MS, RETRY_LATER, command, module, on_services};
+use super::world::{Life, World};
+use crate::leadership::clock::Real;
+
+const CHAIN: [&str; 3] = ["firewall", "balancer", "dns"];
+const COMMIT: &str = "commit";
+/// The target of the firewall and of the commit.
+const APPLIANCE: &str = "appliance";
+const MIN_INTERVAL: Real = 300 * MS;
+/// The window of the name server: the first two of each three seconds.
+const WINDOW: &str = "often";
+
+/// Instances as id and port.
+type Servers = BTreeSet<(String, u16)>;
+
+#[derive(Debug, Default)]
+pub(super) struct Devices {
+    /// The port of each instance in Consul.
+    registered: BTreeMap<String, u16>,
+    /// What each device of [`CHAIN`] has.
+    servers: [Servers; 3],
+    broken: Option<usize>,
+    /// When each attempt was decided, and when the newest one that had a process on the appliance was.
+    decided: BTreeMap<(RunId, u32), Real>,
+    last_start: Option<Real>,
+    /// The output of each successful apply of the firewall, and the one that was committed last.
+    outputs: Vec<String>,
+    committed: Option<String>,
+}
+
+pub(super) fn blocks() -> Blocks {
+    let target = Target { max_parallel: 1, min_interval: Duration::from_micros(MIN_INTERVAL) };
+    let cron = Cron::in_zone("*/3 * * * * * *", Some("UTC")).unwrap();
+    let window = Window { cron, duration: Duration::from_secs(2) };
+    Blocks { targets: [(APPLIANCE.to_owned(), target)].into(), windows: [(WINDOW.to_owned(), window)].into() }
+}
+
+pub(super) fn tasks() -> [TaskSpec; 4] {
+    let [mut firewall, mut balancer, mut dns] = CHAIN.map(|name| module(name, on_services()));
+    let mut commit = command(COMMIT, Condition::None);
+    balancer.run.rollout.after.insert(firewall.name.clone());
+    dns.run.rollout.after.insert(balancer.name.clone());
+    dns.run.rollout.only_in.insert(WINDOW.to_owned());
+    commit.run.rollout.after.insert(firewall.name.clone());
+    commit.inputs.push(ModuleInput::Outputs([firewall.name.clone()].into()));
+    for task in [&mut firewall, &mut commit] {
+        task.run.rollout.targets.insert(APPLIANCE.to_owned());
+    }
+    [firewall, balancer, dns, commit].map(|mut task| {
+        task.run.retry_later = RETRY_LATER;
+        task
+    })
+}
+
+pub(super) fn has_task(task: &str) -> bool {
+    task == COMMIT || CHAIN.contains(&task)
+}
+
+impl Devices {
+    pub(super) fn data(&self) -> Data {
+        let instance = |(id, port)| Instance { id, port, name: "web".to_owned(), ..Instance::default() };
+        Data::Services(self.registered.clone().into_iter().map(instance).collect::<Vec<_>>().into())
+    }
+}
+
+impl World {
+    /// An instance comes, goes or moves. There are few, so they often return while they are being removed.
+    pub(super) fn deploy_instances(&mut self) {
+        if self.is_calm() {
+            self.devices.broken = None;
+            return;
+        }
+        self.soon(900 * MS, Self::deploy_instances);
+        let id = self.rng.index(3).to_string();
+        match [None, None, Some(80), Some(80), Some(81)][self.rng.index(5)] {
+            Some(port) => self.devices.registered.insert(id, port),
+            None => self.devices.registered.remove(&id),
+        };
+        self.devices.broken = Some(self.rng.index(20));
+        self.answer_watches();
+        if let Some(life) = self.leader().filter(|_| self.rng.percent(15)) {
+            let (by, task) = (self.caller(life), CHAIN[0].into());
+            self.send_request(life, Request::SetEnabled { by, task, enabled: true, run: RunMode::Inspect });
+        }
+    }
+
+    /// A leader decides to start an attempt.
+    pub(super) fn check_window(&mut self, life: Life, start: &Start) {
+        self.devices.decided.insert((start.run, start.attempt), self.now);
+        if start.task == CHAIN[2] && start.kind.applies() && self.time(life.host).wall.timestamp() % 3 == 2 {
+            self.fail("window", format!("attempt {} of {} starts outside of its window", start.attempt, start.run));
+        }
+    }
+
+    /// A process begins.
+    pub(super) fn touch_device(&mut self, start: &Start) {
+        let is_on_appliance = |start: &Start| start.task == CHAIN[0] || start.task == COMMIT;
+        if is_on_appliance(start) {
+            if let Some(other) = self.children.values().find(|child| is_on_appliance(&child.start)) {
+                return self.fail("target", format!("{} begins while {} lives", start.task, other.start.task));
+            }
+            // The clock of a leader may be a little fast.
+            let decided = self.devices.decided[&(start.run, start.attempt)];
+            if self.devices.last_start.replace(decided).is_some_and(|last| decided < last + MIN_INTERVAL * 98 / 100) {
+                self.fail("interval", format!("{} of {} starts too early", start.run, start.task));
+            }
+        }
+        if start.task == COMMIT && !taken(start).is_some_and(|output| self.devices.outputs.contains(&output)) {
+            self.fail("outputs", format!("{} gets {:?}, which no apply has made", start.run, taken(start)));
+        }
+        self.apply_to_device(start, 50);
+    }
+
+    /// A process has come to its end.
+    pub(super) fn finish_device(&mut self, start: &Start) -> Outcome {
+        if self.devices.broken.is_some_and(|device| CHAIN.get(device) == Some(&start.task.as_str())) {
+            return Outcome::Failure("the device does not answer".to_owned());
+        }
+        self.apply_to_device(start, 100);
+        if start.task == COMMIT {
+            self.devices.committed = taken(start);
+        } else if start.task == CHAIN[0] && start.kind.applies() {
+            self.devices.outputs.push(output(start));
+        }
+        Outcome::Success
+    }
+
+    /// As the runner: an apply that exports succeeds only if the leader has its outputs.
+    pub(super) fn report_outputs(&mut self, life: Life, start: &Start) {
+        let outputs = Outputs { values: [("apply".to_owned(), output(start).into())].into(), ..Outputs::default() };
+        let (from, run, outputs) = (self.me(life), start.run, serde_json::to_vec(&outputs).unwrap());
+        let then = move |world: &mut Self, reply| {
+            let lost = Outcome::Interrupted("the leader does not have the outputs".to_owned());
+            world.end(life, run, if reply == Some(Reply::Done) { Outcome::Success } else { lost });
+        };
+        self.call_for_run(life, run, Call::Outputs { from, run, outputs }, Box::new(then));
+    }
+
+    pub(super) fn check_devices(&self) -> Result<(), Broken> {
+        let Devices { registered, servers, outputs, committed, .. } = &self.devices;
+        let wanted: Servers = registered.clone().into_iter().collect();
+        if servers.iter().any(|servers| *servers != wanted) {
+            return Err(("newest inputs", format!("the devices have {servers:?}, and Consul has {wanted:?}")));
+        }
+        if committed.as_ref() != outputs.last() {
+            return Err(("after", format!("{committed:?} is committed, and {:?} is applied", outputs.last())));
+        }
+        Ok(())
+    }
+
+    /// Makes each change of an attempt with this probability.
+    fn apply_to_device(&mut self, start: &Start, percent: u32) {
+        let Some(device) = CHAIN.iter().position(|task| start.task == *task && start.kind.applies()) else { return };
+        let given = start.inputs.data.values().flat_map(|data| data.instances());
+        let given: Servers = given.map(|instance| (instance.id.clone(), instance.port)).collect();
+        let servers = &mut self.devices.servers[device];
+        for server in (&given ^ &*servers).into_iter().filter(|_| self.rng.percent(percent)) {
+            if servers.remove(&server) {
+                self.stats.count("ordered removals");
+            } else {
+                servers.insert(server);
+            }
+        }
+        if !self.devices.servers.is_sorted_by(Servers::is_superset) {
+            self.fail("order", format!("after {} the devices have {:?}", start.task, self.devices.servers));
+        }
+    }
+}
+
+fn output(start: &Start) -> String {
+    format!("{}/{}", start.run, start.attempt)
+}
+
+/// The output of the firewall that an attempt has.
+fn taken(start: &Start) -> Option<String> {
+    Some(start.inputs.outputs.get(CHAIN[0])?.values.get("apply")?.as_str()?.to_owned())
+}
