@@ -60,9 +60,8 @@ pub(super) fn verdict(task: &str, stdout: &str) -> Option<Validation> {
     if answer.valid {
         return Some(Validation::Valid { warnings: of("warning").map(text).collect() });
     }
-    let plain_message: Vec<String> = of("error").filter_map(|found| missing_variable(task, found)).collect();
-    let plain_message = (!plain_message.is_empty()).then(|| plain_message.join("\n"));
-    Some(Validation::Invalid { plain_message, text: of("error").map(text).collect::<Vec<_>>().join("\n") })
+    let text = of("error").map(text).collect::<Vec<_>>().join("\n");
+    Some(Validation::Invalid { plain_message: missing_variables(task, &text), text })
 }
 
 fn text(found: &Diagnostic) -> String {
@@ -84,12 +83,15 @@ pub(super) fn advice(said: &str) -> Option<&'static str> {
     )
 }
 
-/// Explains the error for an argument that we write and the module does not declare.
-fn missing_variable(task: &str, found: &Diagnostic) -> Option<String> {
-    if found.summary != "Unsupported argument" {
-        return None;
-    }
-    let name = found.detail.split('"').nth(1)?;
+/// Explains the errors about arguments that we write and the module does not declare. Terraform 1.15 reports them
+/// at `init`, earlier versions at `validate`.
+pub(super) fn missing_variables(task: &str, errors: &str) -> Option<String> {
+    let names = errors.split("An argument named \"").skip(1).filter_map(|rest| rest.split_once("\" is not expected"));
+    let messages: Vec<String> = names.filter_map(|(name, _)| missing_variable(task, name)).collect();
+    (!messages.is_empty()).then(|| messages.join("\n"))
+}
+
+fn missing_variable(task: &str, name: &str) -> Option<String> {
     let hint = match name {
         "services" => {
             "declare it, even when the module does not use it: variable \"services\" { type = any }".to_owned()

@@ -363,6 +363,9 @@ impl Run {
                 self.setup.rescued = Some(self.failure(kind, exit, &output));
                 Stage::Rescue
             }
+            StepKind::Init if let Some(why) = diagnostics::missing_variables(&self.task, output.stderr) => {
+                Stage::Over(Err(why))
+            }
             StepKind::WorkspaceNew if ok => Stage::At(StepKind::WorkspaceSelect),
             StepKind::WorkspaceSelect if ok => self.selected(),
             StepKind::StatePush if ok => Stage::Pushed(None),

@@ -126,7 +126,8 @@ fn a_module_without_the_services_variable_is_reported_in_plain_words() {
     let run = bench.run();
     let error = run.result.clone().unwrap_err();
     assert!(error.starts_with("module for task \"edge\" is missing the \"services\" variable"), "{error}");
-    assert_eq!(run.kinds().last(), Some(&StepKind::Validate), "nothing was applied");
+    // Terraform 1.15 finds it at `init`.
+    assert!(matches!(run.kinds().last(), Some(StepKind::Init | StepKind::Validate)), "nothing was applied");
 }
 
 #[test]
