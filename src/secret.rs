@@ -100,12 +100,14 @@ pub fn without_credentials(address: &str) -> String {
 }
 
 /// The texts by which the credentials of an address are found in the output of a program, which may escape them anew.
-pub fn credentials_of(address: &str) -> Vec<String> {
+/// `is_secret` says by its name whether a parameter counts.
+pub fn credentials_of(address: &str, is_secret: fn(&str) -> bool) -> Vec<String> {
     /// A shorter user or parameter may be a common word, so it is looked for with the sign beside it.
     const TOKEN_MIN: usize = 12;
     /// What Go escapes in a query.
     const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
-    let Credentials { user, parameters } = Credentials::of(address);
+    let Credentials { user, mut parameters } = Credentials::of(address);
+    parameters.retain(|it| address[..it.start - 1].rsplit(['?', '&']).next().is_some_and(is_secret));
     let mut found = Vec::new();
     if let Some(range) = user {
         let (name, password) = address[range.clone()].split_once(':').unwrap_or((&address[range.clone()], ""));
@@ -140,6 +142,16 @@ mod tests {
         ] {
             assert_eq!(without_credentials(address), shown);
         }
+    }
+
+    #[test]
+    fn the_credentials_of_an_address_are_found_in_each_spelling() {
+        let found = credentials_of(
+            "postgres://me:p%40ss@db/?password=a/long/password&application=production-east",
+            is_secret_name,
+        );
+        let found: std::collections::BTreeSet<&str> = found.iter().map(String::as_str).collect();
+        assert_eq!(found, ["p%40ss", "p@ss", "a/long/password", "a%2Flong%2Fpassword"].into());
     }
 
     #[test]

@@ -203,7 +203,7 @@ impl Environment {
         let mut secrets = filled.secrets;
         if let Work::Terraform(work) = &mut spec.work {
             work.variables = texts.variables;
-            secrets.extend(credentials_of(&work.module));
+            secrets.extend(credentials_of(&work.module, |_| true));
             let hidden = work.variables.iter().filter(|(name, _)| spec.run.sensitive.contains(*name));
             secrets.extend(leaves(hidden.map(|(_, text)| text.clone()).collect()).await?);
         }
@@ -290,7 +290,8 @@ async fn leaves(texts: Vec<String>) -> Result<Vec<String>, Stopped> {
 fn named_secrets(settings: &terraform::Settings, set: &BTreeMap<String, String>) -> Vec<String> {
     let variables = settings.providers.iter().flat_map(|provider| &provider.task_env).chain(set);
     let secrets = |name: &str, text: &String| {
-        let in_address = if text.contains("://") && !text.contains(' ') { credentials_of(text) } else { Vec::new() };
+        let in_address =
+            if text.contains("://") && !text.contains(' ') { credentials_of(text, is_secret_name) } else { Vec::new() };
         in_address.into_iter().chain(is_secret_name(name).then(|| text.clone()))
     };
     let mut found: Vec<String> = variables.flat_map(|(name, text)| secrets(name, text)).collect();
