@@ -66,7 +66,9 @@ fn a_task_without_a_state_runs_after_a_failed_first_run() {
     let consul = Consul::start();
     consul.register("api", "api-1", "10.0.0.1");
     let sandbox = CtsSandbox::new(&consul);
-    fails(&sandbox, &cluster(&task("edge", "no-services", SERVICES)));
+    // Every version of Terraform finds this mistake only after `init`.
+    sandbox.module("invalid", "variable \"services\" {}\nresource \"terraform_data\" \"it\" { unknown = 1 }\n");
+    fails(&sandbox, &cluster(&task("edge", "invalid", SERVICES)));
     let note = fs::read_to_string(directory(&sandbox).join("edge/.terraform/terraform.tfstate")).unwrap();
     assert!(note.contains("\"http\""), "{note}");
     assert!(

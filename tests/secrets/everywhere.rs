@@ -76,6 +76,79 @@ fn a_planted_secret_is_in_no_output() {
     assert_eq!(file("log").lines().find(|line| !is_event(line)), None);
 }
 
+/// An inventory that works, and one that prints its secret where JSON belongs and in its error.
+const INVENTORIES: &str = r#"
+inventory "site" {
+  command = ["sh", "-c", "echo $KEY >&2; cat instances.json"]
+  run_env { set { KEY = env("DB_PW") } }
+}
+inventory "broken" {
+  command = ["sh", "-c", "echo $KEY >&2; echo [\\\"$KEY\\\"]"]
+  run_env { set { KEY = env("DB_PW") } }
+}
+task { name = "cmd" command = ["true"] condition "services" { inventory = "broken" names = ["web"] } }
+"#;
+
+/// Its second output has lost Terraform's mark.
+const WITH_OUTPUTS: &str = r#"variable "services" {}
+variable "pin" {}
+output "marked" {
+  value     = "output-${"Zq9x"}Kw7v"
+  sensitive = true
+}
+output "unmarked" { value = "pin ${nonsensitive(var.pin)}" }
+output "zone" { value = "east" }
+"#;
+
+#[test]
+fn deployments_outputs_and_inventories_show_no_secret() {
+    let (sandbox, server) = (Sandbox::new(), Server::new());
+    sandbox.file("instances.json", r#"[{"id": "web-1", "name": "web", "address": "10.0.0.1"}]"#);
+    let settings = "id = \"a1\"\nhttp_addr = \"127.0.0.1:0\"\nlog_level = \"TRACE\"\naudit { file = \"audit.log\" }";
+    sandbox.file("agent.hcl", format!("{settings}{INVENTORIES}"));
+    let agent = sandbox.begin_with(&["start", "-config-file", "agent.hcl"], &ENV);
+    agent.wait_leading();
+    let run = |line: &str| command(&sandbox, &agent, &line.split(' ').collect::<Vec<_>>());
+    let says = |line: &str, expected: &str| {
+        let said = run(line);
+        assert!(said.contains(expected), "{line}: {said}");
+    };
+
+    for (version, flags) in [(1, "-auto-approve"), (2, "-json -auto-approve")] {
+        let source =
+            format!("http://deploy:{version}-{MARK}@{}/module.zip?private_token={version}-{MARK}", server.addr);
+        let task = planted::TASK_FILE.replace("\"./small\"", &format!("\"{source}\"\noutputs = true"));
+        sandbox.file("made.hcl", task.replace("made-", &format!("made-{version}-")));
+        run(&format!("task deploy {flags} -task-file made.hcl"));
+        assert_eq!(agent.events("made").iter().filter(|event| event["success"] == true).count(), version);
+    }
+    run("task rollback -auto-approve made");
+    for flag in ["", " -json"] {
+        says(&format!("task history{flag} made"), "rollback");
+        says(&format!("task outputs{flag} made"), "east");
+        says(&format!("task show{flag} made"), "(sensitive value)@");
+        says(&format!("inventory refresh{flag} site"), "site");
+        says(&format!("inventory show{flag} site"), "web-1");
+        says(&format!("inventory refresh{flag} broken"), "(sensitive value)");
+        run(&format!("inventory show{flag} broken"));
+        run(&format!("status{flag}"));
+    }
+    run("task upgrade -json made");
+
+    // This task prints the outputs that it takes.
+    let input = r#"module_input "outputs" { tasks = ["made"] } condition "schedule" { cron = "@yearly" }"#;
+    sandbox.file("net.hcl", format!(r#"task {{ name = "net" command = ["cat"] {input} }}"#));
+    says("task create -auto-approve -task-file net.hcl", "created");
+    run("task run -wait net");
+    says("task logs net", "east");
+    run("task inputs net");
+    read_routes(&agent);
+    agent.stop();
+    for name in ["log", "audit.log"] {
+        assert_clean(name, &std::fs::read_to_string(sandbox.path(name)).unwrap());
+    }
+}
+
 /// Runs a command against the agent, searches its output and returns it.
 fn command(sandbox: &Sandbox, agent: &Agent, words: &[&str]) -> String {
     let mut command = sandbox.command(words);
@@ -169,7 +242,7 @@ fn write_routes(agent: &Agent) {
     }
 }
 
-/// Receives notices and traces, and stands for a Consul that has a leader. It refuses notices as Express does, with the
+/// Receives notices and traces, serves a module, and stands for a Consul that has a leader. It refuses notices as Express does, with the
 /// address in its answer.
 struct Server {
     addr: SocketAddr,
@@ -198,9 +271,19 @@ fn answer(mut stream: &TcpStream, bodies: &Mutex<String>) -> std::io::Result<()>
     reader.read_exact(&mut body)?;
     bodies.lock().unwrap().push_str(&String::from_utf8_lossy(&body));
     let (status, text) = match head.first().and_then(|line| line.split(' ').nth(1)).unwrap_or_default() {
+        path if path.starts_with("/module.zip") => return serve_module(stream),
         "/v1/traces" => ("200 OK", String::new()),
         "/v1/status/leader" => ("200 OK", "\"127.0.0.1:8300\"".to_owned()),
         path => ("404 Not Found", format!("Cannot POST {path}")),
     };
     write!(stream, "HTTP/1.1 {status}\r\ncontent-length: {}\r\nconnection: close\r\n\r\n{text}", text.len())
+}
+
+fn serve_module(mut stream: &TcpStream) -> std::io::Result<()> {
+    let mut archive = zip::ZipWriter::new(std::io::Cursor::new(Vec::new()));
+    archive.start_file("main.tf", zip::write::SimpleFileOptions::default())?;
+    archive.write_all(WITH_OUTPUTS.as_bytes())?;
+    let archive = archive.finish()?.into_inner();
+    write!(stream, "HTTP/1.1 200 OK\r\ncontent-length: {}\r\nconnection: close\r\n\r\n", archive.len())?;
+    stream.write_all(&archive)
 }

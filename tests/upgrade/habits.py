@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any
 
 from agents import NEVER, Agent, CheckError, Site, has_command, until
-from features import require
+from features import require, version
 from servers import ROOT, start_consul, start_vault
 
 ON_REQUEST = f'condition "schedule" {{ cron = "{NEVER}" }}'
@@ -215,6 +215,24 @@ def deployment_and_back(trial: Trial) -> None:
         require(trial.applied("edge") == expected, f"{trial.applied('edge')} is {expected}")
 
 
+def rollback_to_the_release(trial: Trial) -> None:
+    """A deployment survives a take-over, and `task rollback` returns to what the release has applied."""
+    trial.site.configuration = trial.recording_task("edge", "var.value", f'variables = {{ value = "1" }}\n{ON_REQUEST}')
+    file = trial.site.dir / "edge.hcl"
+    file.write_text(trial.site.configuration.replace('"1"', '"2"'))
+    stages = trial.stages()
+    succeed(next(stages), "edge")
+    leader = next(stages)
+    until("the new cluster version", lambda: version(leader)["version"] >= 7)
+    succeed(leader, "edge")
+    command(leader, "task", "deploy", "-auto-approve", "-task-file", str(file))
+    leader = next(stages)
+    succeed(leader, "edge")
+    require(trial.applied("edge") == ["1", "2"], f"the deployment stays: {trial.applied('edge')}")
+    command(leader, "task", "rollback", "-auto-approve", "edge")
+    require(trial.applied("edge") == ["1", "2", "1"], f"the first value is back: {trial.applied('edge')}")
+
+
 def waiting_plan(trial: Trial) -> None:
     """The first plan of a task waits through the upgrade, and one approval applies it."""
     trial.site.configuration = trial.recording_task("edge", '"made"', f'approval = "always"\n{ON_REQUEST}')
@@ -237,6 +255,7 @@ HABITS: list[tuple[Callable[[Trial], None], int]] = [
     (limited_token, 3),
     (secret_for_an_application, 1),
     (deployment_and_back, 3),
+    (rollback_to_the_release, 3),
     (waiting_plan, 1),
 ]
 
