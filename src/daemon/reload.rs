@@ -19,7 +19,7 @@ pub(super) struct Files {
     manager: ServiceManager,
     /// Reads task objects of the API, which have the global buffer period too.
     objects: Objects,
-    variable_files: VariableFiles,
+    variables: VariableFiles,
 }
 
 impl Files {
@@ -30,8 +30,8 @@ impl Files {
         manager: ServiceManager,
         objects: Objects,
     ) -> Self {
-        let variable_files = VariableFiles::of(&running.metadata.variable_files);
-        Self { paths, overrides, running: without_tasks(running.clone()), manager, objects, variable_files }
+        let variables = VariableFiles::of(&running.metadata.variable_files);
+        Self { paths, overrides, running: without_tasks(running.clone()), manager, objects, variables }
     }
 }
 
@@ -43,7 +43,7 @@ impl Reload for Files {
     }
 
     fn variable_files(&self) -> VariableFiles {
-        self.variable_files.clone()
+        self.variables.clone()
     }
 }
 
@@ -54,7 +54,7 @@ impl Files {
         if !settings.metadata.is_id_given {
             settings.id = self.running.id.clone(); // A restart would keep it too.
         }
-        self.variable_files.add(&settings.metadata.variable_files);
+        self.variables.add(&settings.metadata.variable_files);
         let (tasks, inventories) = (settings.tasks.clone(), settings.sources.inventories.clone());
         self.objects.set_defaults(&settings.api.objects);
         Ok(Reloaded {

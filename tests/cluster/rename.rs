@@ -106,7 +106,7 @@ fn a_leader_with_an_earlier_module_input_keeps_the_later_one() {
     let mut net = Net::found("");
     net.ok("pause");
     net.site.shape.more = net.task_block("net", "module_input \"members\" {}");
-    let mut reload = |agent: usize| {
+    let reload = |agent: usize| {
         net.site.configure(agent);
         String::from_utf8(net.site.command(agent, &["reload"]).stdout).unwrap()
     };

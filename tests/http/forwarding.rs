@@ -278,7 +278,7 @@ fn step_down_and_leave_say_what_happened() {
     let client = agent.spawn("POST", "/v1/cluster/step-down", "");
     match agent.asked() {
         Message::Request(Request::StepDown, reply) => {
-            reply.send(Err(ChangeError::Failed("nobody could follow".to_owned()))).unwrap()
+            reply.send(Err(ChangeError::Failed("nobody could follow".to_owned()))).unwrap();
         }
         other => panic!("{other:?}"),
     }

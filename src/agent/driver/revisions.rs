@@ -59,7 +59,7 @@ impl Revisions {
             return match coordinator.revision_of(run).filter(|revision| revision.id() == Some(*id)) {
                 Some(revision) => self.send_content(None, revision.clone(), reply),
                 None => {
-                    drop(reply.send(Reply::Refused("the revision of the task has changed during the run".to_owned())))
+                    drop(reply.send(Reply::Refused("the revision of the task has changed during the run".to_owned())));
                 }
             };
         }
@@ -68,7 +68,7 @@ impl Revisions {
             if let Some((spec, agent)) = last_used {
                 let task = spec.name.clone();
                 match contents.last_used(spec, &agent).await {
-                    Ok(found) => drop(found.map(|found| finder.send(Found::LastUsed(task, found.into())))),
+                    Ok(found) => drop(found.map(|found| finder.send(Found::LastUsed(task, found.into())).is_ok())),
                     Err(why) => warn!(task = task.as_str(), %agent, "{why}: this agent's module is used"),
                 }
             }
@@ -83,7 +83,7 @@ impl Revisions {
             Found::LastUsed(task, used) => coordinator.handle_last_used(&task, used.0, used.1, time),
             Found::Copy { from, run, copy, reply } => match coordinator.order(&from, run, copy, time) {
                 Ok((order, revision)) if order.draft.is_some() => {
-                    self.send_content(serde_json::to_vec(&order).ok(), revision, reply)
+                    self.send_content(serde_json::to_vec(&order).ok(), revision, reply);
                 }
                 Ok((order, _)) => drop(reply.send(Reply::Revision(serde_json::to_vec(&order).ok(), None))),
                 Err(other) => drop(reply.send(other)),

@@ -179,7 +179,8 @@ mod tests {
     #[test]
     fn a_module_without_a_state_is_named() {
         let mut survey = Survey::default();
-        for key in ["revision/here", "state/here", "revision/elsewhere", "task/command"] {
+        let content = |key| format!("{}{key}", REVISION_CONTENT.register.name);
+        for key in [content("here/1").as_str(), "state/here", &content("elsewhere"), "task/command"] {
             survey.note(key, b"");
         }
         assert!(matches!(survey.gaps().as_slice(), [gap] if gap.ends_with("back that up too: elsewhere")));

@@ -253,7 +253,9 @@ pub(super) fn follow(served: Option<&TaskName>, runs: &mut Runs, recovery: &Reco
         state.events.note_holds(task, &[], state.tasks.holds(task));
         runs.disown(task, state);
     }
-    changes.iter().for_each(|change| show_obstacles(&change.name, state));
+    for change in &changes {
+        show_obstacles(&change.name, state);
+    }
     if !added.is_empty() {
         state.stop_undecodable();
         renames::read_states(state);

@@ -145,7 +145,7 @@ impl Roster {
         // Below cluster version 7 a deletion does not say which files it hides, so a leader that lacks the task keeps it.
         let is_new = standing != Standing::NewMachine || files.definition.is_some();
         self.edit(name, leader.origin.at, |it| {
-            it.record.offers.note(&agents.leader, files, standing, has_caught_up, agents)
+            it.record.offers.note(&agents.leader, files, standing, has_caught_up, agents);
         });
         if always_counts && !is_counted && is_new {
             self.count(name, leader);

@@ -118,11 +118,12 @@ impl Mask {
             let start = documents.byte_offset();
             let Some(document) = documents.next().transpose().ok()? else { return Some(shown) };
             let text = std::str::from_utf8(&bytes[start..documents.byte_offset()]).ok()?.trim();
-            shown += &match self.hide_json(&document, true) {
+            let piece = match self.hide_json(&document, true) {
                 hidden if hidden == document => format!("{text}\n"),
                 hidden if text.contains('\n') => format!("{hidden:#}\n"),
                 hidden => format!("{hidden}\n"),
             };
+            shown += &piece;
         }
     }
 

@@ -111,7 +111,7 @@ pub(super) fn endpoints<'a>(
         let asked = basis(query, compiled, &get);
         match query {
             ConsulQuery::Kv(_) | ConsulQuery::Catalog(_) => {
-                plan.extend(asked.into_iter().map(|endpoint| (endpoint, Kind::Watch)))
+                plan.extend(asked.into_iter().map(|endpoint| (endpoint, Kind::Watch)));
             }
             ConsulQuery::Services(_) | ConsulQuery::Service(_) => {
                 let names = catalog(query);

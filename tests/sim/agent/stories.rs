@@ -93,7 +93,9 @@ impl World {
                 self.hosts[agent - 1].away_until = 0;
                 self.start(agent - 1);
             }
-            Stops(agent) => self.with_coordinator(self.life_of(agent - 1).unwrap(), |it, time| it.stop(time)),
+            Stops(agent) => {
+                self.with_coordinator(self.life_of(agent - 1).unwrap(), quorate_core::coordinator::Coordinator::stop)
+            }
             Dies(agent) => self.kill(agent - 1, false),
             IsRemoved(agent) => {
                 self.kill(agent - 1, true);
