@@ -256,8 +256,8 @@ pub(super) struct Slot {
     pub(super) logged: Option<Obstacle>,
     /// What the last review has found. `None`: it is in sync.
     pub(super) behind: Option<Behind>,
-    /// When it will have been behind for `warn_behind`.
-    pub(super) overdue_at: Option<DateTime<Local>>,
+    /// When that changes by itself: at a tick, or after `warn_behind`.
+    pub(super) review_at: Option<DateTime<Local>>,
     /// The record as it was last read or written.
     pub(super) stored_sync: SyncRecord,
     pub(super) run: Option<Run>,
@@ -335,7 +335,7 @@ impl Slot {
             obstacle_ends: None,
             logged: None,
             behind: None,
-            overdue_at: None,
+            review_at: None,
             stored_sync: SyncRecord::default(),
             run: None,
             last_run: LastRun::default(),

@@ -654,7 +654,12 @@ impl Tasks {
         now: Now,
         wall: DateTime<Local>,
     ) -> Result<u64, TaskError> {
-        self.request(task, by, self.kept(task).and_then(|kept| kept.sync.inspected), Moment { mono: now.mono, wall })
+        self.lease.ok_or(TaskError::NotLeading)?;
+        let id = self.existing(task)?;
+        // The run may have to wait, and only it applies that plan.
+        self.slots[id].require_run(wall);
+        let inspected = self.slots[id].history.sync().inspected.take();
+        self.request(task, by, inspected, Moment { mono: now.mono, wall })
     }
 
     fn request(

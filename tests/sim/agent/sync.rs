@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_core::coordinator::{Request, RunMode};
+use quorate_core::coordinator::{Answer, ChangeError, Request, RunMode};
 use quorate_core::hold::Change;
 use quorate_core::roster::Source;
 use quorate_core::task::{ObstacleKind, RunKind, Start, TaskName, TaskReport};
@@ -77,6 +77,17 @@ impl World {
         Err(Violation { invariant: "in sync", text: left, at: self.now })
     }
 
+    fn deploy_files(&mut self, life: Life, task: TaskName) {
+        let request = Request::PlanRevision { by: self.caller(life), task: task.clone(), source: Source::Files };
+        let then = move |world: &mut Self, result: Result<Answer, ChangeError>| {
+            if let Ok(Answer::Deployment(planned)) = result {
+                let by = world.caller(life);
+                world.send_request(life, Request::SubmitRevision { by, task, planned: planned.id });
+            }
+        };
+        self.later(life, 0, move |world| world.request(life, request, Box::new(then)));
+    }
+
     fn run_command(&mut self, life: Life, report: &TaskReport) {
         let Some(behind) = &report.behind else { return };
         let (by, task) = (self.caller(life), report.name.clone());
@@ -91,6 +102,8 @@ impl World {
             }
             ["task", "rollback", SITE] => return self.submit(life, Source::Earlier(None)),
             ["task", "deploy", SITE] => return self.submit(life, Source::Files),
+            ["task", "deploy", name] => return self.deploy_files(life, name.into()),
+            ["task", "delete", name] => Request::Delete { by, task: name.into() },
             ["state", "dismiss", name] => Request::ChangeHolds { task: name.into(), changes: vec![Change::Dismiss] },
             // Nobody waits for a tick in the year 2090.
             [] if behind.reason.until().is_some_and(|end| (end - self.wall()).num_days() > 0) => {

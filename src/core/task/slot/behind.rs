@@ -21,6 +21,11 @@ impl Slot {
 
     /// Compares the task with its last success. `watched`: what its condition sees, if that is known.
     pub(in crate::task) fn compare(&mut self, watched: Option<u64>, now: DateTime<Local>) {
+        if self.misses_ticks()
+            && let Some(tick) = self.missed_tick(now)
+        {
+            self.require_run(tick);
+        }
         let has_failed = self.own_run().filter(|run| !run.causes.is_empty()).map(|run| run.began);
         let is_new = self.history.newest().is_none() && !self.definition.spec.runs_only_on_schedule();
         let unknown =
@@ -32,11 +37,16 @@ impl Slot {
         }
         // A new leader does not know at once whether a source still fails.
         if is_obstructed || watched.is_some() {
-            sync.obstructed = sync.obstructed.or(Some(Timestamp::of(now))).filter(|_| is_obstructed);
+            sync.obstructed = sync.obstructed.or(sync.lag.since).or(Some(Timestamp::of(now))).filter(|_| is_obstructed);
         }
         if let Some(watched) = watched {
             self.lags().for_each(|lag| lag.compare(watched, now));
         }
+    }
+
+    /// Whether a stopped trigger, such as that of a take-over, keeps the ticks of its schedule from coming.
+    fn misses_ticks(&self) -> bool {
+        self.run.is_none() && self.pending.is_some() && self.ready().is_none()
     }
 
     /// Updates [`Slot::behind`]. Returns what people must be told.
@@ -44,7 +54,9 @@ impl Slot {
         let Some((since, reason)) =
             self.history.kept().sync.behind_since().and_then(|since| Some((since, self.reason()?)))
         else {
-            (self.behind, self.overdue_at, self.history.sync().counts_from) = (None, None, None);
+            let tick =
+                self.schedule.cron.as_ref().filter(|_| self.misses_ticks()).and_then(|cron| cron.next_after(&now));
+            (self.behind, self.review_at, self.history.sync().counts_from) = (None, tick, None);
             return self.history.sync().warning.take().map(|_| Output::InSync(self.name().clone()));
         };
         let patience = TimeDelta::from_std(self.definition.spec.run.warn_behind.unwrap_or(WARN_BEHIND)).ok();
@@ -64,7 +76,7 @@ impl Slot {
         }
         behind.warning.clone_from(&sync.warning);
         let told = warns.then(|| Output::Behind(self.name().clone(), behind.clone()));
-        (self.behind, self.overdue_at) = (Some(behind), overdue_at.filter(|at| *at > now));
+        (self.behind, self.review_at) = (Some(behind), overdue_at.filter(|at| *at > now));
         told
     }
 
@@ -72,6 +84,9 @@ impl Slot {
     fn reason(&self) -> Option<Obstacle> {
         let is_idle = self.pending.is_none() && self.run.is_none();
         self.shown_obstacles().into_iter().find(|obstacle| match obstacle.kind {
+            ObstacleKind::Disabled | ObstacleKind::Paused | ObstacleKind::NoInputs => true,
+            // No run is needed, so what would delay one is not the reason.
+            kind if self.history.kept().sync.lag.since.is_none() => kind.wait() == Wait::Behind,
             // The instances may be back before the next run is due, and a plan may have the loss already.
             ObstacleKind::Guard => is_idle && !self.has_plan() || self.due().is_some(),
             // Its end alone starts nothing.

@@ -365,7 +365,7 @@ impl Tasks {
             }
             let before = slot.behind.clone();
             let is_watched = leads && !self.only_trials && slot.definition.exists();
-            slot.overdue_at = None;
+            slot.review_at = None;
             let told = if is_watched { slot.review_behind(at.wall) } else { None };
             if is_watched
                 && self.version.allows(Feature::ExtensibleRecords)

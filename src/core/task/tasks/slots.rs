@@ -258,7 +258,7 @@ impl Keys {
             is_started: slot.is_started(),
             is_tried: slot.trial_run().is_some(),
             timer: slot.deadlines().min(),
-            tick: slot.schedule.next.into_iter().chain(slot.obstacle_ends).chain(slot.overdue_at).min(),
+            tick: slot.schedule.next.into_iter().chain(slot.obstacle_ends).chain(slot.review_at).min(),
             turn: slot.ready().map(|since| Turn { is_whole, since, id }),
             waits_for_capacity: matches!(slot.unplaced, Some(NoExecutor::Full(_))),
         }

@@ -139,6 +139,36 @@ fn a_module_input_puts_a_scheduled_task_behind_only_at_its_tick() {
 }
 
 #[test]
+fn a_tick_counts_also_while_a_guard_stops_the_run_of_a_take_over() {
+    let Condition::Services { services, .. } = balancer().condition else { panic!("it watches services") };
+    let (inputs, condition) = (vec![ModuleInput::Services(services)], on_schedule("a", "*/5 * * * *").condition);
+    let mut next = World::in_sync(TaskSpec { condition, inputs, ..balancer() }).successor();
+    next.web(&["green"]);
+    assert_eq!(next.reason("a"), None);
+    next.pass(240.0);
+    assert_eq!((next.since(), next.told.as_slice()), (Some(next.wall - TimeDelta::seconds(1)), &["guard"][..]));
+}
+
+#[test]
+fn a_confirmed_plan_whose_run_waits_puts_its_task_behind() {
+    let mut world = World::in_sync(balancer());
+    world.tasks.set_pause(Some(pause()), world.now(), world.wall);
+    world.tasks.trigger_confirmed("a", None, world.now(), world.wall).unwrap();
+    assert_eq!(world.reason("a"), Some("paused"));
+}
+
+#[test]
+fn a_success_under_a_rejected_revision_repeats_no_warning() {
+    let mut world = World::in_sync(balancer());
+    world.web(&["w1", "w2"]);
+    world.pass(1.0);
+    world.tasks.place_obstacle(&"a".into(), ObstacleKind::RevisionRejected.by_person("go back", "it is not valid"));
+    world.drain();
+    world.succeed();
+    assert_eq!(world.told, ["revision-rejected"]);
+}
+
+#[test]
 fn a_failing_source_puts_its_tasks_behind_and_stops_no_run() {
     let mut world = World::in_sync(balancer());
     world.tasks.handle_faults([(service("web"), Fault::new("refused".to_owned()))].into());
