@@ -87,7 +87,7 @@ impl Address {
 
     /// The token to send, if there is one.
     pub(super) fn token(&self) -> Result<Option<Token>, ClientError> {
-        Token::find(self.token_file.as_deref(), &env::read).map_err(ClientError::Setting)
+        Ok(Token::find(self.token_file.as_deref(), &env::read)?)
     }
 
     /// The trusted authorities and the client certificate.

@@ -4,6 +4,7 @@ use reqwest::StatusCode;
 
 use super::color::clean_lines;
 use super::tls::explain;
+use super::token_source::TokenError;
 use crate::tls::TlsProblem;
 
 /// Why a request to an agent failed.
@@ -26,6 +27,9 @@ pub(super) enum ClientError {
     /// The files or settings for TLS cannot be used. Nothing was sent.
     #[error("{0}")]
     Setting(String),
+    /// The token cannot be used. Nothing was sent.
+    #[error(transparent)]
+    Token(#[from] TokenError),
     /// Only one side uses TLS, or one side does not trust the other. The agent did nothing.
     #[error("cannot talk to {0}: {why}", why = explain(*.1))]
     Tls(String, TlsProblem),

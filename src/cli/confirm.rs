@@ -67,17 +67,24 @@ impl Approval {
     }
 }
 
+#[derive(Debug, thiserror::Error)]
+enum NoAnswer {
+    #[error("cannot read the answer: {0}")]
+    Unreadable(#[from] std::io::Error),
+    #[error("the input ended without an answer; -auto-approve does not ask")]
+    Ended,
+}
+
 /// Reads a whole line. Input that ends without a line break is not an answer.
-fn answer(input: &mut impl std::io::BufRead) -> Result<String, String> {
+fn answer(input: &mut impl std::io::BufRead) -> Result<String, NoAnswer> {
     let mut line = Vec::new();
     // A longer line cannot be `yes`.
-    let read = std::io::Read::take(input, 256).read_until(b'\n', &mut line);
-    read.map_err(|error| format!("cannot read the answer: {error}"))?;
+    std::io::Read::take(input, 256).read_until(b'\n', &mut line)?;
     let text = String::from_utf8_lossy(&line);
     match text.strip_suffix('\n') {
         Some(line) => Ok(line.strip_suffix('\r').unwrap_or(line).to_owned()),
         None if line.len() == 256 => Ok(String::new()),
-        None => Err("the input ended without an answer; -auto-approve does not ask".to_owned()),
+        None => Err(NoAnswer::Ended),
     }
 }
 
@@ -94,7 +101,7 @@ mod tests {
 
     #[test]
     fn an_answer_is_a_whole_line() {
-        let of = |text: &str| answer(&mut text.as_bytes());
+        let of = |text: &str| answer(&mut text.as_bytes()).map_err(drop);
         assert_eq!(of("yes\nmore"), Ok("yes".to_owned()));
         assert_eq!(of("yes\r\n"), Ok("yes".to_owned()));
         assert_eq!(of(" yes\n"), Ok(" yes".to_owned()));

@@ -107,7 +107,7 @@ fn install(args: &InstallArgs) -> Result<(), Failure> {
             .map_err(|error| failed(format!("cannot make {}: {error}", args.file.display())))?;
         (key, is_printed)
     } else {
-        (read(&args.file).map_err(failed)?, false)
+        (read(&args.file).map_err(|error| failed(error.to_string()))?, false)
     };
     let place = if is_printed { "on standard output".to_owned() } else { format!("in {}", args.file.display()) };
     let made = args.generate.then(|| format!("the new key is {place}"));
@@ -131,7 +131,7 @@ fn install(args: &InstallArgs) -> Result<(), Failure> {
 fn change(args: &NamedArgs, endpoint: Endpoint, failed: &str, done: &str, already: &str) -> Result<(), Failure> {
     let fail = |why: String| Failure::new(format!("{failed}\n{why}"));
     let body = match (&args.key_file, &args.fingerprint) {
-        (Some(file), _) => json!({"key": read(file).map_err(fail)?}),
+        (Some(file), _) => json!({"key": read(file).map_err(|error| fail(error.to_string()))?}),
         (None, print) => json!({"fingerprint": print}),
     };
     let client = Client::new(&args.address)?;
@@ -189,19 +189,28 @@ fn render(keyring: &Keyring, color: Color) -> String {
     text
 }
 
+/// What is wrong with the file of a key. No error contains its text.
+#[derive(Debug, thiserror::Error)]
+enum KeyFileError {
+    #[error("{0} {1}")]
+    Unreadable(String, text_file::ReadError),
+    #[error("{0} contains no key; create one with `quorate keygen`, or use -generate")]
+    Empty(String),
+    #[error("{0} contains no key: 32 bytes in base64 are expected")]
+    Invalid(String),
+    #[error("{0} contains {1} keys: one is expected")]
+    Several(String, usize),
+}
+
 /// Reads a file with exactly one key.
-fn read(file: &Path) -> Result<String, String> {
+fn read(file: &Path) -> Result<String, KeyFileError> {
     let name = if file == "-" { "standard input".to_owned() } else { text_file::name(file) };
-    let text = file_argument::read(file, SECRET_MAX).map_err(|error| format!("{name} {error}"))?;
+    let text = file_argument::read(file, SECRET_MAX).map_err(|error| KeyFileError::Unreadable(name.clone(), error))?;
     let keys: Vec<&str> = text_file::key_lines(&text).map(|(_, key)| key).collect();
     match keys[..] {
-        [] => Err(format!("{name} contains no key; create one with `quorate keygen`, or use -generate")),
-        [key] => {
-            let key = key_of_text(key);
-            key.map(|key| key_text(&key))
-                .ok_or_else(|| format!("{name} contains no key: 32 bytes in base64 are expected"))
-        }
-        _ => Err(format!("{name} contains {} keys: one is expected", keys.len())),
+        [] => Err(KeyFileError::Empty(name)),
+        [key] => key_of_text(key).map(|key| key_text(&key)).ok_or(KeyFileError::Invalid(name)),
+        _ => Err(KeyFileError::Several(name, keys.len())),
     }
 }
 
@@ -275,13 +284,13 @@ a3: keys not known: it is down
         let key = keygen::key().unwrap();
         create(&file, &key).unwrap();
         assert_eq!(std::fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
-        assert_eq!(read(&file), Ok(key.clone()));
+        assert_eq!(read(&file).unwrap(), key);
         assert!(create(&file, &key).is_err(), "a file that is there is not written over");
         std::fs::write(&file, format!("# new\n\n  {key}  # of May\n")).unwrap();
-        assert_eq!(read(&file), Ok(key.clone()));
+        assert_eq!(read(&file).unwrap(), key);
         std::fs::write(&file, format!("{key}\n{key}\n")).unwrap();
-        assert!(read(&file).unwrap_err().contains("2 keys"));
+        assert!(read(&file).unwrap_err().to_string().contains("2 keys"));
         std::fs::write(&file, "c2VjcmV0\n").unwrap();
-        assert!(!read(&file).unwrap_err().contains("c2VjcmV0"));
+        assert!(!read(&file).unwrap_err().to_string().contains("c2VjcmV0"));
     }
 }

@@ -16,9 +16,18 @@ pub(super) struct Token {
     pub(super) from: String,
 }
 
+/// Why there is no token to send. No error contains the token.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum TokenError {
+    #[error("cannot read the token: {0} {1}")]
+    Unreadable(String, text_file::ReadError),
+    #[error("the token from {from} is invalid and was not sent: {why}")]
+    Invalid { from: String, why: String },
+}
+
 impl Token {
-    /// The token, if there is one. `Err`: the text is not a token; the error does not contain it.
-    pub(super) fn find(file: Option<&Path>, env: &dyn Fn(&str) -> Option<String>) -> Result<Option<Self>, String> {
+    /// The token, if there is one.
+    pub(super) fn find(file: Option<&Path>, env: &dyn Fn(&str) -> Option<String>) -> Result<Option<Self>, TokenError> {
         let (text, from) = match (file, env("QUORATE_TOKEN"), env("QUORATE_TOKEN_FILE")) {
             (Some(path), ..) => (read(path)?, format!("-token-file {}", path.display())),
             (None, Some(text), _) => (text.trim_start_matches('\u{feff}').trim().into(), "QUORATE_TOKEN".to_owned()),
@@ -27,7 +36,7 @@ impl Token {
         };
         match Secret::parse(text.expose()) {
             Ok(_) => Ok(Some(Self { text, from })),
-            Err(error) => Err(format!("the token from {from} is invalid and was not sent: {error}")),
+            Err(error) => Err(TokenError::Invalid { from, why: error.to_string() }),
         }
     }
 
@@ -37,9 +46,9 @@ impl Token {
     }
 }
 
-fn read(path: &Path) -> Result<SecretString, String> {
+fn read(path: &Path) -> Result<SecretString, TokenError> {
     let text = text_file::read_argument(path, SECRET_MAX);
-    Ok(text.map_err(|error| format!("cannot read the token: {} {error}", text_file::name(path)))?.trim().into())
+    Ok(text.map_err(|error| TokenError::Unreadable(text_file::name(path), error))?.trim().into())
 }
 
 #[cfg(test)]
@@ -66,10 +75,15 @@ mod tests {
         assert_eq!(Token::find(None, &both).unwrap().unwrap().from, "QUORATE_TOKEN");
         let only = |name: &str| (name == "QUORATE_TOKEN_FILE").then(|| two.display().to_string());
         assert_eq!(Token::find(None, &only).unwrap().unwrap().bearer(), format!("Bearer {}", token(2)));
-        assert_eq!(Token::find(None, &|_| None), Ok(None));
+        assert_eq!(Token::find(None, &|_| None).unwrap(), None);
         let wrong = file("wrong", "hunter2");
-        let text = Token::find(Some(&wrong), &|_| None).unwrap_err();
+        let text = Token::find(Some(&wrong), &|_| None).unwrap_err().to_string();
         assert!(text.contains("it does not begin with qrt_") && !text.contains("hunter2"), "{text}");
-        assert!(Token::find(Some(&dir.path().join("none")), &|_| None).unwrap_err().contains("cannot read the token"));
+        assert!(
+            Token::find(Some(&dir.path().join("none")), &|_| None)
+                .unwrap_err()
+                .to_string()
+                .contains("cannot read the token")
+        );
     }
 }

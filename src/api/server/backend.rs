@@ -173,7 +173,7 @@ async fn respond(request: HttpRequest, payload: web::Payload, context: web::Data
 
 /// The run that sends the request, and its task.
 fn admit(request: &HttpRequest, context: &RunApiContext) -> Result<(String, StateAccess), Box<HttpResponse>> {
-    context.guard.check(request).map_err(|why| Box::new(refused(StatusCode::FORBIDDEN, &why)))?;
+    context.guard.check(request).map_err(|why| Box::new(refused(StatusCode::FORBIDDEN, &why.to_string())))?;
     let Some(task) = request.path().strip_prefix(PREFIX).filter(|task| !task.is_empty()) else {
         return Err(
             refused(StatusCode::NOT_FOUND, "this listener has only the state of tasks: /v1/state/<task>").into()

@@ -19,6 +19,18 @@ pub(crate) struct Guard {
     allowed: Vec<String>,
 }
 
+/// Why a request may come from a page of another site.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Foreign {
+    #[error(
+        "this API listens on the loopback and does not answer to the host name {0:?}; call it by localhost or an \
+         address, or add the name to the configuration"
+    )]
+    Host(String),
+    #[error("pages of the origin {0:?} may not change anything here")]
+    Origin(String),
+}
+
 impl Guard {
     /// `addr` is the address of the listener; `None`: a Unix socket, which browsers cannot reach. `allowed` are further
     /// host names for a listener on the loopback.
@@ -27,19 +39,15 @@ impl Guard {
         Self { loopback: addr.is_some_and(|addr| addr.ip().to_canonical().is_loopback()), allowed }
     }
 
-    /// `Err`: refuse the request with 403 and this text.
-    pub(crate) fn check(&self, request: &HttpRequest) -> Result<(), String> {
+    /// `Err`: refuse the request with 403.
+    pub(crate) fn check(&self, request: &HttpRequest) -> Result<(), Foreign> {
         let host = header_of(request, &header::HOST);
         // An absolute target contains the host too.
         let named = request.uri().authority().map(Authority::as_str);
         if self.loopback {
             for host in host.as_deref().into_iter().chain(named) {
                 if !self.known(host_of(host)) {
-                    return Err(format!(
-                        "this API listens on the loopback and does not answer to the host name {:?}; call it by \
-                         localhost or an address, or add the name to the configuration",
-                        host_of(host)
-                    ));
+                    return Err(Foreign::Host(host_of(host).to_owned()));
                 }
             }
         }
@@ -47,7 +55,7 @@ impl Guard {
         if changes && let Some(origin) = header_of(request, &header::ORIGIN) {
             let authority = origin.split_once("://").map(|(_, authority)| authority);
             if authority.is_none_or(|authority| !host.as_deref().is_some_and(|h| h.eq_ignore_ascii_case(authority))) {
-                return Err(format!("pages of the origin {origin:?} may not change anything here"));
+                return Err(Foreign::Origin(origin.into_owned()));
             }
         }
         Ok(())

@@ -101,7 +101,7 @@ async fn accept(
     let route = &operation.route;
     let refuse = |status, why: &str| error(status, route.shape, why, &request.request_id);
     let refuse_body = |why: BodyError| refuse(why.status(), &why.to_string());
-    context.guard.check(http).map_err(|why| refuse(StatusCode::FORBIDDEN, &why))?;
+    context.guard.check(http).map_err(|why| refuse(StatusCode::FORBIDDEN, &why.to_string()))?;
     if *http.method() == Method::OPTIONS {
         return Err(ApiResponse { status: 200, content_type: String::new(), body: Vec::new() }.into());
     }
