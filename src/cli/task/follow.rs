@@ -19,6 +19,8 @@ use crate::task::Trigger;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The number of looks in a row that may find no leader: a minute.
 const FAULTS_MAX: u32 = 300;
+/// The number of looks in a row that may find the task idle and no result. A restore, for example, drops a request.
+const IDLE_MAX: u32 = 50;
 
 /// A run that the leader has accepted.
 pub(super) struct Requested {
@@ -59,7 +61,7 @@ pub(super) fn follow(
     requested: &Requested,
     prints_logs: bool,
 ) -> Result<RunBody, Failure> {
-    let (mut printed, mut told, mut faults) = (BTreeSet::new(), None, 0);
+    let (mut printed, mut told, mut faults, mut idle) = (BTreeSet::new(), None, 0, 0);
     let lost = |why: String| Failure::new(format!("the run of '{}' was requested, but {why}", clean(name)));
     loop {
         // The task is read first: if it was idle, the list has every run up to then.
@@ -85,9 +87,13 @@ pub(super) fn follow(
                 failure.print_stderr();
             }
         }
+        idle = if task.activity.state == "idle" { idle + 1 } else { 0 };
         match (found, task.activity.state.as_str()) {
             (Some(run), _) => return Ok(run.clone()),
             (None, "idle") if !task.enabled => return Err(lost("the task was disabled".to_owned())),
+            (None, "idle") if idle > IDLE_MAX => {
+                return Err(lost("no run names the request: see 'task show'".to_owned()));
+            }
             (None, "waiting") if told != task.activity.why => {
                 told = task.activity.why;
                 print_stderr(&format!(
