@@ -1,14 +1,15 @@
 //! `quorate status`: the state of the cluster on one screen.
 //!
-//! The most urgent information comes first: alarms, the leader and the quorum, the members, then the tasks. The screen
-//! says since when and why the leader leads. Each task shows its current activity, and the error if its last run
-//! failed.
+//! It opens with what needs a person: alarms, a pause, and tasks that are behind or held. The leader, the quorum and the
+//! members follow. A few tasks are listed with their activity; many are only counted.
 
+mod attention;
 mod copies;
 mod holds;
 #[cfg(test)]
 pub(super) mod samples;
 mod standby;
+pub(super) mod sync;
 mod tasks;
 #[cfg(test)]
 mod tests;
@@ -36,10 +37,13 @@ use crate::state::SetAsideSummary;
 
 pub(super) use self::holds::holds;
 use self::tasks::task_table;
-pub(super) use self::tasks::{activity, ended, run_took, status, status_style};
+pub(super) use self::tasks::{activity, add_reason, ended, run_took, status, status_style};
 
 /// Width of the column with the names of lines.
 const INDENT: usize = 9;
+
+/// More tasks than this are only counted.
+const LISTED_MAX: usize = 12;
 
 /// Interval for tasks while watching, because the long poll returns only for changes of the cluster.
 const WATCH_WAIT: &str = "2s";
@@ -112,8 +116,7 @@ fn fetch(client: &Client, args: &StatusArgs, color: Color, index: Option<u64>) -
             for (name, text) in copies::warnings(&reported, cluster.leader.as_deref()) {
                 zones.line(name, Style::Warn, &text);
             }
-            let shown = tasks.as_ref().map_or(&[][..], |tasks| &tasks.tasks);
-            let notes = holds(shown, color) + &set_aside(&aside, color) + &without_task::render(&left, color);
+            let notes = set_aside(&aside, color) + &without_task::render(&left, color);
             render(&cluster, &tasks, clock::wall().fixed_offset(), color) + &zones.text + &notes
         }
     };
@@ -154,7 +157,14 @@ fn render(
     if let Some(pause) = pause {
         screen.line("PAUSED", Style::Warn, &super::pause::text(pause, now));
     }
-    if !cluster.alarms.is_empty() || pause.is_some() {
+    let all = tasks.as_ref().map_or(&[][..], |tasks| &tasks.tasks);
+    let problems = attention::render(all, now, color);
+    let mut summary = attention::summary(all);
+    if !problems.is_empty() {
+        screen.line("Tasks", Style::Bad, &summary.take().unwrap_or_else(|| "some need a person".to_owned()));
+        screen.text.push_str(&problems);
+    }
+    if !screen.text.is_empty() {
         screen.text.push('\n');
     }
     head(&mut screen, cluster, now);
@@ -191,8 +201,15 @@ fn render(
             if !tasks.deleted.is_empty() {
                 screen.line("Deleted", Style::Plain, &deleted(&tasks.deleted));
             }
+            if let Some(summary) = summary {
+                screen.line("Tasks", Style::Plain, &summary);
+            }
             if tasks.tasks.is_empty() {
                 screen.line("Tasks", Style::Plain, "none configured");
+            } else if tasks.tasks.len() > LISTED_MAX {
+                let text =
+                    format!("`quorate task list` shows all {} tasks; -behind only those that are behind", all.len());
+                screen.line("List", Style::Plain, &text);
             } else {
                 screen.text.push_str(&task_table(&tasks.tasks, now).render(color));
             }
@@ -255,9 +272,14 @@ struct StatusOutput {
 impl StatusOutput {
     /// Writes a name and its text. The text is wrapped in its own column.
     fn line(&mut self, name: &str, style: Style, text: &str) {
-        // The reason why nobody leads ends with the addresses and the advice, and so does that of a hold.
-        let most = if ["Leader", "PAUSED", "Held", "Marked"].contains(&name) { 12 } else { 4 };
-        for (number, line) in wrap(&clean(text), WIDTH - INDENT, most).iter().enumerate() {
+        // Reasons are whole. The other texts may list thousands of tasks.
+        let is_reason = ["ALARM", "Leader", "PAUSED", "Held", "Marked", "State", "Unable"].contains(&name);
+        self.lines(name, style, &wrap(&clean(text), WIDTH - INDENT, if is_reason { usize::MAX } else { 4 }));
+    }
+
+    /// The same for a text that is clean and wrapped already.
+    fn lines(&mut self, name: &str, style: Style, lines: &[String]) {
+        for (number, line) in lines.iter().enumerate() {
             let name = if number == 0 { name } else { "" };
             let painted = self.color.apply(style, line);
             let name = self.color.apply(Style::Head, &format!("{name:INDENT$}"));

@@ -36,12 +36,23 @@ pub(super) struct Table {
     rows: Vec<Vec<Cell>>,
     /// Lines below the row of that number.
     notes: Vec<(usize, Cell)>,
+    /// Only the last column is shortened, even if the table is then too wide.
+    cuts_only_last: bool,
 }
 
 impl Table {
     /// Only a head.
     pub(super) fn new(head: &[&str]) -> Self {
-        Self { rows: vec![head.iter().map(|text| cell(Style::Head, text)).collect()], notes: Vec::new() }
+        Self {
+            rows: vec![head.iter().map(|text| cell(Style::Head, text)).collect()],
+            notes: Vec::new(),
+            cuts_only_last: false,
+        }
+    }
+
+    /// For a table with names that people copy.
+    pub(super) fn cutting_only_last_column(self) -> Self {
+        Self { cuts_only_last: true, ..self }
     }
 
     pub(super) fn row(&mut self, cells: Vec<Cell>) {
@@ -50,7 +61,12 @@ impl Table {
 
     /// Text below the last row, indented, in up to `lines` lines.
     pub(super) fn note(&mut self, style: Style, text: &str, lines: usize) {
-        for line in wrap(&clean(text), WIDTH - 4, lines) {
+        self.lines(style, wrap(&clean(text), WIDTH - 4, lines));
+    }
+
+    /// The same for a text that is clean and wrapped already.
+    pub(super) fn lines(&mut self, style: Style, lines: Vec<String>) {
+        for line in lines {
             self.notes.push((self.rows.len() - 1, Cell { text: line, style }));
         }
     }
@@ -86,8 +102,9 @@ impl Table {
             })
             .collect();
         let room = WIDTH.saturating_sub(GAP.len() * columns.saturating_sub(1));
+        let whole = if self.cuts_only_last { columns - 1 } else { 0 };
         while widths.iter().sum::<usize>() > room {
-            match widths.iter_mut().max() {
+            match widths.iter_mut().skip(whole).max() {
                 Some(widest) if *widest > COLUMN_WIDTH_MIN => *widest -= 1,
                 _ => break,
             }
@@ -104,7 +121,7 @@ pub(super) fn cut(text: &str, width: usize) -> String {
     text.chars().take(width.saturating_sub(1)).chain(std::iter::once('…')).collect()
 }
 
-/// Words in lines of at most `width` characters, at most `lines` of them.
+/// Words in lines of at most `width` characters, at most `lines` of them. A longer word is split.
 pub(super) fn wrap(text: &str, width: usize, lines: usize) -> Vec<String> {
     let mut wrapped: Vec<String> = Vec::new();
     for word in text.split_whitespace() {
@@ -114,7 +131,7 @@ pub(super) fn wrap(text: &str, width: usize, lines: usize) -> Vec<String> {
                 line.push(' ');
                 line.push_str(word);
             }
-            _ => wrapped.push(cut(word, width)),
+            _ => wrapped.extend(word.chars().collect::<Vec<_>>().chunks(width).map(String::from_iter)),
         }
     }
     if wrapped.len() > lines {
@@ -167,7 +184,7 @@ mod tests {
     fn long_text_is_wrapped_and_cut() {
         assert_eq!(wrap("aa bb cc", 5, 3), ["aa bb", "cc"]);
         assert_eq!(wrap("aa bb cc dd", 5, 1), ["aa b…"]);
-        assert_eq!(wrap("abcdefgh", 4, 3), ["abc…"]);
+        assert_eq!(wrap("abcdefgh", 4, 3), ["abcd", "efgh"]);
         assert!(wrap("", 4, 3).is_empty());
     }
 }

@@ -1,4 +1,4 @@
-//! `quorate task ...`: this file has `list` and `show`; the files below it have the other commands.
+//! `quorate task ...`: this file has `show`; the files below it have the other commands.
 
 mod approve;
 mod batch;
@@ -10,6 +10,7 @@ mod follow;
 mod hidden;
 mod history;
 mod inputs;
+mod list;
 mod logs;
 mod manual;
 mod names;
@@ -28,11 +29,10 @@ pub(super) use self::follow::current;
 use super::address::Address;
 use super::client::Client;
 use super::color::{Color, Style, clean};
-use super::list_args::ListArgs;
 use super::output::{Failure, pretty, print_stdout};
 use super::program::Program;
 use super::stale;
-use super::status::{activity, ended, holds, run_took, status, status_style};
+use super::status::{activity, add_reason, ended, holds, run_took, status, status_style, sync};
 use super::table::{Table, WIDTH, cell, plain, wrap, yes};
 use super::time;
 use crate::api::bodies::{ClusterTaskBody, ClusterTasksBody, DriftBody, PlanBody, TaskChange};
@@ -50,9 +50,9 @@ const INDENT: usize = 11;
 /// Commands about tasks.
 #[derive(Debug, Subcommand)]
 pub(super) enum TaskCommand {
-    /// List all tasks
-    #[command(override_usage = "quorate task list [-help] [options]")]
-    List(ListArgs),
+    /// List the tasks, and whether they are in sync
+    #[command(override_usage = "quorate task list [-help] [options] [pattern]...")]
+    List(list::TaskListArgs),
     /// Show a task and its last runs
     #[command(override_usage = "quorate task show [-help] [options] <task name>")]
     Show(ShowArgs),
@@ -134,7 +134,7 @@ pub(super) struct ShowArgs {
 /// Runs a command; its hints name `program`.
 pub(super) fn run(command: TaskCommand, program: Program) -> Result<(), Failure> {
     match command {
-        TaskCommand::List(args) => list(&args),
+        TaskCommand::List(args) => list::list(&args),
         TaskCommand::Show(args) => show(&args),
         TaskCommand::Create(args) => create::create(&args),
         TaskCommand::Deploy(args) => deploy::deploy(&args),
@@ -157,17 +157,6 @@ pub(super) fn run(command: TaskCommand, program: Program) -> Result<(), Failure>
         TaskCommand::Logs(args) => logs::logs(&args),
     }
     .map_err(|failure| failure.named(program))
-}
-
-fn list(args: &ListArgs) -> Result<(), Failure> {
-    let client = Client::new(&args.address)?;
-    let value = client.call(GET_CLUSTER_TASKS)?;
-    if args.json {
-        return print_stdout(&pretty(&value));
-    }
-    let tasks: ClusterTasksBody = client.typed(&value)?;
-    let now = clock::wall().fixed_offset();
-    print_stdout(&(stale_head(&tasks, now) + &render_list(&tasks.tasks, now, Color::detect())))
 }
 
 fn show(args: &ShowArgs) -> Result<(), Failure> {
@@ -211,46 +200,23 @@ fn stale_head(tasks: &ClusterTasksBody, now: DateTime<FixedOffset>) -> String {
     lines.map(|line| clean(&line) + "\n\n").collect()
 }
 
-fn render_list(tasks: &[ClusterTaskBody], now: DateTime<FixedOffset>, color: Color) -> String {
-    if tasks.is_empty() {
-        return "no tasks configured\n".to_owned();
-    }
-    // Whether members execute runs.
-    let is_shared = tasks.iter().any(|task| task.agent.is_some() || task.unplaced.is_some());
-    let mut head = vec!["TASK", "ENABLED", "STATUS", "LAST RUN", "NOW", "SOURCE"];
-    if is_shared {
-        head.insert(4, "WHERE");
-    }
-    let mut table = Table::new(&head);
-    for task in tasks {
-        let mut row = vec![
-            plain(&task.name),
-            plain(yes(task.enabled)),
-            status(task),
-            plain(task.events.first().map_or_else(|| "never".to_owned(), |run| ended(run, now))),
-            if task.unplaced.is_some() { cell(Style::Warn, "waits") } else { activity(task, now) },
-            plain(&task.source),
-        ];
-        if is_shared {
-            row.insert(4, plain(task.agent.as_deref().unwrap_or("-")));
-        }
-        table.row(row);
-        if let Some(why) = &task.unplaced {
-            table.note(Style::Warn, why, ERROR_LINES);
-        }
-    }
-    table.render(color)
-}
-
-/// `changes`: the changed inputs of each run, by the id of the run.
+/// `changes`: what has caused each run, by the id of the run.
 fn render_one(
     task: &ClusterTaskBody,
-    changes: &BTreeMap<String, String>,
+    changes: &BTreeMap<String, Vec<String>>,
     now: DateTime<FixedOffset>,
     color: Color,
 ) -> String {
-    let mut head = Table::new(&["TASK", "ENABLED", "STATUS", "NOW"]);
-    head.row(vec![plain(&task.name), plain(yes(task.enabled)), status(task), activity(task, now)]);
+    let mut head = Table::new(&["TASK", "ENABLED", "STATUS", "SYNC", "NOW"]);
+    head.row(vec![plain(&task.name), plain(yes(task.enabled)), status(task), sync::state(task), activity(task, now)]);
+    if task.sync.is_none() || sync::behind(task).is_some() {
+        add_reason(&mut head, task, now);
+    }
+    // A hold has its own paragraph below.
+    let is_shown = |name: &str| name == "held" || sync::reason(task).is_some_and(|reason| reason.name == name);
+    for other in task.obstacles.iter().filter(|it| !is_shown(&it.name)) {
+        head.lines(Style::Warn, sync::obstacle("obstacle: ", other, WIDTH - 4, now));
+    }
     let mut text = head.render(color);
     text.push('\n');
     let next = task.next_run.as_deref().and_then(|text| time::parse(text, &now));
@@ -279,7 +245,7 @@ fn render_one(
         ("Drift", task.drift.as_ref().map_or_else(String::new, |drift| drift_line(drift, now))),
         ("Changed", task.changed.as_ref().map_or_else(String::new, |change| changed(change, now))),
     ] {
-        for (number, line) in wrap(&clean(&value), WIDTH - INDENT, 3).iter().enumerate() {
+        for (number, line) in wrap(&clean(&value), WIDTH - INDENT, usize::MAX).iter().enumerate() {
             let name = if number == 0 { name } else { "" };
             text.extend([&format!("{name:INDENT$}"), line.as_str(), "\n"]);
         }
@@ -321,8 +287,8 @@ fn render_one(
         if let Some(revision) = &run.revision {
             runs.note(Style::Dim, &format!("revision {revision}"), 1);
         }
-        if let Some(changed) = changes.get(&run.id) {
-            runs.note(Style::Dim, &format!("inputs changed: {changed}"), 1);
+        for line in changes.get(&run.id).into_iter().flatten() {
+            runs.note(Style::Dim, line, ERROR_LINES);
         }
         if let Some(changes) = run.changes.as_ref().filter(|it| !it.resources.is_empty() || it.more_resources > 0) {
             runs.note(Style::Dim, &format!("resources: {}", changes.summary.text), 1);
@@ -340,7 +306,6 @@ fn render_one(
 fn place(task: &ClusterTaskBody) -> String {
     let is_running = task.activity.state == "running";
     let home = task.agent.as_ref().map(|agent| if is_running { agent.clone() } else { format!("{agent} ran it last") });
-    // The line may be cut, so the reason for waiting comes first.
     let parts: Vec<String> = [task.unplaced.clone(), home].into_iter().flatten().collect();
     parts.join("; ")
 }
@@ -381,6 +346,7 @@ fn limits(task: &ClusterTaskBody) -> String {
 mod tests {
     use super::super::exit::Exit;
     use super::super::status::samples::{sample, sample_tasks};
+    use super::list::render_list;
     use super::*;
 
     const NO_COLOUR: Color = Color { enabled: false };
@@ -389,11 +355,11 @@ mod tests {
     fn the_list_has_the_expected_text() {
         let (_, now) = sample();
         let expected = "\
-TASK  ENABLED  STATUS      LAST RUN              NOW                     SOURCE
-web   yes      successful  04:00:02 (3m10s ago)  idle, next at 04:05:00  ./web
-db    yes      errored     04:01:13 (2m0s ago)   tries again in 7s       ./db
-new   no       unknown     never                 disabled                ./new
-dns   yes      unknown     never                 running for 12s         ./dns
+TASK  ENABLED  STATUS      LAST RUN              SYNC     NOW                     SOURCE
+web   yes      successful  04:00:02 (3m10s ago)  unknown  idle, next at 04:05:00  ./web
+db    yes      errored     04:01:13 (2m0s ago)   unknown  tries again in 7s       ./db
+new   no       unknown     never                 unknown  disabled                ./new
+dns   yes      unknown     never                 unknown  running for 12s         ./dns
 ";
         assert_eq!(render_list(&sample_tasks().tasks, now, NO_COLOUR), expected);
         assert_eq!(render_list(&[], now, NO_COLOUR), "no tasks configured\n");
@@ -408,12 +374,12 @@ dns   yes      unknown     never                 running for 12s         ./dns
         let why = "waits for a member that may run it (labels site=ams): none is here";
         tasks[1].unplaced = Some(why.to_owned());
         let expected = "\
-TASK  ENABLED  STATUS      LAST RUN              WHERE   NOW                     SOURCE
-web   yes      successful  04:00:02 (3m10s ago)  cts-02  idle, next at 04:05:00  ./web
-db    yes      errored     04:01:13 (2m0s ago)   -       waits                   ./db
+TASK  ENABLED  STATUS      LAST RUN              WHERE   SYNC     NOW                     SOURCE
+web   yes      successful  04:00:02 (3m10s ago)  cts-02  unknown  idle, next at 04:05:00  ./web
+db    yes      errored     04:01:13 (2m0s ago)   -       unknown  waits                   ./db
     waits for a member that may run it (labels site=ams): none is here
-new   no       unknown     never                 -       disabled                ./new
-dns   yes      unknown     never                 cts-01  running for 12s         ./dns
+new   no       unknown     never                 -       unknown  disabled                ./new
+dns   yes      unknown     never                 cts-01  unknown  running for 12s         ./dns
 ";
         assert_eq!(render_list(&tasks, now, NO_COLOUR), expected);
         assert!(render_one(&tasks[0], &BTreeMap::new(), now, NO_COLOUR).contains("\nWhere      cts-02 ran it last\n"));
@@ -436,8 +402,12 @@ dns   yes      unknown     never                 cts-01  running for 12s        
         });
         task.events[0].asked_by = Some(by.to_owned());
         (task.events[0].agent, task.events[0].exit_code) = (Some("cts-02".to_owned()), Some(0));
-        let text =
-            render_one(&task, &BTreeMap::from([(task.events[0].id.clone(), "key a new".to_owned())]), now, NO_COLOUR);
+        let text = render_one(
+            &task,
+            &BTreeMap::from([(task.events[0].id.clone(), vec!["inputs changed: key a new".to_owned()])]),
+            now,
+            NO_COLOUR,
+        );
         assert!(text.contains(&format!("\nChanged    disabled by {by}, 04:02:00\n")), "{text}");
         assert!(
             text.contains(&format!(
@@ -464,8 +434,8 @@ dns   yes      unknown     never                 cts-01  running for 12s        
     fn one_task_is_shown_with_its_runs() {
         let (_, now) = sample();
         let expected = "\
-TASK  ENABLED  STATUS   NOW
-db    yes      errored  tries again in 7s
+TASK  ENABLED  STATUS   SYNC     NOW
+db    yes      errored  unknown  tries again in 7s
 
 Source     ./db
 Providers  local

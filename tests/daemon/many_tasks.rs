@@ -70,7 +70,7 @@ fn one_failure_does_not_stop_the_other_tasks() {
 #[test]
 fn a_mistyped_name_is_an_error_in_every_command() {
     let site = site();
-    let tasks = "show,run,run -wait,inspect,enable,disable,cancel,plan,approve,reject,upgrade,logs,destroy,delete -auto-approve,accept-hidden -auto-approve";
+    let tasks = "list,show,run,run -wait,inspect,enable,disable,cancel,plan,approve,reject,upgrade,logs,destroy,delete -auto-approve,accept-hidden -auto-approve";
     let states = "dismiss,history,history -json,pull,restore -version 1,delete";
     for (group, commands) in [("task", tasks), ("state", states)] {
         for command in commands.split(',') {

@@ -9,6 +9,7 @@ mod browser;
 mod delegation;
 mod history;
 mod live;
+mod many_tasks;
 mod overview;
 mod pages;
 mod prefix;

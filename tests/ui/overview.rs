@@ -28,13 +28,13 @@ fn the_first_page_shows_a_failure_a_drift_and_a_waiting_plan() {
     let browser = Browser::start();
     browser.go(&page(&site, 0, ""));
     browser.wait("all three need attention", |page| {
-        ["failing fails Run ", "<b id=bold>oops</b>", "plan waits firewall A plan (+1 ~0 -0)", "drift edge Since "]
+        ["behind fails since ", "<b id=bold>oops</b>", "reason: approval", "drift edge Since "]
             .iter()
             .all(|text| page.contains(text))
     });
     let shown = browser.text();
     assert!(shown.contains("module.edge.terraform_data.pool") && !shown.contains("Incarnation"), "{shown}");
-    assert_eq!(browser.run("return document.querySelector('.problems .badge').textContent"), "failing");
+    assert_eq!(browser.run("return document.querySelector('.problems a').textContent"), "fails");
     screenshot(&browser, 1000, 860);
     fits(&browser, "the first page");
     let shown = stdout(&site.quorate(0, None, &["task", "show", "edge"]));
@@ -44,7 +44,7 @@ fn the_first_page_shows_a_failure_a_drift_and_a_waiting_plan() {
         assert!(site.quorate(0, None, &["task", "delete", "-auto-approve", name]).status.success());
     }
     assert!(site.quorate(0, None, &["task", "reject", "-auto-approve", "firewall"]).status.success());
-    browser.wait_for("not applied firewall Its plan (+1 ~0 -0) was rejected by ");
+    browser.wait_for("reason: rejected");
     assert!(site.quorate(0, None, &["task", "delete", "-auto-approve", "firewall"]).status.success());
     browser.wait_for("Nothing needs attention.");
     push_state(&site, 1, "small", "swordfish");

@@ -26,7 +26,7 @@ function route() {
   if (name === "runs" && of) return { title: `Run ${of.slice(0, 8)}`, name, file: "run", make: (its, context) => its.runPage(of, context) };
   if (name === "runs") return { title: "Runs", name, file: "runs", make: (its, context) => its.runsPage(given, context) };
   if (name === "state" && of) return { title: `State of ${of}`, name, file: "state", make: (its, context) => its.statePage(of, context) };
-  if (name === "state") return { title: "State", name, file: "state", make: (its, context) => its.statesPage(context) };
+  if (name === "state") return { title: "State", name, file: "state", make: (its, context) => its.statesPage(given, context) };
   if (name === "cluster") return { title: "Cluster", name, file: "cluster", make: (its, context) => its.clusterPage(context) };
   return { title: "Overview", name: "overview", file: "overview", make: (its, context) => its.overviewPage(context) };
 }

@@ -1,8 +1,9 @@
 // What needs a person. Each problem has a severity, a word, a subject, a text, and perhaps the command that ends it.
 
-import { badge, brief, h, moment, to, when } from "./dom.js";
+import { badge, brief, h, moment, to, when, withCode } from "./dom.js";
 import { plain } from "./ansi.js";
 import { resourceList } from "./resources.js";
+import { behindText, isBehind, obstacleText } from "./sync.js";
 
 /** Resources that a problem names. The page of the task has more. */
 const NAMED = 5;
@@ -32,7 +33,8 @@ function failure(task, subject) {
   const isCancelled = run.outcome === "cancelled";
   const verb = isCancelled ? "was cancelled" : run.outcome === "timed-out" ? "timed out" : "failed";
   const text = [to(`Run ${brief(run.id)}`, "runs", run.id), ` ${verb} `, when(run.end_time), ". ", next];
-  const more = { quote: gist(run.error), command: next || !task.enabled || task.holds?.some((one) => one.held) ? null : `quorate task run ${task.name}` };
+  const quote = gist(run.error);
+  const more = { quote, same: withoutName(`${verb} ${quote}`, task.name), command: next || !task.enabled || task.holds?.some((one) => one.held) ? null : `quorate task run ${task.name}` };
   return isCancelled ? busy("cancelled", subject, text, more) : bad("failing", subject, text, more);
 }
 
@@ -64,15 +66,55 @@ function hold({ held, text, command, since, run }, subject) {
   return held ? bad("held", subject, said, { command }) : busy("marked", subject, said, { command });
 }
 
-/** The problems of one task of `/v1/cluster/tasks`. */
-export function ofTask(task) {
-  const subject = to(task.name, "tasks", task.name);
+/** A text without the name of its task, to compare it with those of other tasks. */
+const withoutName = (text, name) => text.split(/[^\w-]/).filter((word) => word !== name).join(" ");
+
+function behind(task, subject) {
+  const { needs_person: needsPerson, overdue, reason } = task.sync;
+  const run = failedRun(task);
+  const quote = gist(run?.error);
+  const more = reason.name === "approval" ? subject && to("Review the plan", "tasks", task.name) : run && to(`Run ${brief(run.id)}`, "runs", run.id);
+  const isBad = (needsPerson || overdue || run) && !reason.chosen && !["approval", "rejected", "cancelled"].includes(reason.name);
+  const same = withoutName(`${reason.name} ${reason.text} ${quote}`, task.name);
+  return (isBad ? bad : busy)("behind", subject, [behindText(task.sync), more], { quote, command: reason.command, same });
+}
+
+/** Whether a task is behind, and a person should look at it. */
+function isUrgent(task) {
+  return isBehind(task) && (task.sync.needs_person || task.sync.overdue || (!task.sync.reason.chosen && Boolean(task.unplaced || failedRun(task))));
+}
+
+/** All that is in the way of a task, for its own page. The plan and the drift have sections there. */
+export function allOfTask(task) {
+  const reason = task.sync?.reason;
+  const others = (task.obstacles || []).filter(({ name }) => name !== reason?.name && name !== "held");
   return [
-    ...(task.holds || []).map((one) => hold(one, subject)),
-    failure(task, subject),
+    ...(isBehind(task) && !isUrgent(task) ? [behind(task, null)] : []),
+    ...ofTask({ ...task, drift: null }, null),
+    ...others.map((one) => busy("obstacle", null, obstacleText(one), { command: one.command })),
+  ];
+}
+
+/** Joins the problems that differ only in the name of their task. */
+export function grouped(problems) {
+  const groups = new Map();
+  for (const problem of problems) {
+    const key = problem.same ?? problem;
+    if (groups.has(key)) groups.get(key).others.push(problem.subject);
+    else groups.set(key, { ...problem, others: [] });
+  }
+  return [...groups.values()];
+}
+
+/** The problems of one task of `/v1/cluster/tasks`. */
+export function ofTask(task, subject = to(task.name, "tasks", task.name)) {
+  const reason = isUrgent(task) ? task.sync.reason : null;
+  return [
+    reason ? behind(task, subject) : failure(task, subject),
+    ...(task.holds || []).filter((one) => !reason?.text.includes(one.text)).map((one) => hold(one, subject)),
     task.revision?.stored === false ? busy("module not stored", subject, "Its module is too large for the cluster, so only agents with the same files can run it.") : null,
-    task.unplaced ? bad("no member", subject, task.unplaced) : null,
-    plan(task, subject),
+    task.unplaced && !reason ? bad("no member", subject, task.unplaced) : null,
+    reason || !subject ? null : plan(task, subject),
     drift(task, subject),
   ].filter(Boolean);
 }
@@ -134,17 +176,15 @@ export function ofState(state, hasTask) {
   return isLeft ? [...unsaved, busy("state without a task", subject, left, { command: [`quorate state move ${state.task} TASK`, `quorate state delete ${state.task}`] })] : unsaved;
 }
 
-/** The agent's texts have commands in backticks. */
-const withCode = (text) => (typeof text === "string" ? text.split(/`([^`]+)`/).map((piece, index) => (index % 2 ? h("code", {}, piece) : piece)) : text);
-
 /** Problems as a list, the most severe first; nothing if there are none. */
 export function problemList(problems) {
   if (problems.length === 0) return null;
   const sorted = [...problems].sort((one, other) => Number(other.severity === "bad") - Number(one.severity === "bad"));
-  return h("ul", { class: "problems" }, sorted.map(({ severity, word, subject, text, quote, list, command }) =>
+  return h("ul", { class: "problems" }, sorted.map(({ severity, word, subject, text, quote, list, command, others = [] }) =>
     h("li", { class: severity },
       h("p", {}, badge(word, SEVERITIES[severity]), " ", subject ? [h("b", {}, subject), " "] : null, [text].flat().map(withCode)),
       quote ? h("p", { class: "quote" }, quote) : null,
       list,
-      command ? [command].flat().map((one) => h("p", {}, h("code", { class: "command" }, one))) : null)));
+      command ? [command].flat().map((one) => h("p", {}, h("code", { class: "command" }, one))) : null,
+      others.length ? h("details", {}, h("summary", {}, `The same for ${others.length} more`), h("p", {}, others.map((one) => [one, " "]))) : null)));
 }

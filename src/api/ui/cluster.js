@@ -1,6 +1,6 @@
 // The cluster as this agent sees it.
 
-import { badge, facts, h, moment, show, span, table, when } from "./dom.js";
+import { badge, facts, h, moment, span, table, when } from "./dom.js";
 import { get } from "./api.js";
 import { ofCluster, problemList } from "./attention.js";
 import { confirmed } from "./ask.js";

@@ -82,8 +82,10 @@ export function show(parent, ...nodes) {
   morphChildren(parent, fresh.map((node) => (typeof node === "string" ? document.createTextNode(node) : node)));
 }
 
+const columnHeading = (head) => h("th", { scope: "col", role: "columnheader" }, head);
+
 /** A table below a caption; `rows` are arrays of cells, each with a key. The first cell heads its row. */
-export function table(caption, heads, rows, empty) {
+export function table(caption, heads, rows, empty, heading = columnHeading) {
   if (rows.length === 0) return h("p", { class: "none" }, empty);
   // On narrow screens each cell repeats its heading. The roles keep it a table for screen readers.
   const cell = (content, index) =>
@@ -93,7 +95,7 @@ export function table(caption, heads, rows, empty) {
   return h("div", { class: "wide", role: "region", "aria-label": caption, tabindex: "0" },
     h("table", { role: "table" },
       h("caption", { class: "unseen" }, caption),
-      h("thead", { role: "rowgroup" }, h("tr", { role: "row" }, heads.map((head) => h("th", { scope: "col", role: "columnheader" }, head)))),
+      h("thead", { role: "rowgroup" }, h("tr", { role: "row" }, heads.map(heading))),
       h("tbody", { role: "rowgroup" }, rows.map(({ key, cells, class: name }) => h("tr", { key, role: "row", class: name }, cells.map(cell))))));
 }
 
@@ -175,6 +177,9 @@ export const to = (text, ...parts) => h("a", { href: link(...parts) }, text);
 
 /** The first part of a run's id, which is enough for people. */
 export const brief = (id) => id.slice(0, 8);
+
+/** The agent's texts have commands in backticks. */
+export const withCode = (text) => (typeof text === "string" ? text.split(/`([^`]+)`/).map((piece, index) => (index % 2 ? h("code", {}, piece) : piece)) : text);
 
 /** Tells a screen reader. */
 export function say(text) {

@@ -23,6 +23,15 @@ export function changedView(changed) {
   return h("ul", { class: "changed" }, items, changed.more ? h("li", { key: "more" }, `and ${changed.more} more`) : null);
 }
 
+/** The instances and keys that caused a run, such as `+ web-7 10.0.0.17:80`. */
+export function causesView({ causes = [], more_causes: more, skipped }) {
+  const line = ({ change, name, address }) => `${{ added: "+", removed: "-" }[change] || "~"} ${name} ${address || ""}`;
+  return [
+    causes.length ? h("pre", { tabindex: "0" }, causes.map(line).join("\n"), more ? `\nand ${more} more` : null) : null,
+    skipped ? h("p", {}, "Skipped: nothing had changed since the last apply.") : null,
+  ];
+}
+
 const text = (value) => (value === null || value === undefined ? "" : typeof value === "object" ? JSON.stringify(value) : String(value));
 
 function part(name, value) {

@@ -1,11 +1,12 @@
 // The first page: what needs a person, and the rest in a few lines.
 
 import { badge, brief, h, table, to, when } from "./dom.js";
-import { failedRun, ofAllTasks, ofCluster, ofState, ofTask, problemList } from "./attention.js";
+import { failedRun, grouped, ofAllTasks, ofCluster, ofState, ofTask, problemList } from "./attention.js";
 import { changeCounts } from "./resources.js";
+import { isBehind } from "./sync.js";
 
 /** Problems of tasks on this page. With a thousand failing tasks, the list of tasks has the others. */
-const PROBLEMS = 30;
+const PROBLEMS = 12;
 const RUNS = 8;
 
 const count = (number, word) => `${number} ${word}${number === 1 ? "" : "s"}`;
@@ -31,6 +32,8 @@ function tasksLine(tasks) {
   };
   return line([
     to(count(tasks.length, "task"), "tasks"),
+    some("in-sync", "in sync", (task) => task.sync && !isBehind(task)),
+    some("behind", "behind", isBehind),
     some("running", "running", (task) => task.activity.state === "running"),
     some("waiting", "waiting", (task) => ["waiting", "retrying", "buffering"].includes(task.activity.state)),
     some("failed", "failed last", failedRun),
@@ -70,8 +73,9 @@ export function overviewPage(context) {
     const all = tasks.body?.tasks || [];
     const names = new Set(all.map((task) => task.name));
     const isComplete = tasks.body && !tasks.body.stale_since;
-    const troubled = all.map(ofTask).filter((problems) => problems.length > 0);
-    const isSevere = (problems) => Number(problems.some((problem) => problem.severity === "bad"));
+    const troubled = all.map((task) => ofTask(task)).filter((problems) => problems.length > 0);
+    const isSevere = (problem) => Number(problem.severity === "bad");
+    const groups = grouped(troubled.flat()).sort((one, other) => isSevere(other) - isSevere(one) || other.others.length - one.others.length);
     const problems = [
       ...ofCluster(cluster),
       ...unknown("tasks", tasks),
@@ -79,7 +83,7 @@ export function overviewPage(context) {
       ...(cluster.leader && states.error?.status !== 501 ? unknown("Terraform states", states) : []),
       ...(tasks.body ? ofAllTasks(tasks.body) : []),
       ...(states.body?.states || []).flatMap((state) => ofState(state, !isComplete || names.has(state.task))),
-      ...troubled.sort((one, other) => isSevere(other) - isSevere(one)).slice(0, PROBLEMS).flat(),
+      ...groups.slice(0, PROBLEMS),
     ];
     const calm = tasks.body && (states.body || states.error)
       ? h("p", { class: "calm" }, "Nothing needs attention.")
@@ -89,7 +93,7 @@ export function overviewPage(context) {
       clusterLine(cluster),
       tasks.body ? tasksLine(all) : null,
       problems.length ? [h("h2", {}, "Needs attention"), problemList(problems)] : calm,
-      troubled.length > PROBLEMS ? h("p", {}, h("a", { href: "#/tasks?show=attention" }, `All ${troubled.length} tasks that need attention`)) : null,
+      troubled.length > Math.min(groups.length, PROBLEMS) ? h("p", {}, h("a", { href: "#/tasks?show=attention" }, `All ${troubled.length} tasks that need attention`)) : null,
       tasks.body ? newestRuns(all) : null);
   }
 

@@ -4,7 +4,7 @@ import { bytes, badge, brief, facts, h, moment, say, show, span, to, when } from
 import { calm, paint, plain } from "./ansi.js";
 import { part, Refused, stream } from "./api.js";
 import { confirmed } from "./ask.js";
-import { changedView } from "./inputs.js";
+import { causesView, changedView } from "./inputs.js";
 import { lineClass, resourceList, summaryText, summaryView } from "./resources.js";
 import { because, guarded, rights } from "./rights.js";
 
@@ -154,6 +154,7 @@ export function runPage(id, context) {
       run.error ? [h("h2", {}, run.state === "running" ? "Ending" : "Error"), h("pre", { class: "error", tabindex: "0" }, plain(run.error))] : null,
       changesView(run),
       run.changed === undefined ? null : [h("h2", {}, "Inputs that had changed since the run before"), changedView(run.changed)],
+      causesView(run),
       steps(log.outline),
       h("h2", {}, "Log"), slot, log.lines);
   }

@@ -5,6 +5,7 @@ import { get, part } from "./api.js";
 import { confirmed } from "./ask.js";
 import { ofState, problemList } from "./attention.js";
 import { Contents } from "./contents.js";
+import { Listing } from "./listing.js";
 import { because, guarded, rights } from "./rights.js";
 
 /** Converts a run's id from the 32 digits in the state to the form of the other pages. */
@@ -14,27 +15,41 @@ const writer = (of) => (of.run
   ? ["run ", to(brief(of.run), "runs", uuid(of.run)), ` on ${of.agent}, epoch ${of.epoch}`]
   : `a person, through ${of.agent}`);
 
-export function statesPage(context) {
+const current = (state) => state.versions.find((version) => version.version === state.current);
+const HEADS = ["Task", "Version", "Serial", "Size", "Written", "By", "Lock"];
+const ORDERS = { Task: (state) => state.task, Size: (state) => current(state)?.size || 0, Written: (state) => current(state)?.written_ms || 0 };
+
+export function statesPage(given, context) {
+  const listing = new Listing("state", given, render);
+  let states = [];
+  let tasks = [];
+
+  function row(state) {
+    const now = current(state);
+    const trouble = state.errored.length ? badge(`${state.errored.length} not saved`, "failed") : null;
+    const isLeft = now && !tasks.some((task) => task.name === state.task);
+    return {
+      key: state.task,
+      cells: [
+        [to(state.task, "state", state.task), " ", trouble, isLeft ? badge("no task", "waiting") : null], now ? String(now.version) : "none", now ? String(now.serial) : "",
+        now ? bytes(now.size) : "", now ? moment(now.written_ms) : "", now ? writer(now) : "",
+        state.lock ? ["run ", to(brief(state.lock.run), "runs", uuid(state.lock.run)), ` on ${state.lock.agent}`] : "free",
+      ],
+    };
+  }
+
+  function render() {
+    const items = listing.search(states, (state) => [state.task]);
+    const empty = states.length ? "No state matches." : "The cluster stores no Terraform state, or none that you may see.";
+    context.show(listing.form("task"), listing.table({ caption: "Terraform states", heads: HEADS, items, row, orders: ORDERS, empty }));
+  }
+
   return {
     every: 10000,
     cares: (event) => event.kind === "run" && event.data && event.data.what === "ended",
     async look(signal) {
-      const [{ states }, { tasks }] = await Promise.all([context.get("v1/cluster/state", signal), context.get("v1/cluster/tasks", signal)]);
-      const names = new Set(tasks.map((task) => task.name));
-      const heads = ["Task", "Version", "Serial", "Size", "Written", "By", "Lock"];
-      const rows = states.map((state) => {
-        const now = state.versions.find((version) => version.version === state.current);
-        const trouble = state.errored.length ? badge(`${state.errored.length} not saved`, "failed") : null;
-        return {
-          key: state.task,
-          cells: [
-            [to(state.task, "state", state.task), " ", trouble, now && !names.has(state.task) ? badge("no task", "waiting") : null], now ? String(now.version) : "none", now ? String(now.serial) : "",
-            now ? bytes(now.size) : "", now ? moment(now.written_ms) : "", now ? writer(now) : "",
-            state.lock ? ["run ", to(brief(state.lock.run), "runs", uuid(state.lock.run)), ` on ${state.lock.agent}`] : "free",
-          ],
-        };
-      });
-      context.show(table("Terraform states", heads, rows, "The cluster stores no Terraform state, or none that you may see."));
+      [{ states }, { tasks }] = await Promise.all([context.get("v1/cluster/state", signal), context.get("v1/cluster/tasks", signal)]);
+      render();
     },
   };
 }

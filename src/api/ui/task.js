@@ -3,11 +3,12 @@
 import { badge, brief, facts, h, link, moment, notice, say, span, table, to, when } from "./dom.js";
 import { change, get, part } from "./api.js";
 import { confirmed, sure, tell } from "./ask.js";
-import { gist, ofTask, problemList } from "./attention.js";
+import { allOfTask, gist, problemList } from "./attention.js";
 import { historySection } from "./history.js";
 import { inputsView } from "./inputs.js";
 import { changeCounts, planText, resourceList, resourcesIn, summaryText, summaryView } from "./resources.js";
 import { because, guarded, rights } from "./rights.js";
+import { syncBadge } from "./sync.js";
 import { activity, conditionText, result } from "./tasks.js";
 
 /** A run as rows of a table show it. */
@@ -16,7 +17,7 @@ export function runCells(run) {
   const took = run.state === "running" ? [when(run.start_time, "for"), " so far"] : span(run.took_ms);
   return [
     [to(brief(run.id), "runs", run.id), run.revision ? h("span", { class: "hint under unbroken", title: "Revision of the module" }, `rev. ${run.revision}`) : null],
-    badge(outcome), changeCounts(run.changes), run.start_time ? [moment(run.start_time), h("span", { class: "hint under unbroken" }, when(run.start_time))] : "",
+    badge(outcome), run.skipped ? "skipped" : changeCounts(run.changes), run.start_time ? [moment(run.start_time), h("span", { class: "hint under unbroken" }, when(run.start_time))] : "",
     h("span", { class: "unbroken" }, took), [run.trigger || "", run.asked_by ? h("span", { class: "hint under" }, run.asked_by) : null],
     run.epoch === null ? "" : String(run.epoch), run.error ? h("span", { class: "why" }, gist(run.error)) : "",
   ];
@@ -221,10 +222,10 @@ export function taskPage(name, context) {
       const changed = now.changed ? `${now.changed.what} ${moment(now.changed.at)} by ${now.changed.by}` : null;
       context.show(
         task.description ? h("p", {}, task.description) : null,
-        // The plan and the drift have sections of their own.
-        problemList(ofTask({ ...now, drift: null }).filter((problem) => !["plan waits", "not applied"].includes(problem.word)).map((problem) => ({ ...problem, subject: null }))),
+        problemList(allOfTask(now)),
         buttons(now, task, why, context.again),
         facts([
+          ["Sync", syncBadge(now)],
           ["Now", [activity(now), running ? [" ", h("a", { href: link("runs", running.id) }, `run ${brief(running.id)}`)] : null]],
           ["Where", place(now)],
           ["Condition", conditionText(task)],

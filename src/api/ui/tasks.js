@@ -1,7 +1,9 @@
 // All tasks, with a filter that is quick with a thousand.
 
-import { badge, brief, h, moment, table, to, when } from "./dom.js";
-import { failedRun, ofAllTasks, ofTask, problemList } from "./attention.js";
+import { badge, brief, h, moment, to, when } from "./dom.js";
+import { failedRun, gist, ofAllTasks, ofTask, problemList } from "./attention.js";
+import { instant, Listing } from "./listing.js";
+import { isBehind, syncView } from "./sync.js";
 
 const names = (of) => (of.names ? of.names.join(", ") : `~ ${of.regexp}`);
 
@@ -23,6 +25,8 @@ export function activity(now) {
   const { state, since, until, progress, why } = now.activity;
   if (state === "idle") return "idle";
   const step = progress ? ` ${progress.step}${progress.total ? ` ${progress.done} of ${progress.total}` : ""}` : "";
+  // The reason of a task that is behind is shown beside this.
+  if (state === "waiting" && isBehind(now)) return badge(state);
   return [badge(state), step, since ? [" for ", when(since, "for")] : null, until ? [" until ", moment(until)] : null, why ? ` ${why}` : null];
 }
 
@@ -51,6 +55,8 @@ function notes(now) {
 const FILTERS = [
   ["all", "all tasks", () => true],
   ["attention", "needs attention", (now) => now.needsAttention],
+  ["behind", "behind", isBehind],
+  ["in-sync", "in sync", (now) => Boolean(now.sync) && !isBehind(now)],
   ["running", "running now", (now) => now.activity.state === "running"],
   ["failed", "failed last", (now) => Boolean(failedRun(now))],
   ["plan", "plan to approve", (now) => waits(now)],
@@ -63,53 +69,46 @@ const FILTERS = [
   ["new", "never run", (now) => now.events.length === 0],
 ];
 
-// Rows that are drawn before somebody asks for more: a thousand take a browser a second.
-const ROWS = 200;
+const ORDERS = {
+  Task: (now) => now.name,
+  Sync: (now) => instant(now.sync?.since) || Number.MAX_SAFE_INTEGER,
+  Condition: (now) => now.condition,
+  Enabled: (now) => Number(now.enabled),
+  "Last run": (now) => instant(now.events[0]?.end_time),
+  Where: (now) => now.agent || "",
+  Next: (now) => instant(now.next_retry || now.next_run) || Number.MAX_SAFE_INTEGER,
+  Now: (now) => now.activity.state,
+};
+
+const texts = (now) => [now.name, now.source, now.condition, now.status, now.agent, now.sync?.reason?.name, gist(failedRun(now)?.error)];
 
 export function tasksPage(given, context) {
-  let limit = ROWS;
+  const listing = new Listing("tasks", given, render);
   let all = [];
   let defined = new Map();
   let answer = null;
-  let words = given.get("q") || "";
-  let only = given.get("show") || "all";
   let definedAt = -Infinity;
 
-  function keep() {
-    const query = new URLSearchParams();
-    if (words) query.set("q", words);
-    if (only !== "all") query.set("show", only);
-    const text = query.toString();
-    history.replaceState(null, "", `#/tasks${text ? `?${text}` : ""}`);
-    render();
-  }
-
-  function rows() {
-    const wanted = words.toLowerCase().split(/\s+/).filter(Boolean);
-    const [, , keeps] = FILTERS.find(([name]) => name === only) || FILTERS[0];
-    return all.filter((now) => keeps(now) && wanted.every((word) => now.words.includes(word)));
-  }
-
-  function form() {
+  function form(only) {
     const options = FILTERS.map(([name, text, keeps]) =>
       h("option", { key: name, value: name, selected: name === only }, `${text} (${all.filter(keeps).length})`));
-    return h("form", { class: "filter", role: "search", onsubmit: (event) => event.preventDefault() },
-      h("label", { for: "words" }, "Search"),
-      h("input", { id: "words", type: "search", value: words, placeholder: "name, module, condition", autocomplete: "off", oninput: (event) => { words = event.target.value; keep(); } }),
+    return listing.form("name, module, condition, reason, error",
       h("label", { for: "only" }, "Show"),
-      h("select", { id: "only", onchange: (event) => { only = event.target.value; keep(); } }, options));
+      h("select", { id: "only", onchange: (event) => listing.choose("show", event.target.value) }, options));
   }
 
   function render() {
     if (!answer) return;
-    const shown = rows();
+    const [only, , keeps] = FILTERS.find(([name]) => name === listing.choice("show")) || FILTERS[0];
+    const shown = listing.search(all.filter(keeps), texts);
     // Where members execute runs.
     const shared = all.some((now) => now.agent || now.unplaced);
-    const heads = ["Task", "Condition", "Enabled", "Last run", ...(shared ? ["Where"] : []), "Next", "Now"];
-    const body = shown.slice(0, limit).map((now) => ({
+    const heads = ["Task", "Sync", "Condition", "Enabled", "Last run", ...(shared ? ["Where"] : []), "Next", "Now"];
+    const row = (now) => ({
       key: now.name,
       cells: [
         [to(now.name, "tasks", now.name), h("span", { class: "hint under" }, now.source)],
+        syncView(now),
         now.condition,
         now.enabled ? "yes" : badge("disabled"),
         result(now),
@@ -117,14 +116,11 @@ export function tasksPage(given, context) {
         now.next_retry ? ["retry ", when(now.next_retry)] : when(now.next_run),
         [activity(now), notes(now)],
       ],
-    }));
+    });
     const empty = all.length ? "No task matches." : "There are no tasks, or none that you may see.";
-    context.show(problemList(ofAllTasks(answer)), form(),
+    context.show(problemList(ofAllTasks(answer)), form(only),
       h("p", { class: "hint", role: "status" }, `${shown.length} of ${all.length} tasks, as reported by ${answer.answered_by}`),
-      table("Tasks", heads, body, empty),
-      shown.length > limit
-        ? h("p", {}, h("button", { type: "button", onclick: () => { limit = Infinity; render(); } }, `Show the other ${shown.length - limit}`))
-        : null);
+      listing.table({ caption: "Tasks", heads, items: shown, row, orders: ORDERS, empty }));
   }
 
   return {
@@ -141,7 +137,7 @@ export function tasksPage(given, context) {
       }
       all = answer.tasks.map((now) => {
         const condition = conditionText(defined.get(now.name));
-        return { ...now, condition, needsAttention: ofTask(now).length > 0, words: `${now.name} ${now.source} ${condition} ${now.status} ${now.agent || ""}`.toLowerCase() };
+        return { ...now, condition, needsAttention: ofTask(now).length > 0 };
       });
       render();
     },

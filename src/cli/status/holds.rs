@@ -8,7 +8,9 @@ use crate::api::bodies::ClusterTaskBody;
 pub(in crate::cli) fn holds(tasks: &[ClusterTaskBody], color: Color) -> String {
     let mut screen = StatusOutput { text: String::new(), color };
     for task in tasks {
-        for hold in &task.holds {
+        // The reason why a task is behind has its own paragraph.
+        let shown = super::sync::reason(task).map_or("", |reason| &reason.text);
+        for hold in task.holds.iter().filter(|hold| !shown.contains(&hold.text)) {
             let (name, style) = if hold.held { ("Held", Style::Bad) } else { ("Marked", Style::Warn) };
             screen.text.push('\n');
             screen.line(name, style, &format!("task {}: {}. Then run:", task.name, hold.text));

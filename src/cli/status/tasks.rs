@@ -3,8 +3,9 @@
 use chrono::{DateTime, FixedOffset};
 
 use super::super::color::Style;
-use super::super::table::{Cell, Table, cell, plain};
+use super::super::table::{Cell, Table, WIDTH, cell, plain};
 use super::super::time;
+use super::{attention, sync};
 use crate::api::bodies::{ActiveRunBody, Activity, ClusterTaskBody, Progress};
 use crate::task::Trigger;
 
@@ -14,24 +15,29 @@ const ERROR_LINES: usize = 3;
 /// Longest reason for waiting that fits in the table; a longer one is printed below the row.
 const WAITS_MAX: usize = 26;
 
+/// If more tasks wait, the line above the table counts their reasons.
+const REASONS_MAX: usize = 4;
+
 /// One row per task. If its last run failed, the error is below.
 pub(super) fn task_table(tasks: &[ClusterTaskBody], now: DateTime<FixedOffset>) -> Table {
     let mut table = Table::new(&["TASK", "STATUS", "LAST RUN", "TOOK", "TRIGGER", "NOW"]);
+    let waiting = tasks.iter().filter(|task| sync::behind(task).is_some() && !attention::is_urgent(task)).count();
     for task in tasks {
         let last = task.events.first();
-        let waiting = (task.activity.state == "waiting" && !is_held(task)).then(|| waits(&task.activity, now));
-        let long = waiting.filter(|text| text.chars().count() > WAITS_MAX);
         table.row(vec![
             plain(&task.name),
             status(task),
             plain(last.map_or_else(|| "never".to_owned(), |run| ended(run, now))),
             plain(last.map_or_else(String::new, |run| run_took(run, now))),
             plain(last.map_or("", |run| &run.trigger)),
-            // A cell has no room for a whole reason.
-            if long.is_some() { cell(Style::Warn, "waits") } else { activity(task, now) },
+            activity(task, now),
         ]);
-        if let Some(text) = long {
-            table.note(Style::Warn, &text, ERROR_LINES);
+        // The reason and the error of an urgent task stand at the top of the screen.
+        if attention::is_urgent(task) {
+            continue;
+        }
+        if waiting <= REASONS_MAX {
+            add_reason(&mut table, task, now);
         }
         // An error before the last run is past. `task show` has it.
         if let Some(run) = last.filter(|run| !run.success) {
@@ -40,6 +46,21 @@ pub(super) fn task_table(tasks: &[ClusterTaskBody], now: DateTime<FixedOffset>) 
         }
     }
     table
+}
+
+/// Writes below the last row why its task is behind, or what it waits for.
+pub(in crate::cli) fn add_reason(table: &mut Table, task: &ClusterTaskBody, now: DateTime<FixedOffset>) {
+    if let Some(behind) = sync::behind(task) {
+        table.lines(sync::style(behind), sync::explain("", behind, WIDTH - 4, now));
+    } else if let Some(text) = task.unplaced.clone().or_else(|| long_wait(task, now)) {
+        table.note(Style::Warn, &text, usize::MAX);
+    }
+}
+
+/// A reason to wait for which a cell has no room.
+fn long_wait(task: &ClusterTaskBody, now: DateTime<FixedOffset>) -> Option<String> {
+    let waiting = (task.activity.state == "waiting" && !is_held(task)).then(|| waits(&task.activity, now));
+    waiting.filter(|text| text.chars().count() > WAITS_MAX)
 }
 
 /// The status of a task. The API says `successful` also after a run that has only made a plan, or destroyed everything.
@@ -114,6 +135,7 @@ pub(in crate::cli) fn activity(task: &ClusterTaskBody, now: DateTime<FixedOffset
         "buffering" => plain(format!("buffering, runs in {}", within(&doing.until))),
         "retrying" => cell(Style::Warn, format!("tries again in {}", within(&doing.until))),
         _ if is_held(task) => cell(Style::Bad, "held"),
+        "waiting" if long_wait(task, now).is_some() => cell(Style::Warn, "waits"),
         "waiting" => cell(Style::Warn, waits(doing, now)),
         _ if !task.enabled => cell(Style::Dim, "disabled"),
         _ if let Some(plan) = task.plan.as_ref().filter(|plan| plan.decision.is_none()) => {

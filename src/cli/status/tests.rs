@@ -267,3 +267,39 @@ fn the_witness_in_consul_is_shown_with_its_current_state() {
     );
     assert!(shown(&["a1"], Some("refused")).contains("no answer"));
 }
+
+/// A task that is behind since 04:00:00.
+fn behind(name: &str, reason: &Value) -> crate::api::bodies::ClusterTaskBody {
+    let mut task = sample_tasks().tasks.remove(0);
+    let needs_person = reason["ends"] == "by-person";
+    let sync = json!({"state": "behind", "since": "2026-11-23T04:00:00Z", "reason": reason, "needs_person": needs_person, "overdue": false});
+    (task.name, task.sync) = (name.to_owned(), serde_json::from_value(sync).unwrap());
+    task
+}
+
+fn guard(text: &str, command: &str) -> Value {
+    json!({"name": "guard", "text": text, "ends": "by-person", "command": command, "chosen": false})
+}
+
+#[test]
+fn a_reason_is_whole_and_ends_with_a_command_or_a_time() {
+    let (cluster, now) = sample();
+    let command = format!("quorate task run {}", "n".repeat(120));
+    let retry =
+        json!({"name": "retry", "text": "it follows", "ends": "at", "until": "2026-11-23T04:03:20Z", "chosen": false});
+    let tasks = vec![behind("fw", &retry), behind("lb", &guard(&"§".repeat(2000), &command))];
+    let text = render(&cluster, &Ok(ClusterTasksBody { tasks, ..sample_tasks() }), now, NO_COLOUR);
+    let top = "Tasks    0 of 2 in sync, 2 behind (1 guard, 1 retry)\n\n\
+               Behind   lb is behind since 04:00:00 (3m13s), reason: guard\n";
+    assert!(text.starts_with(top) && text.contains(&format!("To go on, run: {command}\n")), "{text}");
+    assert_eq!(text.matches('§').count(), 2000);
+    assert!(text.contains("reason: retry; goes on at 04:03:20 (in 7s)\n    it follows\n"), "{text}");
+}
+
+#[test]
+fn two_hundred_different_problems_stay_on_one_screen() {
+    let (cluster, now) = sample();
+    let tasks = (0..200).map(|it| behind(&format!("t{it}"), &guard(&format!("{it} are gone"), "c"))).collect();
+    let text = render(&cluster, &Ok(ClusterTasksBody { tasks, ..sample_tasks() }), now, NO_COLOUR);
+    assert!(text.lines().count() <= 30 && text.contains("197 more to look at"), "{text}");
+}

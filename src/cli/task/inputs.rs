@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use crate::api::bodies::{ChangedInputsBody, InputsBody, Runs};
+use crate::api::bodies::{ChangedInputsBody, InputsBody, RunBody, Runs};
 use crate::api::endpoints::{GET_INPUTS, GET_RUNS};
 use crate::cli::client::Client;
 use crate::cli::color::{Color, clean};
@@ -21,12 +21,28 @@ pub(super) fn ask(client: &Client, name: &str) -> Result<(Value, InputsBody), Fa
     Ok((value, shown))
 }
 
-/// The changed inputs of the newest runs, by run. Empty if the agent is an older version.
-pub(super) fn changes(client: &Client, name: &str) -> BTreeMap<String, String> {
+/// Lines about the causes of the newest runs, by run. Empty if the agent is an older version.
+pub(super) fn changes(client: &Client, name: &str) -> BTreeMap<String, Vec<String>> {
     let found = client.call(GET_RUNS.with("limit", 5).with("task", name));
     let runs = found.ok().and_then(|value| client.typed::<Runs>(&value).ok());
     let runs = runs.into_iter().flat_map(|runs| runs.runs);
-    runs.filter_map(|run| Some((run.id, changed(run.changed.as_ref()?)))).collect()
+    runs.map(|run| (run.id.clone(), causes(&run))).collect()
+}
+
+/// The counts of changed inputs, then the instances and keys, such as `+ web-7 10.0.0.17:80`.
+fn causes(run: &RunBody) -> Vec<String> {
+    let named = run.causes.iter().map(|cause| {
+        let sign = match cause.change.as_str() {
+            "added" => '+',
+            "removed" => '-',
+            _ => '~',
+        };
+        format!("{sign} {} {}", cause.name, cause.address.as_deref().unwrap_or_default())
+    });
+    let counts = run.changed.iter().map(|of| format!("inputs changed: {}", changed(of)));
+    let more = (run.more_causes > 0).then(|| format!("and {} more", run.more_causes));
+    let skipped = run.skipped.then(|| "skipped: nothing had changed since the last apply".to_owned());
+    counts.chain(named).chain(more).chain(skipped).collect()
 }
 
 /// The changed inputs as text, such as `service web +1 ~0 -2, key a/b changed`.

@@ -1,0 +1,59 @@
+//! Says whether a task is in sync. If it is behind: since when, why, and what ends that. The words are the API's.
+
+use chrono::{DateTime, FixedOffset};
+
+use super::super::color::{Style, clean};
+use super::super::table::{Cell, cell, wrap};
+use super::super::time;
+use crate::api::bodies::{ClusterTaskBody, ObstacleBody, SyncBody};
+
+/// `None`: the task is in sync, or the agent does not know.
+pub(in crate::cli) fn behind(task: &ClusterTaskBody) -> Option<&SyncBody> {
+    task.sync.as_ref().filter(|sync| sync.state == "behind")
+}
+
+/// Why the task is behind, if it is.
+pub(in crate::cli) fn reason(task: &ClusterTaskBody) -> Option<&ObstacleBody> {
+    behind(task)?.reason.as_ref()
+}
+
+pub(in crate::cli) fn style(sync: &SyncBody) -> Style {
+    if sync.needs_person || sync.overdue { Style::Bad } else { Style::Warn }
+}
+
+/// The column `SYNC`.
+pub(in crate::cli) fn state(task: &ClusterTaskBody) -> Cell {
+    match behind(task) {
+        Some(sync) => cell(style(sync), "behind"),
+        None if task.sync.is_some() => cell(Style::Good, "in sync"),
+        None => cell(Style::Dim, "unknown"),
+    }
+}
+
+/// The whole answer for a task that is behind, in lines of this width. `subject` begins it.
+pub(in crate::cli) fn explain(subject: &str, sync: &SyncBody, width: usize, now: DateTime<FixedOffset>) -> Vec<String> {
+    let since = sync.since.as_deref().and_then(|since| time::parse(since, &now));
+    let since =
+        since.map_or_else(String::new, |at| format!(" since {} ({})", time::moment(at, now), time::span(now - at)));
+    match &sync.reason {
+        Some(reason) => obstacle(&format!("{subject}behind{since}, reason: "), reason, width, now),
+        None => vec![clean(&format!("{subject}behind{since}"))],
+    }
+}
+
+/// Name, text and end of an obstacle. Nothing is cut off. The command is not wrapped, so that it can be copied.
+pub(in crate::cli) fn obstacle(
+    before: &str,
+    of: &ObstacleBody,
+    width: usize,
+    now: DateTime<FixedOffset>,
+) -> Vec<String> {
+    let end = match (&of.command, of.until.as_deref().and_then(|until| time::parse(until, &now))) {
+        (Some(_), _) => String::new(),
+        (None, Some(at)) => format!("; goes on at {} (in {})", time::moment(at, now), time::span(at - now)),
+        (None, None) => "; goes on by itself".to_owned(),
+    };
+    let head = format!("{before}{}{end}", of.name);
+    let lines = [&head, &of.text].into_iter().flat_map(|text| wrap(&clean(text), width, usize::MAX));
+    lines.chain(of.command.iter().map(|command| format!("To go on, run: {}", clean(command)))).collect()
+}
