@@ -2,6 +2,7 @@
 
 const COLOURS = ["black", "red", "green", "yellow", "blue", "magenta", "cyan", "white"];
 // Control sequences with and without a letter at the end, titles, and single ones.
+// biome-ignore lint/suspicious/noControlCharactersInRegex: it finds control sequences
 const SEQUENCE = /\u001b(?:\[([0-9;:]*)([ -/]*[@-~])|\][^\u0007\u001b]*(?:\u0007|\u001b\\)|[@-_]|$)/g;
 
 /** The text without control sequences. */

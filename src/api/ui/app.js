@@ -130,7 +130,7 @@ async function open() {
       show(main, heading(title), nodes);
     },
     /** Refreshes the page. */
-    again: () => own.poll && own.poll.soon(),
+    again: () => own.poll?.soon(),
     get: async (path, signal) => {
       const answer = await get(path, signal);
       if (page === own) {

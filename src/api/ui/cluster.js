@@ -51,7 +51,7 @@ function members(cluster, executors, act, why) {
 
 /** A member's own measure of its slowness, by which it extends its timers. */
 function health({ details }, { id, state }) {
-  const vitals = (details.vitals || {})[id];
+  const vitals = details.vitals?.[id];
   if (!vitals) return state === "alive" ? h("span", { class: "none" }, "no answer") : "";
   const { health_score: score, not_ready: why } = vitals;
   return [
@@ -65,7 +65,7 @@ function health({ details }, { id, state }) {
 
 /** A follower has asked the leader, a moment ago. */
 function lease({ details, leader, observed_by: observer }) {
-  const heard = (details.vitals || {})[leader];
+  const heard = details.vitals?.[leader];
   const left = details.lease_left_ms ?? (heard ? heard.lease_left_ms : undefined);
   if (left === null || left === undefined) return details.leading ? "" : `${leader} has not reported the remaining time`;
   const age = leader === observer || !details.vitals_age_ms ? "just now" : `${span(details.vitals_age_ms)} ago`;

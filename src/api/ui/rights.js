@@ -30,7 +30,7 @@ const matches = (pattern, task) => new RegExp(`^${pattern.replace(/[^\w*?-]/g, "
 
 /** Explains why the user lacks this role for the task (for all tasks if none is given). Empty if the user has it. */
 function refusal(self, role, task) {
-  if (!self || !self.access || self.anonymous === "write") return "";
+  if (!self?.access || self.anonymous === "write") return "";
   const enough = (scoped) => ROLES.indexOf(scoped.role) >= ROLES.indexOf(role)
     && (scoped.tasks.length === 0 || (task !== undefined && scoped.tasks.some((pattern) => matches(pattern, task))));
   if (self.roles.some(enough)) return "";

@@ -211,7 +211,7 @@ export function runPage(id, context) {
 
   return {
     every: 4000,
-    cares: (event) => !event.data || !event.data.run || event.data.run.id === id,
+    cares: (event) => !event.data?.run || event.data.run.id === id,
     leave() {
       left = true;
       document.removeEventListener("visibilitychange", hide);

@@ -110,11 +110,11 @@ export function difference(before, after) {
   const found = [];
   for (const address of [...new Set([...old.keys(), ...fresh.keys()])].sort()) {
     const [was, is] = [old.get(address), fresh.get(address)];
-    const hide = (path) => (was && was.secret(path)) || (is && is.secret(path));
+    const hide = (path) => was?.secret(path) || is?.secret(path);
     const paths = [...new Set([...(was ? was.values.keys() : []), ...(is ? is.values.keys() : [])])].sort();
     const lines = [];
     for (const path of paths) {
-      const [from, now] = [was && was.values.get(path), is && is.values.get(path)];
+      const [from, now] = [was?.values.get(path), is?.values.get(path)];
       if (from === now) continue;
       const shown = (text) => (text === undefined ? undefined : hide(path) ? HIDDEN : text);
       lines.push({ path, from: shown(from), to: shown(now) });

@@ -201,7 +201,7 @@ export function taskPage(name, context) {
 
   return {
     every: 4000,
-    cares: (event) => event.kind !== "member" && (!event.data || !event.data.task || event.data.task === name),
+    cares: (event) => event.kind !== "member" && (!event.data?.task || event.data.task === name),
     async look(signal) {
       const [answer, { task }, { runs }] = await Promise.all([
         context.get(`v1/cluster/tasks?task=${part(name)}`, signal),

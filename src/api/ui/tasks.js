@@ -9,7 +9,7 @@ const names = (of) => (of.names ? of.names.join(", ") : `~ ${of.regexp}`);
 
 /** A condition in words. */
 export function conditionText(task) {
-  const [[kind, of] = ["", {}]] = Object.entries((task && task.condition) || {});
+  const [[kind, of] = ["", {}]] = Object.entries(task?.condition || {});
   switch (kind) {
     case "": return "none";
     case "schedule": return `schedule ${of.cron}`;
@@ -40,7 +40,7 @@ export function result(now) {
 }
 
 const waits = (now) => Boolean(now.plan && !now.plan.decision);
-const drifts = (now) => Boolean(now.drift && now.drift.found);
+const drifts = (now) => Boolean(now.drift?.found);
 
 /** Notes that need the user's attention. */
 function notes(now) {
