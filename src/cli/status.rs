@@ -273,7 +273,7 @@ impl StatusOutput {
     /// Writes a name and its text. The text is wrapped in its own column.
     fn line(&mut self, name: &str, style: Style, text: &str) {
         // Reasons are whole. The other texts may list thousands of tasks.
-        let is_reason = ["ALARM", "Leader", "PAUSED", "Held", "Marked", "State", "Unable"].contains(&name);
+        let is_reason = ["ALARM", "Leader", "PAUSED", "Held", "Marked", "State", "Standby", "Unable"].contains(&name);
         self.lines(name, style, &wrap(&clean(text), WIDTH - INDENT, if is_reason { usize::MAX } else { 4 }));
     }
 
