@@ -47,7 +47,7 @@ pub use self::pause::{PauseBody, PauseStatus, PauseWanted};
 pub use self::plans::{DriftBody, DriftSeen, PlanBody, PlanDecided, PlanDecision, PlanSummary, PlanText};
 pub use self::resources::{ResourceChangeBody, RunChangesBody, StateOutput, StateResource, StateResources};
 pub use self::revisions::{RevisionBody, RevisionModule, Upgrade};
-pub use self::rollout::{OutputBody, OutputsBody};
+pub use self::rollout::{ChainLink, OutputBody, OutputsBody, RolloutBody};
 pub use self::runs::{
     CauseBody, ChangedInputsBody, EventBody, EventsBody, InputChanged, LogBody, LogPiece, RunBody, RunRequested,
     RunText, Runs,
@@ -427,6 +427,9 @@ pub struct ClusterTaskBody {
     /// Its schedule, if it has one and the request names the task (`?task=`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schedule: Option<ScheduleBody>,
+    /// Its targets, windows and chain, if it has any and the request names the task (`?task=`).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rollout: Option<RolloutBody>,
     /// The module or the command.
     pub source: String,
     /// Provider ids.

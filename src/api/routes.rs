@@ -115,7 +115,7 @@ routes! {
     // The task is named in the body, so the handler checks the permission again.
     POST "/v1/tasks", CREATE_TASK => leader async tasks::create, ADMIN, [audit("task.create"), json_only] =>
         describe("createTask", "Create a task")
-            .flag("force", "true: run although the cluster is paused.")
+            .flag("force", "true: run although the cluster is paused or the window of the task is closed.")
             .run_mode()
             .takes_written("TaskRequest")
             .answers::<TaskResponse>(200, "The plan; nothing was created.")
@@ -126,7 +126,7 @@ routes! {
     ANY "/v1/tasks" => leader fn refusal::unsupported_task, BY_METHOD;
     POST "/v1/tasks/{name}/run", RUN_TASK => leader async tasks::run, OPERATE_TASK, [slashes, audit("task.run")] =>
         describe("runTask", "Run a task now; an addition to CTS")
-            .flag("force", "true: run although the cluster is paused.")
+            .flag("force", "true: run although the cluster is paused or the window of the task is closed.")
             .answers::<crate::api::bodies::RunRequested>(202, "It runs, or runs next.")
             .fails(&[404, 409, 500]);
     POST "/v1/tasks/{name}/cancel", CANCEL_TASK => leader async cancel::cancel, OPERATE_TASK,
@@ -151,7 +151,7 @@ routes! {
     POST "/v1/tasks/{name}/approve", APPROVE_PLAN => leader async approve::approve, OPERATE_TASK,
         [slashes, audit("task.approve")] =>
         describe("approvePlan", "Apply the waiting plan; an addition to CTS")
-            .flag("force", "true: run although the cluster is paused.")
+            .flag("force", "true: run although the cluster is paused or the window of the task is closed.")
             .about(
                 "Exactly this plan is applied. If its inputs have changed, or Terraform refuses it as stale, a new \
                  plan is made and waits. The answer comes when a majority has stored the approval; if this leader \
@@ -175,7 +175,7 @@ routes! {
             .about(
                 "With run=inspect the answer has what differs and the plan, and nothing changes. With plan the task gets \
                  exactly that revision and runs; the answer comes at the end of the run. Without either, both happen.")
-            .flag("force", "true: run although the cluster is paused.")
+            .flag("force", "true: run although the cluster is paused or the window of the task is closed.")
             .one_of("run", &["inspect"], "inspect: only plan.")
             .text("plan", "Id of the plan; 409 if the task, its inputs, its state or the leader has changed since.")
             .takes::<DeployRequest>()
@@ -185,7 +185,7 @@ routes! {
         [slashes, audit("task.rollback")] =>
         describe("rollBackTask", "Deploy an earlier revision of a task again; an addition to CTS")
             .query("revision", json!({"type": "integer", "minimum": 1}), "Its number; default: the last valid one.")
-            .flag("force", "true: run although the cluster is paused.")
+            .flag("force", "true: run although the cluster is paused or the window of the task is closed.")
             .one_of("run", &["inspect"], "inspect: only plan.")
             .text("plan", "Id of the plan; 409 if the task, its inputs, its state or the leader has changed since.")
             .answers::<DeploymentBody>(200, "The plan, or what was deployed.")
@@ -193,7 +193,7 @@ routes! {
     POST "/v1/tasks/{name}/upgrade", UPGRADE_TASK => leader async upgrade::upgrade, ADMIN_TASK,
         [slashes, audit("task.upgrade")] =>
         describe("upgradeTask", "Give a task the newest module and providers that it allows; an addition to CTS")
-            .flag("force", "true: run although the cluster is paused.")
+            .flag("force", "true: run although the cluster is paused or the window of the task is closed.")
             .about(
                 "With run=inspect the answer has the new revision and its plan, and nothing changes. With revision the \
                  task gets exactly that revision and runs; the answer comes at the end of the run. Without a parameter \
@@ -219,7 +219,7 @@ routes! {
     POST "/v1/tasks/{name}/destroy", DESTROY_TASK => leader async manual::destroy, ADMIN_TASK,
         [slashes, audit("task.destroy")] =>
         describe("destroyTask", "Destroy the resources of a task and disable it; an addition to CTS")
-            .flag("force", "true: run although the cluster is paused.")
+            .flag("force", "true: run although the cluster is paused or the window of the task is closed.")
             .about(
                 "Ask with run=inspect first, then with the id of that plan. If the task has other resources by then, \
                  or its policy refuses, nothing changes. The answer comes at the end of the run.")
@@ -259,7 +259,7 @@ routes! {
     PATCH "/v1/tasks/{name}", UPDATE_TASK => leader async patch::patch, OPERATE_TASK,
         [slashes, audit("task.update"), repeatable] =>
         describe("updateTask", "Enable or disable a task")
-            .flag("force", "true: run although the cluster is paused.")
+            .flag("force", "true: run although the cluster is paused or the window of the task is closed.")
             .run_mode()
             .flag("cancel", "true, with enabled false: cancel the current run and wait up to 40 s for its end.")
             .takes_written("TaskPatch")

@@ -60,6 +60,7 @@ const FILES: &[File] = &[
     file!("live.js", SCRIPT),
     file!("sync.js", SCRIPT),
     file!("rights.js", SCRIPT),
+    file!("rollout.js", SCRIPT),
     file!("run.js", SCRIPT),
     file!("history.js", SCRIPT),
     file!("inputs.js", SCRIPT),

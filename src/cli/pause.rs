@@ -8,6 +8,8 @@ use super::address::Address;
 use super::client::Client;
 use super::color::clean;
 use super::output::{Failure, pretty, print_stdout};
+use super::status::sync;
+use super::table::WIDTH;
 use super::time;
 use crate::api::Endpoint;
 use crate::api::bodies::{PauseBody, PauseStatus, PauseWanted};
@@ -44,7 +46,7 @@ pub(super) struct ResumeArgs {
 /// The flag of commands that start a run.
 #[derive(Debug, Clone, Args)]
 pub(super) struct Force {
-    /// Run although the cluster is paused
+    /// Run although the cluster is paused or the window is closed
     #[arg(long)]
     force: bool,
 }
@@ -62,6 +64,14 @@ impl Force {
         let pause = clean(&text(&pause, clock::wall().fixed_offset()));
         print_stdout(&format!("==> The cluster is paused {pause}\n    The task runs when the pause is over.\n\n"))?;
         Ok(true)
+    }
+
+    /// Lines that say that the run of a request waits for the window of its task; empty if it does not.
+    pub(super) fn window_note(&self, client: &Client, name: &str) -> String {
+        let ask = || super::task::current(client, name).ok()??.obstacles.into_iter().find(|it| it.name == "window");
+        let Some(window) = (!self.force).then(ask).flatten() else { return String::new() };
+        let lines = sync::obstacle("Its run waits, reason: ", &window, WIDTH - 4, clock::wall().fixed_offset());
+        format!("    {}\n", lines.join("\n    "))
     }
 }
 

@@ -3,6 +3,7 @@
 mod approve;
 mod batch;
 mod cancel;
+mod chain;
 mod change;
 mod create;
 mod deploy;
@@ -236,6 +237,7 @@ fn render_one(
         ("Providers", task.providers.join(", ")),
         ("Timeout", limits(task)),
         ("Where", place(task)),
+        ("Rollout", task.rollout.as_ref().map_or_else(String::new, |it| it.text.clone())),
         ("Next run", next.map_or_else(String::new, |at| time::moment(at, now))),
         ("Next retry", retry.map_or_else(String::new, |at| time::moment(at, now))),
         ("Schedule", schedule.as_ref().map_or_else(String::new, |it| format!("{} {}", it.cron, it.zone()))),
@@ -254,6 +256,7 @@ fn render_one(
         }
     }
     text.push_str(&holds(std::slice::from_ref(task), color));
+    text.extend(task.rollout.as_ref().map(|it| chain::render(&it.chain, now, color)));
     if task.events.is_empty() {
         text.push_str("\nIt has not run yet.\n");
         return text;

@@ -61,6 +61,7 @@ fn outputs_reach_later_tasks_outlive_the_leader_and_keep_their_secrets() {
         (&["task", "outputs", "fw"][..], "password = (sensitive value)"),
         (&["task", "terraform", "fw", "--", "output"], "password = <sensitive>"),
         (&["task", "show", "-inputs", "-json", "lb"], "${dmz}"),
+        (&["task", "show", "commit"], "after fw; outputs of fw"),
         (&["task", "logs", "commit"], "${dmz}"),
     ] {
         let text = said(&site, 1, words);
@@ -97,10 +98,15 @@ fn a_plan_is_approved_outside_of_the_window_and_applied_inside_and_force_passes(
     let mut site = found(1, tasks);
     eventually("the plan is made", || outcomes(&site, 0, "fw") == ["planned"]);
     let approved = said(&site, 0, &["task", "approve", "-auto-approve", "fw"]);
-    assert!(approved.contains("is approved"), "{approved}");
+    assert!(approved.contains("window 'night'"), "{approved}");
     assert!(said(&site, 0, &["task", "run", "cleanup"]).contains("window 'night'"));
     said(&site, 0, &["task", "run", "-wait", "-force", "cleanup"]);
     assert_eq!(outcomes(&site, 0, "cleanup"), ["success"]);
+    let file = site.path().join("new.hcl");
+    let keys = r#"name = "new"  command = ["true"]  only_in = ["night"]  condition "members" {}"#;
+    fs::write(&file, format!("task {{ {keys} }}")).unwrap();
+    let created = said(&site, 0, &["task", "create", "-auto-approve", "-task-file", file.to_str().unwrap()]);
+    assert!(created.contains("Its run waits, reason: window"), "{created}");
 
     site[0].stop();
     site.start(0);
@@ -110,6 +116,7 @@ fn a_plan_is_approved_outside_of_the_window_and_applied_inside_and_force_passes(
     site.configure(0);
     said(&site, 0, &["reload"]);
     eventually("the plan is applied", || outcomes(&site, 0, "fw") == ["success", "planned"]);
+    eventually("the new task has run", || outcomes(&site, 0, "new") == ["success"]);
 }
 
 fn found(agents: usize, tasks: &str) -> Site {

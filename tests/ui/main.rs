@@ -13,5 +13,6 @@ mod many_tasks;
 mod overview;
 mod pages;
 mod prefix;
+mod rollout;
 mod site;
 mod token;

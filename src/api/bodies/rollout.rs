@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::SyncBody;
+
 /// `GET /v1/tasks/{name}/outputs`
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
@@ -25,4 +27,30 @@ pub struct OutputBody {
     pub value: Value,
     /// Only the runs of other tasks get its value.
     pub sensitive: bool,
+}
+
+/// How the changes of a task reach the network. The definition of the task has the same keys as data.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct RolloutBody {
+    /// Its targets, its windows and the tasks before it, for people.
+    pub text: String,
+    /// Whether its successes store its outputs.
+    pub stores_outputs: bool,
+    /// The task, all that it depends on and all that depend on it, earlier ones first. Empty: it is in no chain.
+    pub chain: Vec<ChainLink>,
+}
+
+/// One task of a chain.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct ChainLink {
+    /// Its name.
+    pub name: String,
+    /// The tasks that it names in `after`.
+    pub after: Vec<String>,
+    /// The tasks whose outputs it takes.
+    pub outputs_of: Vec<String>,
+    /// Whether it is in sync.
+    pub sync: SyncBody,
 }

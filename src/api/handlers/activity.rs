@@ -77,6 +77,7 @@ pub(super) fn now_body(task: &TaskReport, tasks: &TasksSnapshot) -> ClusterTaskB
         next_run: task.next_run.map(nanos),
         next_retry: task.next_retry.map(nanos),
         schedule: None,
+        rollout: None,
         source: task.source.clone(),
         providers: task.providers.clone(),
         timeout: task.timeout.map(duration::show),
@@ -94,7 +95,7 @@ pub(super) fn now_body(task: &TaskReport, tasks: &TasksSnapshot) -> ClusterTaskB
     }
 }
 
-fn sync_body(behind: Option<&Behind>) -> SyncBody {
+pub(super) fn sync_body(behind: Option<&Behind>) -> SyncBody {
     SyncBody {
         state: if behind.is_some() { "behind" } else { "in-sync" }.to_owned(),
         since: behind.map(|it| nanos(it.since)),

@@ -3,11 +3,14 @@
 use actix_web::http::StatusCode;
 use serde_json::Value;
 
+use super::activity::sync_body;
 use super::call::{AtLeader, Call};
 use super::error::{ApiResult, json};
-use crate::agent::handle::Request;
-use crate::api::bodies::{OutputBody, OutputsBody};
+use crate::agent::handle::{Request, TasksSnapshot};
+use crate::api::bodies::{ChainLink, OutputBody, OutputsBody, RolloutBody};
 use crate::rollout::Outputs;
+use crate::rollout::chain::Chains;
+use crate::task::TaskSpec;
 
 /// `GET /v1/tasks/{name}/outputs`.
 pub(crate) async fn outputs(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
@@ -19,4 +22,22 @@ pub(crate) async fn outputs(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
     };
     let outputs = values.into_iter().map(shown).collect();
     Ok(json(StatusCode::OK, &OutputsBody { request_id: call.id(), task: task.to_string(), outputs }))
+}
+
+/// `None`: the task has none of these keys and is in no chain, or this agent does not lead.
+pub(super) fn body(name: &str, tasks: &TasksSnapshot) -> Option<RolloutBody> {
+    let spec: &TaskSpec = tasks.specs.iter().find(|spec| tasks.leading && spec.name == name)?;
+    let chain = Chains::new(tasks.specs.iter().map(|spec| &**spec)).around(spec);
+    let is_taken = chain.iter().any(|other| other.takes_outputs_of().any(|task| task == name));
+    let link = |spec: &TaskSpec| {
+        Some(ChainLink {
+            name: spec.name.to_string(),
+            after: spec.run.rollout.after.iter().map(ToString::to_string).collect(),
+            outputs_of: spec.takes_outputs_of().map(ToString::to_string).collect(),
+            sync: sync_body(tasks.tasks.iter().find(|task| task.name == spec.name)?.behind.as_ref()),
+        })
+    };
+    let (keys, chain) = (&spec.run.rollout, chain.into_iter().filter_map(link).collect::<Vec<_>>());
+    let stores_outputs = keys.outputs || is_taken;
+    (!keys.is_default() || !chain.is_empty()).then(|| RolloutBody { text: keys.to_string(), stores_outputs, chain })
 }

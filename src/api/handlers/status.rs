@@ -28,6 +28,7 @@ pub(crate) fn cluster_tasks(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
         let mut body = now_body(task, tasks);
         if !wanted.is_empty() {
             body.schedule = super::activity::schedule_body(&task.name, tasks);
+            body.rollout = super::rollout::body(&task.name, tasks);
         }
         body
     });

@@ -8,6 +8,7 @@ import { historySection } from "./history.js";
 import { inputsView } from "./inputs.js";
 import { changeCounts, planText, resourceList, resourcesIn, summaryText, summaryView } from "./resources.js";
 import { because, guarded, rights } from "./rights.js";
+import { chainView, outputsView } from "./rollout.js";
 import { syncBadge } from "./sync.js";
 import { activity, conditionText, result } from "./tasks.js";
 
@@ -218,6 +219,7 @@ export function taskPage(name, context) {
       if (now.plan) await read(now.plan, signal);
       await revisions.load(JSON.stringify([task, now.revision]), signal);
       if (open && !why) await feed(signal);
+      const outputs = now.rollout?.stores_outputs ? await outputsView(path, why, signal) : null;
       const running = runs.find((run) => run.state === "running");
       const changed = now.changed ? `${now.changed.what} ${moment(now.changed.at)} by ${now.changed.by}` : null;
       context.show(
@@ -229,6 +231,7 @@ export function taskPage(name, context) {
           ["Now", [activity(now), running ? [" ", h("a", { href: link("runs", running.id) }, `run ${brief(running.id)}`)] : null]],
           ["Where", place(now)],
           ["Condition", conditionText(task)],
+          ["Rollout", now.rollout?.text],
           ["Enabled", now.enabled ? "yes" : badge("disabled")],
           ["Last run", result(now)],
           ["Next run", now.next_run ? [moment(now.next_run), " ", h("span", { class: "hint" }, when(now.next_run))] : null],
@@ -241,6 +244,8 @@ export function taskPage(name, context) {
           ["State", task.module ? h("a", { href: link("state", name) }, "resources and versions") : null],
         ]),
         plan(name, now, detail, act, why),
+        chainView(name, now.rollout?.chain),
+        outputs,
         drift(now),
         inputs(why),
         revisions.view(refusal("admin", name)),

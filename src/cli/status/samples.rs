@@ -93,6 +93,7 @@ pub(in crate::cli) fn sample_tasks() -> ClusterTasksBody {
         next_run: Some("2026-11-23T04:05:00Z".to_owned()),
         next_retry: None,
         schedule: None,
+        rollout: None,
         source: format!("./{name}"),
         providers: vec!["local".to_owned()],
         timeout: Some("10m".to_owned()),

@@ -82,7 +82,9 @@ fn decide(args: &DecideArgs, endpoint: Endpoint, what: &str, doing: &str) -> Res
         return Ok(());
     }
     client.call(args.force.on(endpoint.of(name).with("plan", id))).map_err(|error| failed(error.to_string()))?;
+    let waits = args.force.window_note(&client, name);
     match what {
+        "approve" if !waits.is_empty() => print_stdout(&format!("==> The plan of '{shown}' is approved\n{waits}")),
         "approve" => print_stdout(&format!(
             "==> The plan of '{shown}' is approved and is applied now: quorate task logs {shown}\n"
         )),

@@ -102,7 +102,7 @@ pub(super) fn enable(args: &ApproveArgs) -> Result<(), Failure> {
     } else {
         patch(None).map_err(|error| failed("enable", &error))?;
     }
-    print_stdout(&format!("==> '{shown}' enable complete!\n"))
+    print_stdout(&format!("==> '{shown}' enable complete!\n{}", args.force.window_note(&client, name)))
 }
 
 /// Shows all plans, asks once, and runs the tasks whose plans have changes.
@@ -119,7 +119,9 @@ fn enable_all(args: &ApproveArgs) -> Result<(), Failure> {
     batch.each(|name, plan| {
         let (run, summary) =
             if may_run && has_changes(plan) { (Some("now"), "enabled and run") } else { (None, "enabled") };
-        Ok(Done::new(summary, send_enable(&client, args, name, run)?))
+        let answer = send_enable(&client, args, name, run)?;
+        let waits = run.is_some() && !args.force.window_note(&client, name).is_empty();
+        Ok(Done::new(if waits { "enabled, runs in its window" } else { summary }, answer))
     })?;
     batch.finish("enabled")
 }

@@ -105,7 +105,8 @@ pub(super) fn create(args: &CreateArgs) -> Result<(), Failure> {
         client.send(args.force.on(if waits { CREATE_TASK } else { CREATE_TASK.with("run", "now") }), &request)
     });
     let created: Created = answer.and_then(|value| client.typed(&value)).map_err(|error| failed("create", &error))?;
-    print_stdout(&format!("==> Task '{shown}' created\n    Request ID: '{}'\n", clean(&created.request_id)))
+    let window = args.force.window_note(&client, &name);
+    print_stdout(&format!("==> Task '{shown}' created\n    Request ID: '{}'\n{window}", clean(&created.request_id)))
 }
 
 /// Reads a file with one task, and prints its warnings.

@@ -88,6 +88,7 @@ impl Changes {
         let done = |()| Progress::Changed(Answer::Done);
         let (request, force) = if let Request::Forced(request) = request { (*request, true) } else { (request, false) };
         cx.force = force;
+        let request = if force { request } else { super::rollout::postpone_first_run(request, cx.state) };
         let progress = match request {
             _ if let Err(stopped) = admit(&request, force, cx.state) => Err(stopped),
             Request::Pause { by, reason, duration } => Pausing::pause(&by, reason, duration, cx.state)

@@ -94,7 +94,7 @@ impl Context<'_> {
             self.state.watch();
         }
         self.state.events.note_holds(&task, &[], self.state.tasks.holds(&task));
-        self.catch_up_after_pause(&task);
+        self.catch_up_later(&task);
         Ok(())
     }
 
@@ -124,14 +124,15 @@ impl Context<'_> {
         state.roster.set_enabled(task, enabled, by.kept(), state.time.wall.timestamp());
         definitions::store(task, state);
         if is_new {
-            self.catch_up_after_pause(task);
+            self.catch_up_later(task);
         }
         Ok(())
     }
 
-    /// A pause refuses the first run of a task that is created or enabled, so the task runs afterwards if it needs to.
-    fn catch_up_after_pause(&mut self, task: &TaskName) {
-        if self.state.pause.current().is_some() {
+    /// A pause or a window stops the first run of a task that is created or enabled, so the task runs afterwards if it needs to.
+    fn catch_up_later(&mut self, task: &TaskName) {
+        let is_closed = self.state.tasks.spec(task).is_some_and(|it| super::rollout::waits_for_window(it, self.state));
+        if self.state.pause.current().is_some() || is_closed && !self.force {
             self.state.expect_edited_state(task);
             self.state.trigger_changed(&[task]);
         }

@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use quorate_proto::Epoch;
 use quorate_proto::message::VALUE_MAX;
 
-use super::ChangeError;
 use super::state::State;
+use super::{ChangeError, Request, RunMode};
 use crate::journal::Journal;
 use crate::records::PROGRESS;
 use crate::rollout::chain::{ChainError, Chains};
 use crate::rollout::{Order, Outputs, Progress, Targets};
 use crate::rules::Rule;
-use crate::task::{TaskName, TaskSpec};
+use crate::task::{ObstacleKind, RunKind, TaskName, TaskSpec};
 
 /// A new leader has read the registers. Each run without an end holds its targets until `recovery` closes it.
 pub(super) fn take_over(mut stored: BTreeMap<TaskName, Progress>, journal: &Journal, epoch: Epoch, state: &mut State) {
@@ -58,6 +58,29 @@ pub(super) fn outputs(task: &TaskSpec, state: &State) -> Result<Outputs, ChangeE
         None => "does not store its outputs: set `outputs = true` in it",
     };
     Err(ChangeError::Conflict(format!("task '{name}' {why}")))
+}
+
+/// Whether a closed window, and nothing else, would refuse the first run of a task that is created or enabled.
+pub(super) fn waits_for_window(spec: &TaskSpec, state: &State) -> bool {
+    let refusals = || state.tasks.refusals(spec, RunKind::FirstApply, false, state.time.now, state.time.wall);
+    spec.run.rollout.windows().next().is_some() && refusals().iter().map(|it| it.kind).eq([ObstacleKind::Window])
+}
+
+/// A task can be created and enabled outside of its windows. Its first run then waits for one, and the caller does not.
+pub(super) fn postpone_first_run(mut request: Request, state: &State) -> Request {
+    let is_closed = |spec: TaskSpec| !spec.enabled && waits_for_window(&spec, state);
+    match &mut request {
+        Request::Create { spec, run, .. } if *run == RunMode::Now && waits_for_window(spec, state) => {
+            *run = RunMode::Later;
+        }
+        Request::SetEnabled { task, enabled: true, run, .. }
+            if *run == RunMode::Now && state.roster.task(task).is_some_and(is_closed) =>
+        {
+            *run = RunMode::Later;
+        }
+        _ => {}
+    }
+    request
 }
 
 /// Refuses a new or changed task that names something unknown, or closes a cycle.
