@@ -230,7 +230,7 @@ fn deleted(tasks: &[String]) -> String {
 fn source_lines(screen: &mut StatusOutput, source: &SourceBody, now: DateTime<FixedOffset>) {
     let (label, place) = match source.name.as_str() {
         "" => ("Consul", format!("at {}", source.address)),
-        name => ("Inventory", name.to_owned()),
+        name => ("Source", format!("{} {name:?}", source.kind)),
     };
     for warning in &source.warnings {
         screen.line(label, Style::Warn, &format!("{place}: {warning}"));

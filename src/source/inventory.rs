@@ -91,7 +91,7 @@ impl Inventory {
     pub(super) fn new(settings: &Settings, lister: Arc<dyn Lister>, updates: mpsc::UnboundedSender<Update>) -> Self {
         Self {
             name: settings.name.clone(),
-            state: Mutex::new(State { polls: Polls::new(settings.every, settings.timeout), lister, answered: None }),
+            state: Mutex::new(State { polls: Polls::new(settings.every), lister, answered: None }),
             polling: tokio::sync::Mutex::default(),
             changed: Notify::new(),
             updates,
@@ -102,7 +102,7 @@ impl Inventory {
     /// Its block has changed. The tasks keep their data until the new lister answers.
     pub(super) fn configure(&self, settings: &Settings, lister: Arc<dyn Lister>) {
         let mut state = self.state();
-        state.polls.configure(settings.every, settings.timeout, self.now());
+        state.polls.configure(settings.every, self.now());
         state.lister = lister;
         self.changed.notify_one();
     }

@@ -43,6 +43,9 @@ fn a_task_follows_the_content_and_keeps_it_through_failures() {
         assert!(!output.status.success() && stderr(&output).contains(expected), "{output:?}");
         until("the status names it", || agent.json("/v1/cluster/tasks")["sources"].to_string().contains(expected));
     }
+    let sync = || agent.json("/v1/cluster/tasks")["tasks"][0]["sync"].clone();
+    until("the task is behind", || sync()["state"] == "behind" && sync()["reason"]["name"] == "source-failing");
+    assert!(stdout(&quorate(&sandbox, &agent, &["status"])).contains("inventory \"site\""));
     let shown = stdout(&quorate(&sandbox, &agent, &["inventory", "show", "site"]));
     assert!(["Last answer", "The last poll failed", "10.0.0.3"].iter().all(|it| shown.contains(it)), "{shown}");
     assert!(stderr(&quorate(&sandbox, &agent, &["inventory", "show", "sight"])).contains("files have: site"));
@@ -52,6 +55,7 @@ fn a_task_follows_the_content_and_keeps_it_through_failures() {
     assert!(stdout(&refresh()).contains("has 0 instances"));
     until("the second poll counts", || runs(&sandbox).last() == Some(&1));
     assert_eq!(runs(&sandbox), [2, 1]);
+    until("it is in sync again", || sync()["state"] == "in-sync");
     assert!(!agent.log().contains("hunter2") && agent.json("/v1/cluster/tasks").get("consul").is_none());
 }
 

@@ -324,12 +324,15 @@ impl EventLoop {
             Completion::StatesRead(epoch, read) => coordinator.handle_states(epoch, &read, time()),
             Completion::CancelUnanswered(run) => coordinator.handle_cancel_unanswered(run, time()),
             Completion::Reloaded(loaded, reply) => {
-                if let Ok((loaded, _)) = &loaded {
-                    self.sources.reload(&loaded.inventories, coordinator.new_queries());
-                }
+                let inventories = loaded.as_ref().map(|(loaded, _)| loaded.inventories.clone()).unwrap_or_default();
+                let version = coordinator.roster().version();
                 if let Some((request, answer)) = self.files.reloaded(loaded, reply, coordinator.roster()) {
                     let id = self.callers.add(answer);
                     coordinator.handle_request(id, request, time());
+                    // Files that the coordinator has refused change no inventory either.
+                    if coordinator.roster().version() != version {
+                        self.sources.reload(&inventories, coordinator.new_queries());
+                    }
                     self.files.check(coordinator, false);
                     self.execution.revisions.survey(coordinator, true);
                 }

@@ -16,14 +16,15 @@ use crate::task::{Data, Fault, Instance, InventoryQuery, Selector};
 const RETRY_MAX: Duration = Duration::from_secs(30);
 /// A follower polls once for this many polls of the leader, within these bounds, and never more often than the leader.
 const PROBE_FACTOR: u32 = 10;
-const PROBE_MIN: Duration = Duration::from_mins(1);
+const PROBE_MIN: Duration = Duration::from_secs(30);
 const PROBE_MAX: Duration = Duration::from_mins(5);
+/// A follower looks this often whether its poll is due.
+const PROBE_DELAY: Duration = Duration::from_secs(5);
 
 /// See the module.
 #[derive(Debug, Default)]
 pub(super) struct Polls {
     every: Duration,
-    timeout: Duration,
     /// When the settings last changed.
     configured: Duration,
     topics: BTreeMap<InventoryQuery, Topic>,
@@ -62,12 +63,12 @@ struct Loss {
 }
 
 impl Polls {
-    pub(super) fn new(every: Duration, timeout: Duration) -> Self {
-        Self { every, timeout, ..Self::default() }
+    pub(super) fn new(every: Duration) -> Self {
+        Self { every, ..Self::default() }
     }
 
-    pub(super) fn configure(&mut self, every: Duration, timeout: Duration, now: Duration) {
-        (self.every, self.timeout, self.configured) = (every, timeout, now);
+    pub(super) fn configure(&mut self, every: Duration, now: Duration) {
+        (self.every, self.configured) = (every, now);
     }
 
     pub(super) fn expect(&mut self, query: InventoryQuery, services: BTreeSet<String>) {
@@ -134,9 +135,11 @@ impl Polls {
     /// Why this agent is unable to work. A leader that has data says so only when the followers have had time to try
     /// the program too. Otherwise each outage of the inventory would hand the leadership to an agent without data.
     pub(super) fn inability(&self, now: Duration) -> Option<&Fault> {
-        let (fault, since) = self.last.as_ref()?.failure.as_ref()?;
+        let Poll { started, ended, failure } = self.last.as_ref()?;
+        let (fault, since) = failure.as_ref()?;
+        let noticed = self.probe_period().saturating_add(ended.saturating_sub(*started) + PROBE_DELAY);
         let has_data = self.waiting() < self.topics.len();
-        (!has_data || now.saturating_sub(*since) >= self.probe_period().saturating_add(self.timeout)).then_some(fault)
+        (!has_data || now.saturating_sub(*since) >= noticed).then_some(fault)
     }
 
     pub(super) fn instances(&self) -> Arc<Vec<Instance>> {
@@ -236,7 +239,7 @@ mod tests {
 
     #[test]
     fn a_new_leader_polls_again_and_compares_with_the_last_run() {
-        let mut polls = Polls::new(EVERY, EVERY);
+        let mut polls = Polls::new(EVERY);
         assert_eq!(polls.poll_timeout(), None);
         polls.expect(query(), ["db".to_owned()].into());
         polls.set_queries(&[query()].into(), EVERY);
@@ -247,7 +250,7 @@ mod tests {
 
     #[test]
     fn followers_notice_an_outage_before_a_leader_with_data_gives_up() {
-        let (mut leader, mut follower) = (leading(), Polls::new(EVERY, EVERY));
+        let (mut leader, mut follower) = (leading(), Polls::new(EVERY));
         next(&mut leader, Some(&["web"]));
         follower.handle_result(Ok(list(&["web"])), EVERY, EVERY);
         next(&mut leader, None);
@@ -262,7 +265,7 @@ mod tests {
     }
 
     fn leading() -> Polls {
-        let mut polls = Polls::new(EVERY, EVERY);
+        let mut polls = Polls::new(EVERY);
         polls.set_queries(&[query()].into(), Duration::ZERO);
         polls
     }
