@@ -448,6 +448,9 @@ pub struct ClusterTaskBody {
     /// The revision that its runs use; absent: it runs a command, or has not run yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revision: Option<RevisionBody>,
+    /// The number of a newer revision, which the next run validates and applies.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub candidate: Option<u64>,
     /// The plan that waits for a decision, or was decided but not applied yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub plan: Option<PlanBody>,

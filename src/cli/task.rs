@@ -233,6 +233,7 @@ fn render_one(
     for (name, value) in [
         ("Source", task.source.clone()),
         ("Revision", task.revision.as_ref().map_or_else(String::new, |it| upgrade::line(it, &since(&it.since)))),
+        ("Candidate", task.candidate.map_or_else(String::new, |it| format!("the next run validates revision {it}"))),
         ("Versions", task.revision.as_ref().map_or_else(String::new, upgrade::versions_line)),
         ("Providers", task.providers.join(", ")),
         ("Timeout", limits(task)),

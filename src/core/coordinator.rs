@@ -390,9 +390,12 @@ impl Coordinator {
         let (task, kind) = self.task_of(from, run).cloned().zip(kind).ok_or(Reply::NotLeading)?;
         let state = &mut self.state;
         state.time = time;
-        // After an import the person decides when the task runs.
         let is_served = revisions::take_copy(&task, run, kind, copy, state);
-        definitions::follow(is_served.then_some(&task), &mut self.runs, &self.recovery, state);
+        let changed = definitions::follow(is_served.then_some(&task), &mut self.runs, &self.recovery, state).changed;
+        // More imports may follow, so the person decides when the task runs.
+        if changed.contains(&task) && !kind.applies() {
+            state.tasks.put_behind(&task, time.wall);
+        }
         if state.revisions.of_run(run).is_none() && !definitions::runs_own_files(state) {
             return Err(Reply::Refused("the task was changed or deleted before its run began".to_owned()));
         }

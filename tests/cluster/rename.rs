@@ -48,9 +48,12 @@ fn a_renamed_task_waits_for_its_state_after_a_reload_and_after_a_take_over() {
     assert_eq!(net.record(), "made a\n");
     assert!(!net.ok("status").contains("without a task"));
 
-    // The next leader still has the old name.
+    // The next leader still has the old name, which counts only when somebody goes back to it.
     net.site[0].kill();
     net.site.wait_leader(1, &[1, 2]);
+    wait_applied(&net, "edge");
+    rename(&mut net, "edge", &[1], "");
+    rename(&mut net, "net", &[1], "");
     wait_held(&net, "net", "edge");
     net.refused("state delete edge", "nobody approved");
     assert_eq!(net.record(), "made a\n");
@@ -116,6 +119,6 @@ fn a_leader_with_an_earlier_module_input_keeps_the_later_one() {
     net.site[0].kill();
     net.site.wait_leader(1, &[1, 2]);
     let shown = String::from_utf8(net.site.command(1, &["task", "show", "net"]).stdout).unwrap();
-    assert!(shown.contains("members") && net.task("net")["holds"][0].is_null(), "{shown}");
+    assert!(shown.contains("validates revision 2") && net.task("net")["holds"][0].is_null(), "{shown}");
     net.site.end();
 }

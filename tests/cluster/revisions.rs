@@ -59,7 +59,13 @@ fn only_an_edit_on_the_leader_or_an_upgrade_moves_the_revision() {
     write(&site, 0, "while_stopped");
     site.start(0);
     site.wait_leader(0, &[0, 1, 2]);
-    assert_eq!((run(&site), made(&site).len()), (upgraded["to"]["id"].clone(), 5), "nor does a restart");
+    let restarted = run(&site);
+    assert_eq!(made(&site), ["ams", "edited", "first", "new", "old", "while_stopped"], "it led when it was stopped");
+
+    put(&site[0].dir.join("module/broken.tf"), "output \"x\" { value = var.unknown }");
+    assert!(site.command(0, &["reload"]).status.success());
+    eventually("the candidate is rejected", || task(&site, 2)["sync"]["reason"]["name"] == "revision-rejected");
+    assert_eq!((run(&site), made(&site).len()), (restarted, 6), "the current revision serves");
     let refused = site[2].ask("POST", &format!("/v1/tasks/net/upgrade?revision={}", first.as_str().unwrap()), LIMIT);
     assert_eq!(refused.unwrap().status, 409);
     site.end();
@@ -138,9 +144,25 @@ fn an_edit_of_an_outdated_copy_takes_nothing_back() {
     assert_eq!(run(&site), edited);
     put(&site[1].dir.join("module/README.md"), "a note");
     assert_eq!(run(&site), edited);
-    site[1].wait_log("\"main.tf\" is older than the revision");
+    site[1].wait_log("\"module/main.tf\" is older than the revision");
     write(&site, 1, "3");
     assert_ne!(run(&site), edited);
     assert_eq!(made(&site), ["1", "2", "3"]);
+    site.end();
+}
+
+#[test]
+fn a_revision_whose_runs_fail_names_the_way_back() {
+    let mut site = Site::new(3, "lan", "3200ms", Vec::new());
+    let block = |program: &str| format!("task {{\n name = \"net\"\n command = [\"{program}\"]\n}}\n");
+    site.shape.more = block("/no/such/program");
+    site.found();
+    let reason = |site: &Site| task(site, 2)["sync"]["reason"].to_string();
+    eventually("the first run fails", || reason(&site).contains("the last run has failed"));
+    assert!(!reason(&site).contains("rollback"), "there is no earlier revision");
+    site.shape.more = block("false");
+    site.configure(0);
+    assert!(site.command(0, &["reload"]).status.success());
+    eventually("the way back is named", || reason(&site).contains("quorate task rollback net"));
     site.end();
 }

@@ -231,9 +231,11 @@ fn each_way_to_roll_files_out_ends_with_the_revision_that_its_operator_expects()
 
 #[test]
 fn a_story_ends_with_another_revision_when_its_rule_is_removed() {
-    for (rule, story) in
-        [(Rule::FilesMayGoBack, "back"), (Rule::FilesCountByChanging, "the leader removes the task and dies")]
-    {
+    for (rule, story) in [
+        (Rule::FilesMayGoBack, "back"),
+        (Rule::RestoreComparesFiles, "files that are newer than the snapshot"),
+        (Rule::FilesCountByChanging, "the leader removes the task and dies"),
+    ] {
         let (_, steps, expected) =
             stories::all(stories::ORDERS[1]).into_iter().find(|(name, ..)| *name == story).unwrap();
         let broken = stories::play(&steps, expected, Rules::without(rule), 1, false).map_err(|it| it.invariant);

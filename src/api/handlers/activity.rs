@@ -86,6 +86,10 @@ pub(super) fn now_body(task: &TaskReport, tasks: &TasksSnapshot) -> ClusterTaskB
         changed: changed.map(change_body),
         holds: task.holds.iter().map(hold_body).collect(),
         drift: task.drift.as_ref().map(drift_body),
+        candidate: tasks
+            .revisions
+            .get(&task.name)
+            .and_then(|it| Some(it.wanted()?.number).filter(|number| *number != it.record.current)),
         revision: tasks.revisions.get(&task.name).and_then(|task| upgrade::shown(task.current()?)),
         plan: plan.map(|plan| approve::shown(plan)),
         agent: task.agent.as_ref().map(ToString::to_string),

@@ -78,6 +78,7 @@ pub(in crate::cli) fn sample_tasks() -> ClusterTasksBody {
         revision: None,
     };
     let task = |name: &str, status: &str, enabled, state: &str, events| ClusterTaskBody {
+        candidate: None,
         sync: None,
         obstacles: Vec::new(),
         name: name.to_owned(),

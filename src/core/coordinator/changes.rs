@@ -15,6 +15,7 @@ use super::{
 };
 use crate::access::Caller;
 use crate::cluster::Feature;
+use crate::hold;
 use crate::records::{ACCEPTED, RUN_REQUEST, RunRequest};
 use crate::revision::RevisionId;
 use crate::roster::{Source, Submission};
@@ -268,10 +269,12 @@ impl Changes {
         }
         cx.state.roster = roster;
         definitions::follow(runs.then_some(task), cx.runs, cx.recovery, cx.state);
+        cx.state.change_holds(task, &hold::Change::Release(hold::Reason::OutdatedFiles));
         let deployment = Deployment { id: planned, from, to, plan: None, has_run: runs };
         if !runs {
             return Ok(Progress::Changed(Answer::Deployment(deployment)));
         }
+        cx.state.tasks.put_behind(task, time.wall);
         let ticket = cx.state.tasks.trigger_confirmed(task, Some(by.kept()), time.now, time.wall)?;
         self.store_request(task, ticket, by, cx);
         self.waiting.insert(ticket, (id, task.clone()));

@@ -72,7 +72,8 @@ pub(super) fn take_over(mut stored: StoredTasks, copies: ModuleCopies, state: &m
     if runs_own_files(state) {
         stored.forget_revisions();
     }
-    state.roster = stored.roster(&state.roster);
+    let earlier = state.roster.clone();
+    state.roster = stored.roster(&earlier);
     state.roster.set_copies(copies);
     let (before, StoredTasks { partial, reporters, .. }) = (state.roster.clone(), stored);
     let lacking = partial.iter().filter(|(name, task)| task.lacks_variables(name, before.own()));
@@ -122,6 +123,10 @@ pub(super) fn take_over(mut stored: StoredTasks, copies: ModuleCopies, state: &m
         error!("the files of this agent conflict with a task of the API: {conflict}");
     }
     specs.extend(before.stored().keys().filter(|name| !state.roster.has(name)).filter_map(|name| before.task(name)));
+    // The scheduler of an earlier leadership may have another task under one of these names.
+    for name in earlier.stored().keys().filter(|name| is_whole && earlier.id(name) != state.roster.id(name)) {
+        state.tasks.remove(name, state.time.now, state.time.wall);
+    }
     state.tasks.replace(specs, state.time.now, state.time.wall);
 }
 
@@ -350,6 +355,8 @@ fn write(Change { name, before }: &Change, state: &mut State) {
 
 fn show_obstacles(name: &TaskName, state: &mut State) {
     let (task, me) = (state.roster.entry(name), &state.settings.me);
+    let revised = task.previous().and(task.newest()).filter(|newest| newest.rejection.is_none());
+    state.tasks.set_revised(name, revised.map(|newest| (newest.number, newest.at)));
     let rejection = task.newest().and_then(|newest| Some((newest.number, newest.rejection.as_ref()?)));
     let unusable = match (rejection, state.roster.lacks(name)) {
         (Some((number, it)), _) if number == task.record.current => {

@@ -47,7 +47,7 @@ pub(super) fn note_added(added: &[TaskName], stored: Option<&BTreeMap<TaskName, 
 /// Whether a new task would do what a removed one did. What is unknown, such as the value of a secret, counts as equal.
 fn continues(new: &TaskRevision, removed: &Task, rules: Rules) -> bool {
     let Some(source) = new.spec.module() else { return false };
-    let Some(last) = removed.revisions.last() else {
+    let Some(last) = removed.revisions.last().filter(|_| removed.record.deleted) else {
         // Earlier releases have stored only the source of the module, or nothing.
         return !removed.record.deleted
             && removed.record.module.as_deref().is_none_or(|known| may_be_same(known, source));

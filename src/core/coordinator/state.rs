@@ -390,7 +390,9 @@ impl State {
         if change == Change::Dismiss && holds.iter().any(|hold| hold.reason == Reason::StateNotFound) {
             super::workspaces::forget_location(task, self);
         }
-        if change == Change::Dismiss && holds.iter().any(|hold| hold.reason == Reason::OutdatedFiles) {
+        if matches!(change, Change::Dismiss | Change::Release(Reason::OutdatedFiles))
+            && holds.iter().any(|hold| hold.reason == Reason::OutdatedFiles)
+        {
             self.roster.touch(task);
         }
         if self.undecodable.contains_key(task) || !change.clone().apply(&mut holds, self.time.wall.timestamp_millis()) {

@@ -186,7 +186,11 @@ impl Roster {
                 } else {
                     Some(&wanted.spec)
                 };
-                let spec = spec.filter(|_| !wanted.has_sent_module());
+                let is_outdated = |spec: &TaskSpec| {
+                    let providers = self.own.machine().providers.of(spec);
+                    providers != wanted.providers && task.revisions.iter().any(|it| it.providers == providers)
+                };
+                let spec = spec.filter(|spec| !wanted.has_sent_module() && !is_outdated(spec));
                 let mut revision = spec.map_or_else(|| TaskRevision::clone(wanted), |it| self.draft(it, None, leader));
                 revision.reopen_pins();
                 files = spec.map(|_| own);
@@ -234,9 +238,11 @@ impl Roster {
         if base.is_none() {
             self.check_free(name)?;
         }
+        let moves_only_pins =
+            matches!(source, Source::Upgrade) && self.revision(name).is_some_and(|it| it.files() == revision.files());
         self.add(TaskRevision::clone(revision), leader);
         let (task, at) = (self.entry(name), leader.origin.at);
-        if let Some(files) = files {
+        if let Some(files) = files.as_ref().filter(|_| !moves_only_pins) {
             self.set_copies(submission.copy.iter().map(|copy| (name.clone(), copy.clone())).collect());
             self.follow_files(name, files.clone(), task.is_of_files() || matches!(source, Source::Files), leader);
             if self.entry(name).record.offers.is_counted(&self.own.files(name, &self.entry(name))) {

@@ -276,6 +276,8 @@ pub(super) struct Definition {
     pub(super) removed: bool,
     /// It is tried before its creation, and hidden.
     pub(super) provisional: bool,
+    /// The number and the time of its revision, if there is an earlier one to go back to.
+    pub(super) revised: Option<(u64, i64)>,
 }
 
 impl Definition {
@@ -323,7 +325,13 @@ impl Slot {
         Self {
             schedule: Schedule::new(cron),
             inputs: KnownInputs::new(spec.queries()),
-            definition: Definition { enabled: spec.enabled, removed: false, provisional: false, spec: Arc::new(spec) },
+            definition: Definition {
+                enabled: spec.enabled,
+                removed: false,
+                provisional: false,
+                revised: None,
+                spec: Arc::new(spec),
+            },
             requests: Requests::default(),
             pending: None,
             trial: None,

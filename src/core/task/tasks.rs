@@ -718,6 +718,21 @@ impl Tasks {
         self.settle(true, at);
     }
 
+    /// A task has a new revision that nothing triggers. It is behind until its next run.
+    pub fn put_behind(&mut self, task: &str, wall: DateTime<Local>) {
+        if let Ok(id) = self.existing(task) {
+            self.slots[id].require_run(wall);
+            self.unsettle(task);
+        }
+    }
+
+    /// Sets the number and the time of a task's revision, if there is an earlier one to go back to.
+    pub fn set_revised(&mut self, task: &str, revised: Option<(u64, i64)>) {
+        if let Some(id) = self.slots.named_if(task, |slot| slot.definition.revised != revised) {
+            self.slots[id].definition.revised = revised;
+        }
+    }
+
     /// The last success of a task no longer shows that a run has nothing to do. Returns whether its history has changed.
     pub fn forget_fingerprint(&mut self, task: &str) -> bool {
         self.existing(task).is_ok_and(|id| self.slots[id].history.forget_fingerprint())

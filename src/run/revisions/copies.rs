@@ -38,6 +38,14 @@ pub(crate) struct Copies {
     known: Mutex<Option<Roster>>,
 }
 
+/// What one pass has read, by directory. Many tasks may share a module.
+#[derive(Default)]
+struct Seen {
+    digests: BTreeMap<String, Option<Digest>>,
+    /// The modules without nested local packages.
+    packed: BTreeMap<String, Packed>,
+}
+
 /// What these settings say about providers.
 pub(crate) fn providers(settings: &terraform::Settings) -> Providers {
     let required = settings.required_providers.iter();
@@ -59,16 +67,15 @@ impl Copies {
         }
         let this = self.clone();
         let read = move || {
-            let mut seen = BTreeMap::new();
+            let mut seen = Seen::default();
             wanted.iter().map(|it| (it.spec.name.clone(), this.copy(it, packs, &mut seen))).collect()
         };
         tokio::task::spawn_blocking(read).await.unwrap_or_default()
     }
 
-    /// `seen`: the hashes of the directories that other tasks share with this one.
-    fn copy(&self, wanted: &ToRead, packs: bool, seen: &mut BTreeMap<String, Option<Digest>>) -> ModuleCopy {
+    fn copy(&self, wanted: &ToRead, packs: bool, seen: &mut Seen) -> ModuleCopy {
         let digest = |(key, path): (&String, &String)| {
-            let own = (*seen.entry(path.clone()).or_insert_with(|| self.sources.digest(path)))?;
+            let own = (*seen.digests.entry(path.clone()).or_insert_with(|| self.sources.digest(path)))?;
             // Release 0.2 has given the same files another hash.
             let counted = wanted.task.record.offers.counted().parts.get(key).copied();
             let mut known = counted.into_iter().chain(wanted.stored(key).map(|package| package.digest));
@@ -82,13 +89,22 @@ impl Copies {
         let mut copy = ModuleCopy { paths: wanted.paths.clone(), digests, packed: None };
         if packs && copy.differs_from(&wanted.task) {
             let last = wanted.last.packed.clone().filter(|_| wanted.last.digests == copy.digests);
-            copy.packed = last.or_else(|| Some(self.pack(&wanted.spec, &mut copy).into()));
+            copy.packed = last.or_else(|| Some(self.pack_once(&wanted.spec, &mut copy, seen).into()));
         }
         copy
     }
 
     fn has(&self, path: &str, digest: Digest) -> bool {
         self.sources.has(path, &Package { digest, ..Package::default() })
+    }
+
+    fn pack_once(&self, spec: &TaskSpec, copy: &mut ModuleCopy, seen: &mut Seen) -> Packed {
+        let is_alone = copy.paths.keys().all(|key| spec.name == *key);
+        let Some(source) = spec.module().filter(|_| is_alone) else { return self.pack(spec, copy) };
+        let mut packed = seen.packed.entry(source.to_owned()).or_insert_with(|| self.pack(spec, copy)).clone();
+        packed.packages = packed.packages.into_values().map(|it| (spec.name.to_string(), it)).collect();
+        packed.content.packages = packed.content.packages.into_values().map(|it| (spec.name.to_string(), it)).collect();
+        packed
     }
 
     /// Reads the files of a copy. They may have changed since it was hashed.
@@ -153,7 +169,7 @@ impl Copies {
 
     /// See [`Survey::differing`].
     pub(crate) fn differing(&self) -> Vec<String> {
-        let (roster, mut seen) = (self.roster().unwrap_or_default(), BTreeMap::new());
+        let (roster, mut seen) = (self.roster().unwrap_or_default(), Seen::default());
         let mut differs = |name: &str| {
             let (task, spec) = (roster.entry(name), own_spec(&roster, name)?);
             let module = task.wanted()?.module.as_ref()?;
@@ -174,7 +190,7 @@ impl Copies {
         };
         let Some(spec) = own_spec(&roster, task) else { return Reply::Revision(None, None) };
         if let Call::OwnCopy { .. } = call {
-            let copy = ToRead::new(&spec, roster.entry(task)).map(|it| self.copy(&it, false, &mut BTreeMap::new()));
+            let copy = ToRead::new(&spec, roster.entry(task)).map(|it| self.copy(&it, false, &mut Seen::default()));
             let (files, variables) = (copy.unwrap_or_default().digests, Digest::of(&plain_variables(&spec)));
             let copy = serde_json::json!({"definition": self.providers.definition(&spec), "variables": variables, "files": files});
             return Reply::Revision(serde_json::to_vec(&copy).ok(), None);

@@ -149,7 +149,10 @@ impl World {
     /// A new leader must know what the module has applied, to compare its first answer with that.
     pub(super) fn check_expected(&mut self, expected: &BTreeMap<Query, Seen>) {
         let has_run = self.checks.applied.keys().any(|(task, _)| task == self.module);
-        if has_run && !expected.get(&query()).is_some_and(|seen| seen.keys.contains("k")) {
+        if has_run
+            && self.restores.lost.is_none()
+            && !expected.get(&query()).is_some_and(|seen| seen.keys.contains("k"))
+        {
             self.fail("seen", format!("the module has applied the key, and a new leader expects {expected:?}"));
         }
     }
@@ -182,6 +185,9 @@ impl World {
                     format!("{task:?} has applied {applied:?}, and Consul has {}", self.consul),
                 ));
             }
+        }
+        if self.restores.is_awaited() {
+            return Err(("restore", "the new cluster has not restored the snapshot".to_owned()));
         }
         self.check_site_outcome(leader)?;
         if self.scenario.is_operated() {

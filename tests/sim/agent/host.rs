@@ -182,7 +182,7 @@ impl World {
             timing,
             max_voters: 5,
             replace_after: Duration::from_mins(5),
-            founds_paused: false,
+            founds_paused: self.restores.lost.is_some(),
             role: AgentRole::Agent,
             tiebreaker: agents == 2,
             version: version::NEWEST,

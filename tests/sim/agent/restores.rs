@@ -1,4 +1,4 @@
-//! An operator who saves a snapshot, and later restores it into the same cluster while runs are active.
+//! An operator who saves a snapshot, and later restores it into the same cluster while runs are active, or into a new one.
 //!
 //! The promises: a restore takes effect as a whole or not at all, an acknowledged one does, and nothing starts until the
 //! operator resumes. Runs from before it do not go on, and overlap with none after it. No tick comes again
@@ -14,9 +14,9 @@ use quorate_core::records::{Pause, Values};
 use quorate_core::restore::{self, Selection};
 use quorate_core::task::{RunId, Start, TaskName};
 use quorate_proto::message::Entry;
-use quorate_proto::{Epoch, codec};
+use quorate_proto::{ClusterId, Epoch, codec};
 
-use super::scenario::{MODULE, MS, OF_API, SECOND};
+use super::scenario::{MODULE, MS, OF_API, SECOND, Scenario};
 use super::world::{Life, World};
 
 /// Registers in one write. With few, faults come between the writes.
@@ -26,6 +26,8 @@ const BATCH: usize = 6;
 pub(super) struct Restores {
     /// The snapshot, with the epoch of its leader.
     saved: Option<(Epoch, Values)>,
+    /// The cluster whose machines are all lost.
+    pub(super) lost: Option<ClusterId>,
     /// The restores whose decision was proposed, with their registers.
     proposed: Vec<(Restore, Values)>,
     /// The newest restore that was acknowledged, and the newest that a leader has found complete.
@@ -38,6 +40,13 @@ pub(super) struct Restores {
     started: BTreeSet<TaskName>,
 }
 
+impl Restores {
+    /// Whether a new cluster waits for its restore.
+    pub(super) fn is_awaited(&self) -> bool {
+        self.lost.is_some() && self.completed.is_none()
+    }
+}
+
 impl World {
     pub(super) fn operate_snapshots(&mut self) {
         self.soon(2 * SECOND, Self::operate_snapshots);
@@ -48,22 +57,47 @@ impl World {
         if let Some(run) = self.restores.marked.filter(|run| holds.all(|hold| hold.run != Some(*run))) {
             return self.fail("restored holds", format!("the mark of {run} is gone"));
         }
-        if shown.pause.is_some() {
-            self.restores.is_paused = false;
-            self.send_request(life, Request::Resume { by: self.caller(life) });
+        if self.restores.is_awaited() {
+            self.begin_restore(life, epoch);
+        } else if shown.pause.is_some() {
+            self.resume(life);
         } else if self.is_calm() {
         } else if self.restores.saved.is_none() || self.rng.percent(30) {
-            let save = move |world: &mut Self, mut values: Values| {
-                values.retain(|key, _| restore::is_saved(key));
-                if world.leader() == Some(life) && world.process(life).unwrap().lease.unwrap().epoch() == epoch {
-                    world.restores.saved = Some((epoch, values));
-                }
-            };
-            self.read(life, String::new(), Box::new(save));
+            self.save(life, epoch);
+        } else if self.scenario.name == Scenario::DISASTER.name && self.restores.lost.is_none() {
+            self.lose_cluster(life);
         } else {
             self.later(life, 0, move |world| world.mark_lost_apply(life));
             self.begin_restore(life, epoch);
         }
+    }
+
+    pub(super) fn save(&mut self, life: Life, epoch: Epoch) {
+        let save = move |world: &mut Self, mut values: Values| {
+            values.retain(|key, _| restore::is_saved(key));
+            if world.leader() == Some(life) && world.process(life).unwrap().lease.unwrap().epoch() == epoch {
+                world.restores.saved = Some((epoch, values));
+            }
+        };
+        self.read(life, String::new(), Box::new(save));
+    }
+
+    pub(super) fn resume(&mut self, life: Life) {
+        self.restores.is_paused = false;
+        self.send_request(life, Request::Resume { by: self.caller(life) });
+    }
+
+    /// All machines are replaced. They keep their files, and found a paused cluster.
+    pub(super) fn lose_cluster(&mut self, leader: Life) {
+        self.stats.count("clusters lost");
+        self.restores.lost = self.process(leader).unwrap().cluster.view().cluster;
+        self.site.reset(self.now);
+        for host in 0..self.hosts.len() {
+            self.kill(host, true);
+            self.hosts[host].is_replaced = true;
+        }
+        self.children.clear();
+        self.orphans.clear();
     }
 
     fn mark_lost_apply(&mut self, life: Life) {
@@ -76,10 +110,14 @@ impl World {
     }
 
     /// As `agent::backup::restores`.
-    fn begin_restore(&mut self, life: Life, epoch: Epoch) {
+    pub(super) fn begin_restore(&mut self, life: Life, epoch: Epoch) {
         let (id, (saved, values), now) = (self.number(), self.restores.saved.clone().unwrap(), self.wall().to_utc());
         let cluster = self.process(life).unwrap().cluster.view().cluster.unwrap();
-        let mut selection = Selection::new(cluster, cluster, saved);
+        let mut selection = Selection::new(
+            cluster,
+            self.restores.lost.filter(|_| self.restores.is_awaited()).unwrap_or(cluster),
+            saved,
+        );
         let selected =
             values.into_iter().filter_map(|(key, value)| Some((key.clone(), selection.select(&key, value)?)));
         let mut values: Values = selected.collect();
@@ -108,7 +146,7 @@ impl World {
 
     fn decide_restore(&mut self, life: Life, epoch: Epoch, restore: (Restore, Values)) {
         // The leader takes one restore at a time.
-        if self.is_calm()
+        if self.is_calm() && !self.restores.is_awaited()
             || self.process(life).unwrap().cluster.registers().get(PENDING_KEY).is_some_and(|it| it.1.is_some())
         {
             return;

@@ -238,16 +238,28 @@ impl World {
         }
     }
 
-    /// In the end the task has applied its current revision, unless none is valid.
+    /// If the leader calls the task in sync, it has applied its revision.
     pub(super) fn check_site_outcome(&mut self, leader: Life) -> Result<(), Broken> {
-        let task = self.stored_roster(leader).entry(SITE);
-        let Some(wanted) = task.wanted() else { return Ok(()) };
-        let is_invalid = self.site.submitted.iter().any(|files| is_of(wanted, *files) && !is_valid(files.module));
-        if is_invalid && task.revisions.iter().all(|it| it.is_draft())
-            || self.site.applied.is_some_and(|it| is_of(wanted, it))
-        {
-            return Ok(());
+        let shown = self.process(leader).unwrap().shown.clone().unwrap_or_default();
+        let is_in_sync = shown.tasks.iter().any(|task| task.name == SITE && task.behind.is_none());
+        match shown.revisions.get(SITE).and_then(|task| task.wanted()) {
+            Some(wanted) if is_in_sync && !self.site.applied.is_some_and(|files| is_of(wanted, files)) => {
+                Err(("newest revision", format!("{:?} is applied, and the task wants {wanted:?}", self.site.applied)))
+            }
+            _ => Ok(()),
         }
-        Err(("newest revision", format!("{:?} is applied, and the task wants {wanted:?}", self.site.applied)))
+    }
+
+    /// No command helps against a module that is not valid, so the person sends a correct one. Returns whether they do.
+    pub(super) fn correct_site(&mut self, leader: Life, command: &str) -> bool {
+        let task = self.stored_roster(leader).entry(SITE);
+        let is_invalid =
+            |it: &TaskRevision| self.site.submitted.iter().any(|files| is_of(it, *files) && !is_valid(files.module));
+        let takes_invalid = command.contains("deploy") && !is_valid(self.hosts[leader.host].site.module);
+        let corrects = takes_invalid || task.current().is_some_and(|current| is_invalid(current));
+        if corrects {
+            self.deploy(leader, SENT);
+        }
+        corrects
     }
 }

@@ -169,6 +169,8 @@ impl Scenario {
     pub(super) const REVISIONS: Self = Self { name: "agent-revisions", ..Self::MIXED };
     const REVISIONS_DELEGATED: Self = Self { name: "agent-revisions-delegated", ..Self::DELEGATED };
     const REVISIONS_REPLACED: Self = Self { name: "agent-revisions-replaced", ..Self::REPLACEMENTS };
+    /// All machines are lost once, and a new cluster restores a snapshot.
+    pub(super) const DISASTER: Self = Self { name: "agent-revisions-disaster", ..Self::MIXED };
     /// It has only [`SITE`], and `stories` says what happens.
     pub(super) const STORIES: Self = Self { name: "agent-revisions-stories", faults: &[], ..Self::MIXED };
     pub(super) const RENAMES: Self = Self { name: "agent-renames", ..Self::MIXED };
@@ -202,6 +204,7 @@ impl Scenario {
         Self::OPERATED_DELEGATED,
         Self::RENAMES,
         Self::REVISIONS,
+        Self::DISASTER,
         Self::REVISIONS_DELEGATED,
         Self::REVISIONS_REPLACED,
         Self::OUTAGES,
@@ -264,6 +267,8 @@ impl Scenario {
             ]
         } else if self.has_editions() {
             &["timeouts"]
+        } else if self.name == Self::DISASTER.name {
+            &["clusters lost", "restores"]
         } else if self.has_site() {
             &["deployments", "revisions of files", "invalid modules"]
         } else if self.faults.contains(&Fault::LoseMachine) {
@@ -292,7 +297,8 @@ impl Scenario {
     }
 
     pub(super) fn restores(&self) -> bool {
-        [Self::RESTORES.name, Self::RESTORES_DELEGATED.name, Self::RESTORES_SINGLE.name].contains(&self.name)
+        [Self::DISASTER.name, Self::RESTORES.name, Self::RESTORES_DELEGATED.name, Self::RESTORES_SINGLE.name]
+            .contains(&self.name)
     }
 
     pub(super) fn has_devices(&self) -> bool {

@@ -1,5 +1,7 @@
 //! What operators do to roll files out, each with the revision that they expect. Files are numbers.
 
+use quorate_core::coordinator::Request;
+use quorate_core::hold::Change;
 use quorate_core::roster::Source;
 use quorate_core::rules::Rules;
 
@@ -10,7 +12,9 @@ use super::world::World;
 use crate::leadership::clock::Real;
 use crate::leadership::facts::Violation;
 
-use self::Step::{Deploys, Dies, Gets, IsRemoved, RollsBack, Stops};
+use self::Step::{
+    Deploys, Dies, Gets, IsRemoved, LosesAll, Restores, Resumes, RollsBack, Saves, Stops, TakesFiles, TakesSnapshot,
+};
 
 /// The orders in which an operator goes through three agents.
 pub(super) const ORDERS: [[usize; 3]; 6] = [[1, 2, 3], [3, 2, 1], [2, 1, 3], [1, 3, 2], [2, 3, 1], [3, 1, 2]];
@@ -27,6 +31,14 @@ pub(super) enum Step {
     IsRemoved(usize),
     Deploys,
     RollsBack,
+    Saves,
+    /// All disks are lost, and the agents found a new cluster.
+    LosesAll,
+    Restores,
+    Resumes,
+    /// The two ways on for a task that is held after a restore.
+    TakesFiles,
+    TakesSnapshot,
 }
 
 /// The name of each story, its steps, and the files that the task must have applied. 0: it must not exist.
@@ -37,6 +49,8 @@ pub(super) fn all(order: [usize; 3]) -> Vec<(&'static str, Vec<Step>, u64)> {
     let roll = |files| restart(&order, files);
     let long_dead = [2, 3, 4].into_iter().flat_map(|files| [Gets(2, files), Gets(3, files)]).collect();
     let returns = each(|it| vec![Gets(it, if it == 1 { 3 } else { 4 })]);
+    let restore = vec![LosesAll, Restores, Resumes];
+    let newer = [vec![Saves], each(|it| vec![Gets(it, 2)]), restore.clone()].concat();
     vec![
         ("rolling restart", roll(2), 2),
         ("back", [roll(2), roll(1)].concat(), 1),
@@ -55,6 +69,10 @@ pub(super) fn all(order: [usize; 3]) -> Vec<(&'static str, Vec<Step>, u64)> {
         ("old machines first", each(|it| vec![IsRemoved(it), Gets(it + 3, 2)]), 2),
         ("a long dead agent returns", [vec![Dies(1)], long_dead, vec![Dies(2), Dies(3)], returns].concat(), 4),
         ("the leader removes the task and dies", vec![Gets(1, 0), Dies(1)], 0),
+        ("files that are newer than the snapshot", newer.clone(), 2),
+        ("the files after a restore", [newer.clone(), vec![Gets(1, 2), TakesFiles, TakesSnapshot]].concat(), 2),
+        ("the snapshot after a restore", [newer, vec![TakesSnapshot, Dies(1)]].concat(), 1),
+        ("a deployment in the snapshot", [vec![Deploys, Saves, RollsBack], restore].concat(), SENT),
         ("an invalid module", vec![Gets(1, 2), Gets(1, 9), Dies(1)], 2),
     ]
 }
@@ -83,6 +101,8 @@ impl World {
         if let Stops(agent) | Dies(agent) | IsRemoved(agent) = step {
             self.hosts[agent - 1].away_until = NEVER;
         }
+        let leader = self.leader();
+        let epoch = leader.and_then(|it| self.process(it)?.lease).map(|lease| lease.epoch());
         match step {
             Gets(agent, files) => {
                 while self.hosts.len() < agent {
@@ -102,18 +122,36 @@ impl World {
                 self.hosts[agent - 1].is_replaced = true;
                 self.force_leave(agent - 1, self.hosts[agent - 1].disk.durable.instance);
             }
-            Deploys => self.deploy(self.leader().unwrap(), SENT),
-            RollsBack => self.submit(self.leader().unwrap(), Source::Earlier(None)),
+            Saves => self.save(leader.unwrap(), epoch.unwrap()),
+            LosesAll => {
+                self.lose_cluster(leader.unwrap());
+                (0..self.hosts.len()).for_each(|host| self.start(host));
+            }
+            Restores => self.begin_restore(leader.unwrap(), epoch.unwrap()),
+            Resumes => self.resume(leader.unwrap()),
+            TakesFiles => self.submit(leader.unwrap(), Source::Files),
+            TakesSnapshot => {
+                self.send_request(
+                    leader.unwrap(),
+                    Request::ChangeHolds { task: SITE.into(), changes: vec![Change::Dismiss] },
+                );
+            }
+            Deploys => self.deploy(leader.unwrap(), SENT),
+            RollsBack => self.submit(leader.unwrap(), Source::Earlier(None)),
         }
     }
 
     /// Waits until the lowest voter leads and knows who is down, if a majority runs, and then for the reports and runs.
     fn come_to_rest(&mut self) -> Result<(), Violation> {
+        let mut has_waited = false;
         for _ in 0..200 {
             self.run_until(self.now + 200 * MS)?;
             let is_stopping = self.hosts.iter().any(|host| host.process.is_some() && host.away_until == NEVER);
             if !is_stopping && (self.hosts.iter().filter(|it| it.process.is_some()).count() < 2 || self.is_at_rest()) {
-                return self.run_until(self.now + 2 * SECOND);
+                if std::mem::replace(&mut has_waited, true) {
+                    return Ok(());
+                }
+                self.run_until(self.now + 2 * SECOND)?;
             }
         }
         Err(Violation { invariant: "healing", text: "the cluster does not come to rest".to_owned(), at: self.now })
@@ -131,6 +169,6 @@ impl World {
                 member.is_none_or(|it| matches!(it.state, Down | Left) && !(it.voter && host.is_replaced))
             }
         };
-        self.children.is_empty() && self.hosts.iter().all(is_known)
+        self.children.is_empty() && process.shown.is_some() && self.hosts.iter().all(is_known)
     }
 }

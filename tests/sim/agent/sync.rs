@@ -93,6 +93,8 @@ impl World {
         let (by, task) = (self.caller(life), report.name.clone());
         let words: Vec<&str> = behind.reason.command().unwrap_or_default().split(' ').collect();
         let request = match words[1..] {
+            _ if task == SITE && self.correct_site(life, &words.join(" ")) => return,
+            ["task", "delete", SITE] => Request::Delete { by, task },
             ["task", "run", name] => Request::Run { by, task: name.into() },
             ["task", "enable", name] => {
                 if [LAB, SITE].contains(&name) {

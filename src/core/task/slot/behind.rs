@@ -117,6 +117,15 @@ impl Slot {
             Some(RunResult::TimedOut) => (ObstacleKind::Failed, "the last run has failed: it timed out"),
             _ => (ObstacleKind::NotRun, "the task has not run since it was created, changed or disabled"),
         };
+        let success = self.history.kept().events.iter().find(|event| event.result == RunResult::Success);
+        let text = match self.definition.revised.filter(|_| kind == ObstacleKind::Failed) {
+            Some((number, at)) if success.is_none_or(|success| success.end_time.timestamp() < at) => {
+                format!(
+                    "{text}, and none with revision {number} has succeeded (`quorate task rollback {task}` goes back)"
+                )
+            }
+            _ => text.to_owned(),
+        };
         Some(match self.schedule.next_retry.map(|next| next.wall).into_iter().chain(self.schedule.next).min() {
             Some(next) => kind.until(next, text),
             None => kind.by_person(format!("quorate task run {task}"), text),
