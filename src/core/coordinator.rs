@@ -28,7 +28,7 @@
 //!
 //! A decision changes the memory at once and queues its write. Everything that shows a decision to the outside waits until
 //! that write and all earlier ones are committed: answers, the [`Snapshot`], events, the permission to start a process. When
-//! the leadership ends, the memory is dropped, and the next leader reads what a majority has.
+//! the leadership ends, its memory ([`term`]) is dropped, and the next leader reads what a majority has.
 //!
 //! The driver passes an input, then calls [`Coordinator::poll_output`] until it returns nothing.
 
@@ -58,6 +58,7 @@ mod snapshot;
 mod state;
 mod successes;
 mod tenure;
+mod term;
 mod workspaces;
 
 use std::collections::BTreeMap;
@@ -249,7 +250,7 @@ impl Coordinator {
     pub fn new_queries(&self) -> NewQueries {
         let tasks = &self.state.tasks;
         let has_run = |task: &str| tasks.kept(task).is_some_and(|history| history.count > 0);
-        self.state.last_seen.new_queries(tasks.all_specs().map(|spec| (spec, has_run(&spec.name))))
+        self.state.term.last_seen.new_queries(tasks.all_specs().map(|spec| (spec, has_run(&spec.name))))
     }
 
     /// A complete new answer to a query of [`Output::Watch`].
@@ -396,7 +397,7 @@ impl Coordinator {
         if changed.contains(&task) && !kind.applies() {
             state.tasks.put_behind(&task, time.wall);
         }
-        if state.revisions.of_run(run).is_none() && !definitions::runs_own_files(state) {
+        if state.term.revisions.of_run(run).is_none() && !definitions::runs_own_files(state) {
             return Err(Reply::Refused("the task was changed or deleted before its run began".to_owned()));
         }
         revisions::order(&task, run, state).ok_or(Reply::Done)
@@ -404,7 +405,7 @@ impl Coordinator {
 
     /// The revision of a current attempt.
     pub fn revision_of(&self, run: RunId) -> Option<&Arc<TaskRevision>> {
-        self.state.revisions.of_run(run)
+        self.state.term.revisions.of_run(run)
     }
 
     /// The tasks that have run before the cluster stored modules, each with the agent that ran it last.
@@ -459,7 +460,7 @@ impl Coordinator {
         let tasks = state.tasks.poll_timeout().map(|(at, _)| at);
         let (recovery, delegator) = (self.recovery.poll_timeout(), self.delegator.poll_timeout());
         let all = [tasks, state.recorder.poll_timeout(), self.tenure.poll_timeout(state.time.now), recovery, delegator];
-        let more = [state.pause.poll_timeout(), self.removals.poll_timeout(), state.successes.poll_timeout()];
+        let more = [state.term.pause.poll_timeout(), self.removals.poll_timeout(), state.successes.poll_timeout()];
         all.into_iter().chain(more).flatten().min()
     }
 
@@ -504,7 +505,7 @@ impl Coordinator {
             if state.is_recovered && state.roster.has_changes() {
                 definitions::follow(None, &mut self.runs, &self.recovery, state);
             }
-            for task in std::mem::take(&mut state.definitions.switched) {
+            for task in std::mem::take(&mut state.term.definitions.switched) {
                 self.changes.outdate(&task);
             }
             state.tasks.settle_changes(state.time.now, state.time.wall);
@@ -524,7 +525,7 @@ impl Coordinator {
                     }
                     start.tick = state.tasks.tick_of(start.run);
                     start.workspace = workspaces::for_run(&start.spec, state);
-                    state.recorder.write(state.last_seen.note(&start));
+                    state.recorder.write(state.term.last_seen.note(&start));
                     revisions::begin(&start, state);
                     self.delegator.start(start, &mut self.runs, state);
                 }

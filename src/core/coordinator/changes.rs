@@ -93,7 +93,7 @@ impl Changes {
         let progress = match request {
             _ if let Err(stopped) = admit(&request, force, cx.state) => Err(stopped),
             Request::Pause { by, reason, duration } => Pausing::pause(&by, reason, duration, cx.state)
-                .map(|()| Progress::Changed(Answer::Pause(cx.state.pause.current().cloned()))),
+                .map(|()| Progress::Changed(Answer::Pause(cx.state.term.pause.current().cloned()))),
             Request::Resume { by } => Ok(Progress::Changed(Answer::Pause(Pausing::resume(&by.kept(), cx.state)))),
             Request::Forced(_) => return self.handle(id, request, cx),
             Request::Create { by, spec, run } => self.create(id, *spec, run, by, &mut cx),
@@ -126,7 +126,7 @@ impl Changes {
             Request::Drain { by, member, drained } => cx.drain(&member, drained, &by).map(done),
             Request::PlanRevision { by, task, source } => self.plan_revision(id, &task, source, &by, &mut cx),
             Request::CheckPlan { task, planned } => {
-                cx.state.revisions.planned(&task, planned).cloned().and_then(|(submission, _)| {
+                cx.state.term.revisions.planned(&task, planned).cloned().and_then(|(submission, _)| {
                     self.try_submission(id, submission, RunKind::Inspect, Next::CheckPlan(planned), &mut cx)
                 })
             }
@@ -247,7 +247,7 @@ impl Changes {
         by: &Caller,
         cx: &mut Context<'_>,
     ) -> Result<Progress, ChangeError> {
-        let submission = cx.state.revisions.planned(task, planned)?.0.clone();
+        let submission = cx.state.term.revisions.planned(task, planned)?.0.clone();
         if cx.tenure.is_handing_over() {
             return Err(ChangeError::NotLeading);
         }
@@ -274,7 +274,6 @@ impl Changes {
         if !runs {
             return Ok(Progress::Changed(Answer::Deployment(deployment)));
         }
-        cx.state.tasks.put_behind(task, time.wall);
         let ticket = cx.state.tasks.trigger_confirmed(task, Some(by.kept()), time.now, time.wall)?;
         self.store_request(task, ticket, by, cx);
         self.waiting.insert(ticket, (id, task.clone()));
@@ -357,7 +356,7 @@ impl Changes {
     ) -> Result<Progress, ChangeError> {
         let progress = self.try_out(caller, submission.spec.clone(), kind, next, cx)?;
         let run = self.trials.iter().find(|(_, trial)| trial.caller == caller);
-        cx.state.revisions.tried.extend(run.map(|(run, _)| (*run, submission)));
+        cx.state.term.revisions.tried.extend(run.map(|(run, _)| (*run, submission)));
         Ok(progress)
     }
 
@@ -389,7 +388,7 @@ impl Changes {
         let plan = self.take_plan(run);
         let Some(Trial { caller, task, kind, next, is_outdated }) = self.trials.remove(&run) else { return };
         let only_looked = !kind.applies();
-        let submission = cx.state.revisions.tried.remove(&run).ok_or_else(|| ChangeError::Unknown(task.clone()));
+        let submission = cx.state.term.revisions.tried.remove(&run).ok_or_else(|| ChangeError::Unknown(task.clone()));
         let result = ChangeError::of_trial(outcome).and_then(|()| match next {
             Next::ShowPlan => Ok(Answer::Plan(plan)),
             Next::ShowRevision => Ok(Answer::Deployment(revisions::note_planned(submission?, plan, cx.state))),

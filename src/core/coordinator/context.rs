@@ -107,7 +107,7 @@ impl Context<'_> {
                 self.state.tasks.remove(task, time.now, time.wall);
                 self.state.watch();
             }
-            Err(_) if self.state.undecodable.contains_key(task) => self.state.recorder.write([TASK.delete(task)]),
+            Err(_) if self.state.term.is_undecodable(task) => self.state.recorder.write([TASK.delete(task)]),
             Err(_) if self.state.tasks.being_removed().any(|removed| removed.name == *task) => return Ok(()),
             Err(error) => return Err(error.into()),
         }
@@ -132,7 +132,7 @@ impl Context<'_> {
     /// A pause or a window stops the first run of a task that is created or enabled, so the task runs afterwards if it needs to.
     fn catch_up_later(&mut self, task: &TaskName) {
         let is_closed = self.state.tasks.spec(task).is_some_and(|it| super::rollout::waits_for_window(it, self.state));
-        if self.state.pause.current().is_some() || is_closed && !self.force {
+        if self.state.term.pause.current().is_some() || is_closed && !self.force {
             self.state.expect_edited_state(task);
             self.state.trigger_changed(&[task]);
         }
@@ -148,7 +148,7 @@ impl Context<'_> {
             )));
         }
         info!(task = task.as_str(), by = by.kept(), "the task goes on without the data that Consul hides");
-        self.state.recorder.write(self.state.last_seen.clear(task, &queries));
+        self.state.recorder.write(self.state.term.last_seen.clear(task, &queries));
         let nothing = queries.into_iter().map(|query| (query, Seen::default())).collect();
         self.state.recorder.hold(Held::Output(Output::Expect(nothing)));
         Ok(())
@@ -195,7 +195,7 @@ impl Context<'_> {
     ) -> Result<PlanView, ChangeError> {
         let spec = self.task(task)?;
         let state = &mut *self.state;
-        let shown = state.plans.get(task).ok_or_else(|| ChangeError::no_plan(task))?;
+        let shown = state.term.plan(task).ok_or_else(|| ChangeError::no_plan(task))?;
         if state.settings.rules.keep(Rule::DecideOnce) {
             may_decide(task, shown, plan)?;
         }

@@ -59,10 +59,10 @@ pub(super) fn runs_own_files(state: &State) -> bool {
 }
 
 pub(super) fn leader(state: &State) -> Leader {
-    let (agents, at) = (state.definitions.agents.clone(), state.time.wall.timestamp());
+    let (agents, at) = (state.term.definitions.agents.clone(), state.time.wall.timestamp());
     let (instance, epoch) = (own_process(&state.view).0, state.recorder.epoch().unwrap_or_default().0);
     let origin = Origin { agent: agents.leader.clone(), instance, epoch, at, cause: Cause::First };
-    let may_store = state.view.version.allows(Feature::Revisions) || state.definitions.is_whole;
+    let may_store = state.view.version.allows(Feature::Revisions) || state.term.definitions.is_whole;
     Leader { agents, origin, stores_modules: may_store && !runs_own_files(state) }
 }
 
@@ -77,30 +77,33 @@ pub(super) fn take_over(mut stored: StoredTasks, copies: ModuleCopies, state: &m
     state.roster.set_copies(copies);
     let (before, StoredTasks { partial, reporters, .. }) = (state.roster.clone(), stored);
     let lacking = partial.iter().filter(|(name, task)| task.lacks_variables(name, before.own()));
-    state.undecodable.extend(lacking.map(|(name, _)| (name.clone(), REVISION_CONTENT.register.key(name))));
+    for (name, _) in lacking {
+        state.term.entry(name).undecodable = Some(REVISION_CONTENT.register.key(name));
+    }
     // Earlier releases did not note their restores. Each restore pauses the cluster.
     let is_first = reporters.is_empty();
-    let is_restored = reporters.restored != state.view.restored.0 && (!is_first || state.pause.current().is_some());
+    let is_restored =
+        reporters.restored != state.view.restored.0 && (!is_first || state.term.pause.current().is_some());
     let is_whole = !is_first || allows_whole(state);
     let reporters = if is_restored { Reporters::default() } else { reporters };
-    state.definitions =
+    state.term.definitions =
         Definitions { agents: agents(&state.view), reporters, is_whole, partial, ..Definitions::default() };
-    state.definitions.reporters.restored = state.view.restored.0;
+    state.term.definitions.reporters.restored = state.view.restored.0;
     let (leader, (instance, generation)) = (leader(state), own_process(&state.view));
-    let standing = state.definitions.reporters.note(&leader.agents.leader, &instance, generation, &leader.agents);
+    let standing = state.term.definitions.reporters.note(&leader.agents.leader, &instance, generation, &leader.agents);
     for name in before.names() {
-        let (own, partial) = (before.own(), state.definitions.partial.get(&name));
+        let (own, partial) = (before.own(), state.term.definitions.partial.get(&name));
         let is_doubtful = partial.map(|task| task.is_doubtful(&name, own, &instance));
         let is_outdated =
             partial.is_some_and(|task| task.is_outdated(&name, own, &own.files(&name, &before.entry(&name))));
         let mut is_undecided = false;
-        if is_first || state.undecodable.contains_key(&name) || is_restored && before.entry(&name).is_empty() {
+        if is_first || state.term.is_undecodable(&name) || is_restored && before.entry(&name).is_empty() {
             state.roster.note_first(&name, &leader);
         }
         if is_restored || is_outdated && leader.agents.all.len() > 1 {
             is_undecided = !state.roster.start_from_own(&name, &leader) && is_restored && state.roster.has(&name);
         }
-        if !state.undecodable.contains_key(&name) {
+        if !state.term.is_undecodable(&name) {
             state.roster.note_own(&name, if is_doubtful.is_some() { Standing::NewMachine } else { standing }, &leader);
         }
         if is_undecided && state.settings.rules.keep(Rule::RestoreComparesFiles) {
@@ -114,7 +117,7 @@ pub(super) fn take_over(mut stored: StoredTasks, copies: ModuleCopies, state: &m
             state.roster.touch(&name);
         }
     }
-    for key in state.undecodable.values() {
+    for (_, key) in state.term.undecodable() {
         warn!(key, "a record of a task cannot be read; a newer version may have written it");
     }
     let mut specs = state.roster.tasks();
@@ -160,20 +163,20 @@ fn hold_for_decision(task: &TaskName, why: &str, state: &mut State) {
 /// The members or the cluster version may have changed.
 pub(super) fn handle_view(state: &mut State) {
     let agents = agents(&state.view);
-    if state.definitions.agents != agents {
-        state.definitions.reports.retain(|agent, _| agents.all.contains(agent));
-        state.definitions.agents = agents;
+    if state.term.definitions.agents != agents {
+        state.term.definitions.reports.retain(|agent, _| agents.all.contains(agent));
+        state.term.definitions.agents = agents;
         state.roster.note_agents(&leader(state));
     }
-    if !state.definitions.is_whole && allows_whole(state) {
-        state.definitions.is_whole = true;
-        state.definitions.partial.keys().for_each(|name| state.roster.touch(name));
+    if !state.term.definitions.is_whole && allows_whole(state) {
+        state.term.definitions.is_whole = true;
+        state.term.definitions.partial.keys().for_each(|name| state.roster.touch(name));
         store_reporters(state);
     }
 }
 
 fn store_reporters(state: &mut State) {
-    state.recorder.write(state.definitions.is_whole.then(|| REPORTERS.put("", &state.definitions.reporters)));
+    state.recorder.write(state.term.definitions.is_whole.then(|| REPORTERS.put("", &state.term.definitions.reporters)));
 }
 
 /// A follower reports its files. `None`: it cannot lead, or a later report has overtaken this one.
@@ -183,7 +186,7 @@ pub(super) fn handle_report(
     recovery: &Recovery,
     state: &mut State,
 ) -> Option<Difference> {
-    let (leader, known) = (leader(state), &mut state.definitions);
+    let (leader, known) = (leader(state), &mut state.term.definitions);
     let last = known.reports.get(&report.agent).filter(|last| last.instance == report.instance);
     let is_follower = known.agents.all.contains(&report.agent) && report.agent != known.agents.leader;
     if !leader.stores_modules || !is_follower || last.is_some_and(|last| last.sequence > report.sequence) {
@@ -196,10 +199,10 @@ pub(super) fn handle_report(
     }
     let waiting = state.roster.waiting(&report.agent, &leader.agents);
     let difference = Difference { waiting, ..follow(None, runs, recovery, state) };
-    if state.definitions.reporters != before {
+    if state.term.definitions.reporters != before {
         store_reporters(state);
     }
-    state.definitions.reports.insert(report.agent.clone(), report);
+    state.term.definitions.reports.insert(report.agent.clone(), report);
     Some(difference)
 }
 
@@ -268,7 +271,7 @@ pub(super) fn follow(served: Option<&TaskName>, runs: &mut Runs, recovery: &Reco
     for change @ Change { name, before } in &changes {
         let now = state.roster.entry(name);
         let [was, is] = [before, &now].map(|task| task.wanted().map(|_| task.record.is_enabled()));
-        state.definitions.switched.extend((was != is).then(|| name.clone()));
+        state.term.definitions.switched.extend((was != is).then(|| name.clone()));
         match (was, is) {
             (Some(_), None) => forget(name, runs, recovery, state),
             (None, Some(_)) => wait_for_former_run(name, recovery, state),
@@ -278,7 +281,7 @@ pub(super) fn follow(served: Option<&TaskName>, runs: &mut Runs, recovery: &Reco
         if was.is_some() && difference.revisions.contains_key(name) {
             plans::handle_reload(name, state);
         }
-        decided.extend(now.decides_after(before, &state.definitions.agents.leader).then_some(name));
+        decided.extend(now.decides_after(before, &state.term.definitions.agents.leader).then_some(name));
         write(change, state);
         state.recorder.end_decision();
     }
@@ -323,7 +326,7 @@ pub(super) fn store(task: &TaskName, state: &mut State) {
 
 fn write(Change { name, before }: &Change, state: &mut State) {
     state.is_outdated = true;
-    if state.undecodable.contains_key(name) || state.settings.mode != Mode::Daemon {
+    if state.term.is_undecodable(name) || state.settings.mode != Mode::Daemon {
         return;
     }
     let mut task = Arc::unwrap_or_clone(state.roster.entry(name));
@@ -333,7 +336,7 @@ fn write(Change { name, before }: &Change, state: &mut State) {
     }
     // Such a task stays as an earlier release has stored it, until a leader has the files that complete it.
     let is_held = state.tasks.holds(name).iter().any(|hold| hold.reason == Reason::OutdatedFiles);
-    let (leader, own, known) = (leader(state), state.roster.own(), &mut state.definitions);
+    let (leader, own, known) = (leader(state), state.roster.own(), &mut state.term.definitions);
     let is_doubtful = |it: &PartialTask| is_held && it.is_doubtful(name, own, &leader.origin.instance);
     let is_open = known.partial.get(name).is_some_and(is_doubtful) || !task.record.deleted && task.wanted().is_none();
     let entries = if is_open || !known.is_whole {
@@ -375,16 +378,18 @@ fn show_obstacles(name: &TaskName, state: &mut State) {
             retry.map_or_else(|| "A reload tries".to_owned(), |at| format!("At {at}, and at a reload, the leader tries")),
         )
     });
-    let waiting = task.wanted().and(task.record.offers.waiting(&state.definitions.agents)).map(|(agent, lacking)| {
-        let text = format!("the changed files of {agent} do not count yet: they are missing on {}", lacking.join(", "));
-        let verb = if state.roster.own().spec(name).is_none() && task.is_of_files() { "delete" } else { "deploy" };
-        if agent == me.as_str() {
-            ObstacleKind::FilesWait.by_person(format!("quorate task {verb} {name}"), text)
-        } else {
-            ObstacleKind::FilesWait
-                .by_itself(format!("{text}. Give the leader these files, and run `quorate reload` there"))
-        }
-    });
+    let waiting =
+        task.wanted().and(task.record.offers.waiting(&state.term.definitions.agents)).map(|(agent, lacking)| {
+            let text =
+                format!("the changed files of {agent} do not count yet: they are missing on {}", lacking.join(", "));
+            let verb = if state.roster.own().spec(name).is_none() && task.is_of_files() { "delete" } else { "deploy" };
+            if agent == me.as_str() {
+                ObstacleKind::FilesWait.by_person(format!("quorate task {verb} {name}"), text)
+            } else {
+                ObstacleKind::FilesWait
+                    .by_itself(format!("{text}. Give the leader these files, and run `quorate reload` there"))
+            }
+        });
     let by_person =
         |kind: ObstacleKind, command: String, text: Option<String>| (kind, text.map(|it| kind.by_person(command, it)));
     for (kind, obstacle) in [

@@ -17,19 +17,17 @@ use tracing::{debug, info};
 use super::after_restore::AfterRestore;
 use super::pausing::{Pausing, StoredPause};
 use super::recorder::Held;
-use super::revisions::Revisions;
 use super::runs::Runs;
 use super::state::State;
 use super::successes::Heard;
-use super::{LastSeen, Output, definitions, renames};
+use super::term::Term;
+use super::{Output, definitions, renames};
 use crate::cluster::leadership::{PastLeaders, Released};
 use crate::cluster::member::MemberState;
 use crate::delegation::calls::ExecutorProcess;
 use crate::delegation::{self, Inherited};
 use crate::hold::Hold;
 use crate::journal::{self, EndedProcesses, Journal, JournalEntry};
-use crate::parts::PartSet;
-use crate::records::plans::{self, PlanView};
 use crate::records::tasks::StoredTasks;
 use crate::records::{self, Cancellation, Owner, RunRequest, SteppedDown, Values, history};
 use crate::records::{CANCELLATION, DRAINED, RUN_REQUEST, STEPPED_DOWN};
@@ -51,7 +49,6 @@ pub struct Stored {
     pub tasks: StoredTasks,
     /// Their events.
     pub histories: BTreeMap<TaskName, SavedHistory>,
-    stored_events: BTreeMap<TaskName, history::Written>,
     /// Their newest runs.
     pub journal: Journal,
     /// Their local modules on this agent, which the driver adds.
@@ -63,20 +60,13 @@ pub struct Stored {
     accepted: BTreeMap<TaskName, (u64, Accepted)>,
     pub(super) stepped_down: Option<SteppedDown>,
     cancellations: BTreeMap<TaskName, Cancellation>,
-    plans: BTreeMap<TaskName, PlanView>,
-    terraform_runs: BTreeMap<TaskName, records::TerraformRuns>,
-    plan_parts: BTreeMap<TaskName, PartSet>,
-    plan_bases: BTreeMap<TaskName, plans::Basis>,
-    renames: BTreeMap<TaskName, records::Rename>,
     workspaces: BTreeMap<TaskName, Workspace>,
     after_restore: AfterRestore,
     drained: BTreeSet<MemberId>,
     pause: StoredPause,
     progress: BTreeMap<TaskName, Progress>,
-    last_seen: LastSeen,
     unable: BTreeSet<MemberId>,
-    /// Tasks with a record that cannot be decoded, and its key.
-    undecodable: BTreeMap<TaskName, String>,
+    term: Term,
 }
 
 impl Stored {
@@ -85,21 +75,13 @@ impl Stored {
         let mut undecodable = BTreeMap::new();
         let tasks = StoredTasks::read(values, &mut undecodable);
         let cancellations = CANCELLATION.decode_all(values, &mut undecodable);
-        let terraform_runs = records::TERRAFORM_RUNS.decode_all(values, &mut undecodable);
         let holds = records::HOLDS.decode_all(values, &mut undecodable);
-        let renames = records::RENAME.decode_all(values, &mut undecodable);
-        let last_seen = LastSeen::new(records::SEEN.decode_all(values, &mut undecodable));
-        let plans = records::PLAN.decode_all(values, &mut undecodable).into_iter();
-        let plan_parts = plans.filter_map(|(task, plan)| Some((task, plan.parts()?))).collect();
-        records::APPROVAL.decode_all(values, &mut undecodable);
         let accepted = records::ACCEPTED.decode_all(values, &mut undecodable);
         let baselines = records::BASELINE.decode_all(values, &mut undecodable);
-        let plan_bases = records::PLAN_BASIS.decode_all(values, &mut undecodable);
-        let (histories, stored_events) = history::read(values, &mut undecodable);
+        let (histories, written) = history::read(values, &mut undecodable);
         Self {
             tasks,
             histories,
-            stored_events,
             journal: records::journal::read(values, &mut undecodable),
             copies: ModuleCopies::new(),
             holds,
@@ -110,17 +92,11 @@ impl Stored {
             pause: StoredPause::read(values),
             progress: records::PROGRESS.decode_all(values, &mut undecodable),
             cancellations,
-            plans: plans::all(values),
-            terraform_runs,
-            plan_parts,
-            plan_bases,
-            renames,
             workspaces: records::WORKSPACE.decode_all(values, &mut undecodable),
             after_restore: AfterRestore(records::RESTORE_POINT.get(values, "")),
             drained: DRAINED.each(values).filter_map(|(member, _)| MemberId::new(member).ok()).collect(),
-            last_seen,
             unable: records::UNABLE.each(values).filter_map(|(member, _)| MemberId::new(member).ok()).collect(),
-            undecodable,
+            term: Term::read(values, written, undecodable),
         }
     }
 }
@@ -166,20 +142,15 @@ impl Recovery {
         runs: &mut Runs,
         state: &mut State,
     ) {
-        let Stored { mut histories, journal, requests, cancellations, plans, drained, .. } = stored;
+        let Stored { mut histories, journal, requests, cancellations, drained, .. } = stored;
         let (now, wall) = (state.time.now, state.time.wall);
-        (state.is_recovered, state.is_outdated, state.undecodable) = (true, true, stored.undecodable);
-        state.plans = plans.into_iter().map(|(task, plan)| (task, plan.into())).collect();
-        state.revisions = Revisions::new(&histories, &journal);
-        state.terraform_runs = stored.terraform_runs;
-        (state.plan_parts, state.plan_bases) = (stored.plan_parts, stored.plan_bases);
-        state.stored_events = stored.stored_events;
+        (state.is_recovered, state.is_outdated, state.term) = (true, true, stored.term);
+        state.term.note_last_agents(&histories, &journal);
         let reads_holds = state.settings.rules.keep(Rule::HoldOutlivesLeader);
         let mut after_restore = stored.after_restore;
         let mut holds = after_restore.merge_holds(stored.holds, state);
         super::workspaces::take_over(stored.workspaces, &mut holds, state);
         state.tasks.restore_holds(if reads_holds { holds } else { BTreeMap::new() });
-        state.renames = stored.renames;
         // Before the first task is written, because a cluster with one is not new.
         Pausing::take_over(stored.pause, state);
         let due_since: BTreeMap<TaskName, Option<i64>> = stored.tasks.due_since().collect();
@@ -195,10 +166,9 @@ impl Recovery {
         renames::note_added(&state.roster.added(), Some(&histories), state);
         super::baselines::take_over(stored.baselines, &histories, state);
         state.abilities.restore(stored.unable);
-        state.last_seen = stored.last_seen;
         // The first run of a task that was then not created has left its names.
-        state.recorder.write(state.last_seen.retain(|task| state.roster.is_known(task)));
-        state.emit(Output::Expect(state.last_seen.by_query()));
+        state.recorder.write(state.term.last_seen.retain(|task| state.roster.is_known(task)));
+        state.emit(Output::Expect(state.term.last_seen.by_query()));
         for (task, stored) in state.roster.stored().iter() {
             histories.entry(task.clone()).or_default().due_since = stored.record.due_since();
         }
@@ -263,7 +233,7 @@ impl Recovery {
             // A restore brings a deleted task back without a note in the journal.
             let is_of_deleted_task = run.is_of_deleted_task() || state.tasks.is_of_deleted_task(run.run);
             let is_its_own = state.roster.is_known(&task) && !is_of_deleted_task;
-            state.lacks_former_end.extend(is_its_own.then(|| task.clone()));
+            state.term.entry(&task).lacks_former_end = is_its_own;
             self.former.insert(task, FormerRun { run, until });
         }
         self.close_succeeded(state);
@@ -295,11 +265,11 @@ impl Recovery {
         let inherited = Inherited { run: id, executor, boot: entered.placed.as_ref()?.boot, until: *until };
         let is_it =
             inherited.may_be_adopted(delegation::Rules::default(), run, &from.id, from.boot, state.time.now.mono);
-        let is_its_own = state.roster.has(task) && state.lacks_former_end.contains(task);
+        let is_its_own = state.roster.has(task) && state.term.get(task).is_some_and(|it| it.lacks_former_end);
         let can_go_on = is_its_own
             && entered.epoch >= state.view.restored
             && !state.tasks.has_run(task)
-            && !state.undecodable.contains_key(task);
+            && !state.term.is_undecodable(task);
         if is_it && can_go_on { self.former.remove(task) } else { None }
     }
 
@@ -417,11 +387,11 @@ fn heard_success(run: &JournalEntry, state: &State) -> Option<Heard> {
 fn close(task: &TaskName, run: &JournalEntry, state: &mut State) {
     state.tasks.release_former_run(task, run.run, heard_success(run, state).is_some());
     super::rollout::record(state);
-    let Some(epoch) = state.recorder.epoch().filter(|_| !state.undecodable.contains_key(task)) else { return };
+    let Some(epoch) = state.recorder.epoch().filter(|_| !state.term.is_undecodable(task)) else { return };
     if !state.roster.is_known(task) {
         return state.recorder.write(records::forget(Owner::Run, task));
     }
-    if !state.lacks_former_end.remove(task) {
+    if !std::mem::take(&mut state.term.entry(task).lacks_former_end) {
         // The run belongs to a deleted task of this name, so it is neither an event of the new one nor repeated.
         let mut ended = run.clone().ended(false);
         ended.disown();
@@ -513,7 +483,7 @@ mod tests {
         let of_task = |it: &&records::Register| it.owner != Owner::Cluster && it.encoding != records::Encoding::Own;
         for register in records::OF_COORDINATOR.iter().filter(of_task).chain([&records::TASK.register]) {
             let stored = Stored::decode(&Values::from([(register.key("web"), vec![0xff; 3])]));
-            assert_eq!(stored.undecodable.get("web"), Some(&register.key("web")));
+            assert_eq!(stored.term.get("web").unwrap().undecodable.as_ref(), Some(&register.key("web")));
         }
     }
 }

@@ -12,12 +12,11 @@ use tracing::warn;
 use super::definitions::{self, leader};
 use super::state::State;
 use super::{ChangeError, Plan};
-use crate::journal::Journal;
 use crate::records::REVISION_CONTENT;
 use crate::revision::{Digest, Order, Revision, RevisionId};
 use crate::roster::{ModuleCopy, Standing, Submission, TaskId, TaskRevision, ToRead};
 use crate::rules::Rule;
-use crate::task::{Outcome, RunId, RunKind, SavedHistory, Start, TaskName, TaskSpec};
+use crate::task::{Outcome, RunId, RunKind, Start, TaskName, TaskSpec};
 
 /// The most revisions that wait for their confirmation. The next leader knows none of them.
 const PLANNED_MAX: usize = 32;
@@ -72,35 +71,12 @@ pub(super) struct Revisions {
     pub(super) tried: BTreeMap<RunId, Submission>,
     /// Each with the hash of its planned actions.
     planned: VecDeque<(Submission, Digest)>,
-    /// The agent that last ran each task.
-    last_agents: BTreeMap<TaskName, MemberId>,
 }
 
 impl Revisions {
-    /// What a new leader has found.
-    pub(super) fn new(histories: &BTreeMap<TaskName, SavedHistory>, journal: &Journal) -> Self {
-        let last_agent = |(task, history): (&TaskName, &SavedHistory)| {
-            let mut successes = history.events.iter().filter(|event| event.is_success()).peekable();
-            successes.peek()?;
-            // The first release noted the agent only in the journal.
-            let newest = journal.0.get(task).filter(|run| !run.only_looks()).map(|run| run.agent.clone());
-            Some((task.clone(), newest.or_else(|| successes.find_map(|event| event.agent.clone()))?))
-        };
-        Self { last_agents: histories.iter().filter_map(last_agent).collect(), ..Self::default() }
-    }
-
     /// The revision of an attempt.
     pub(super) fn of_run(&self, run: RunId) -> Option<&Arc<TaskRevision>> {
         self.used.get(&run).map(|used| &used.revision)
-    }
-
-    /// A run of this task has succeeded on this agent.
-    pub(super) fn note_success(&mut self, task: &TaskName, agent: MemberId) {
-        self.last_agents.insert(task.clone(), agent);
-    }
-
-    pub(super) fn forget(&mut self, task: &TaskName) {
-        self.last_agents.remove(task);
     }
 
     /// The planned revision with this name.
@@ -116,7 +92,7 @@ impl Revisions {
 /// Keeps a submission whose plan a person gets now.
 pub(super) fn note_planned(submission: Submission, plan: Plan, state: &mut State) -> Deployment {
     let (id, from) = (submission.id(), state.roster.entry(&submission.spec.name).newest().cloned());
-    let (to, planned) = (submission.revision.clone(), &mut state.revisions.planned);
+    let (to, planned) = (submission.revision.clone(), &mut state.term.revisions.planned);
     planned.drain(..planned.len().saturating_sub(PLANNED_MAX - 1));
     planned.push_back((submission, actions(&plan)));
     Deployment { id, from, to, plan: Some(plan), has_run: false }
@@ -125,7 +101,7 @@ pub(super) fn note_planned(submission: Submission, plan: Plan, state: &mut State
 /// Checks that a second plan of a revision is the one that a person has read.
 pub(super) fn check_plan(id: RevisionId, again: &Submission, plan: &Plan, state: &State) -> Result<(), ChangeError> {
     let task = &again.spec.name;
-    let (first, planned) = state.revisions.planned(task, id)?;
+    let (first, planned) = state.term.revisions.planned(task, id)?;
     let what = match (first.inputs == again.inputs, *planned == actions(plan)) {
         (true, true) => return Ok(()),
         (false, _) => "inputs",
@@ -143,17 +119,17 @@ fn actions(plan: &Plan) -> Digest {
 
 /// An attempt starts. Its task may have got another revision since the scheduler took the definition.
 pub(super) fn begin(start: &Start, state: &mut State) {
-    if let Some(submission) = state.revisions.tried.get_mut(&start.run) {
+    if let Some(submission) = state.term.revisions.tried.get_mut(&start.run) {
         submission.inputs = Some(start.inputs.hash(&start.spec));
     }
     let (task, roster) = (state.roster.entry(&start.task), &state.roster);
     let is_it = |it: &&Arc<TaskRevision>| TaskSpec { enabled: start.spec.enabled, ..roster.spec_of(it) } == *start.spec;
-    let (revision, of) = match state.revisions.tried.get(&start.run) {
+    let (revision, of) = match state.term.revisions.tried.get(&start.run) {
         Some(submission) => (Some(&submission.revision), None),
         None => (task.wanted().into_iter().chain(task.revisions.iter().rev()).find(is_it), roster.id(&start.task)),
     };
     let used = revision.map(|revision| (start.run, Used { revision: revision.clone(), of, attempt: start.attempt }));
-    state.revisions.used.extend(used);
+    state.term.revisions.used.extend(used);
 }
 
 /// A run of a former leader goes on. `number`: that of its revision, if the journal has it.
@@ -161,20 +137,20 @@ pub(super) fn adopt_run(task: &TaskName, run: RunId, number: Option<u64>, state:
     let stored = state.roster.entry(task);
     if let Some(revision) = number.map_or_else(|| stored.wanted(), |number| stored.numbered(number)).cloned() {
         state.tasks.note_revision(run, revision.id().filter(|_| !revision.is_draft()));
-        state.revisions.used.insert(run, Used { revision, of: state.roster.id(task), attempt: 0 });
+        state.term.revisions.used.insert(run, Used { revision, of: state.roster.id(task), attempt: 0 });
     }
 }
 
 /// The task and its last agent, if it has run before the cluster stored modules.
 pub(super) fn last_used(task: &TaskName, state: &State) -> Option<(TaskSpec, MemberId)> {
     let revision = state.roster.revision(task).filter(|it| it.module.is_none() && it.spec.module().is_some())?;
-    let agent = state.revisions.last_agents.get(task).filter(|_| leader(state).stores_modules)?;
+    let agent = state.term.get(task)?.last_agent.as_ref().filter(|_| leader(state).stores_modules)?;
     Some((state.roster.spec_of(revision), agent.clone()))
 }
 
 pub(super) fn reads(task: &TaskName, run: RunId, takes_edits: bool, state: &State) -> RunReads {
-    let lacks_module = state.revisions.of_run(run).is_some_and(|revision| revision.module.is_none());
-    let module = match state.revisions.tried.get(&run) {
+    let lacks_module = state.term.revisions.of_run(run).is_some_and(|revision| revision.module.is_none());
+    let module = match state.term.revisions.tried.get(&run) {
         _ if !leader(state).stores_modules => None,
         Some(submission) => submission.to_read(&state.roster),
         None => state.roster.own().to_read(task, &state.roster.entry(task)).filter(|_| takes_edits || lacks_module),
@@ -192,8 +168,8 @@ pub(super) fn take_copy(
     state: &mut State,
 ) -> bool {
     let leader = leader(state);
-    let Some(used) = state.revisions.used.get_mut(&run).filter(|_| leader.stores_modules) else { return false };
-    if let Some(submission) = state.revisions.tried.get_mut(&run) {
+    let Some(used) = state.term.revisions.used.get_mut(&run).filter(|_| leader.stores_modules) else { return false };
+    if let Some(submission) = state.term.revisions.tried.get_mut(&run) {
         copy.inspect(|copy| submission.take_copy(copy, &state.roster));
         used.revision = submission.revision.clone();
         return false;
@@ -227,9 +203,9 @@ pub(super) fn take_copy(
 
 /// What a run is told about its module. `None`: it uses the files of its agent.
 pub(super) fn order(task: &TaskName, run: RunId, state: &mut State) -> Option<(Order, Arc<TaskRevision>)> {
-    let Used { revision, of, .. } = state.revisions.used.get(&run)?;
+    let Used { revision, of, .. } = state.term.revisions.used.get(&run)?;
     let module = Revision::clone(revision.module.as_ref()?);
-    let is_kept = of.is_some() || state.revisions.tried.contains_key(&run);
+    let is_kept = of.is_some() || state.term.revisions.tried.contains_key(&run);
     state.tasks.note_revision(run, module.is_validated.then(|| module.id()));
     let current = state.roster.entry(task).current().and_then(|current| current.module.as_deref().cloned());
     let (stored, draft) =
@@ -261,14 +237,14 @@ pub(super) fn keep(
     if !content.fits() {
         return Err(NotKept::TooLarge);
     }
-    let (id, used) = (module.id(), state.revisions.used.get_mut(&run).ok_or(NotKept::Changed)?);
+    let (id, used) = (module.id(), state.term.revisions.used.get_mut(&run).ok_or(NotKept::Changed)?);
     match &used.revision.module {
         // Only the answer was lost.
         Some(known) if known.is_validated && known.id() == id => return Ok(id),
         Some(known) if known.is_validated || known.variables != module.variables => return Err(NotKept::Changed),
         _ => used.revision = used.revision.completed(module, content).into(),
     }
-    if let Some(submission) = state.revisions.tried.get_mut(&run) {
+    if let Some(submission) = state.term.revisions.tried.get_mut(&run) {
         submission.revision = used.revision.clone();
         if kind.applies() {
             state.roster.keep_uncreated(&used.revision);
@@ -282,7 +258,7 @@ pub(super) fn keep(
 
 /// An attempt is over. If it has failed with a candidate that it could not validate, the current revision serves again.
 pub(super) fn end(task: &TaskName, run: RunId, outcome: &Outcome, state: &mut State) {
-    if let Some(Used { revision, of, attempt }) = state.revisions.used.remove(&run)
+    if let Some(Used { revision, of, attempt }) = state.term.revisions.used.remove(&run)
         && matches!(outcome, Outcome::Failure(_) | Outcome::TimedOut(_))
         && of.is_some_and(|id| state.roster.id(task) == Some(id))
         && (!state.tasks.is_open(run) || attempt >= CANDIDATE_RETRIES)

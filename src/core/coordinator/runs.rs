@@ -240,7 +240,7 @@ impl Runs {
         let Some(attempt) = self.attempts.get_mut(&run) else { return };
         let outlives_ms = millis(state.settings.delegation.outlives);
         attempt.entry.placed = attempt.executor.as_ref().map(|process| Placed { boot: process.boot, outlives_ms });
-        attempt.entry.revision = attempt.executor.as_ref().and(state.revisions.of_run(run)).map(|it| it.number);
+        attempt.entry.revision = attempt.executor.as_ref().and(state.term.revisions.of_run(run)).map(|it| it.number);
         attempt.is_entered = true;
         state.tasks.note_begun(run, state.time.now);
         state.record_run(&attempt.task, &attempt.entry);
@@ -346,7 +346,7 @@ impl Runs {
         }
         if is_ours && exists && outcome == Outcome::Success && attempt.kind.applies() {
             let agent = attempt.agent(state);
-            state.revisions.note_success(&attempt.task, agent);
+            state.term.entry(&attempt.task).last_agent = Some(agent);
         }
         let has_task = if attempt.kind == RunKind::FirstApply { is_first_run } else { exists };
         if is_ours && has_task && outcome == Outcome::Success && attempt.kind.applies() {

@@ -7,27 +7,22 @@ use quorate_proto::{Epoch, MemberId};
 use tracing::{info, warn};
 
 use super::ability::Abilities;
-use super::definitions::Definitions;
 use super::events::{Events, Happened};
-use super::last_seen::LastSeen;
-use super::pausing::Pausing;
 use super::recorder::{Held, Recorder};
-use super::revisions::Revisions;
 use super::successes::Successes;
+use super::term::Term;
 use super::{Answer, CallId, ChangeError, ExecutorView, Mode, Output, Settings, Snapshot, Time};
 use crate::cluster::view::MemberChange;
 use crate::cluster::{Feature, View};
 use crate::hold::{Change, Hold, Reason};
 use crate::journal::JournalEntry;
-use crate::parts::PartSet;
-use crate::records::plans::{Basis, PlanView};
-use crate::records::{self, HOLDS, Owner, TerraformRuns, history};
+use crate::records::plans::PlanView;
+use crate::records::{self, HOLDS, Owner, history};
 use crate::roster::{Differs, OwnFiles, Roster};
 use crate::rules::Rule;
 use crate::task::report::RunEvent;
 use crate::task::spec::Work;
 use crate::task::{Assigner, ObstacleKind, Query, RunId, RunKind, TaskName, TaskSpec, Tasks};
-use crate::workspace::Workspace;
 
 /// See the module.
 #[derive(Debug)]
@@ -44,25 +39,8 @@ pub(super) struct State {
     pub(super) roster: Roster,
     /// When they run.
     pub(super) tasks: Tasks,
-    pub(super) plans: BTreeMap<TaskName, Arc<PlanView>>,
-    /// The parts of the large ones among these plans.
-    pub(super) plan_parts: BTreeMap<TaskName, PartSet>,
-    pub(super) plan_bases: BTreeMap<TaskName, Basis>,
-    pub(super) revisions: Revisions,
-    /// Tasks with a record that this agent cannot decode, and its key. They do not run, so nothing overwrites it.
-    pub(super) undecodable: BTreeMap<TaskName, String>,
-    /// What the registers have of each history.
-    pub(super) stored_events: BTreeMap<TaskName, history::Written>,
-    /// Tasks whose history waits for the end of a former leader's run. A task that is created again does not inherit that.
-    pub(super) lacks_former_end: BTreeSet<TaskName>,
-    pub(super) terraform_runs: BTreeMap<TaskName, TerraformRuns>,
-    /// New tasks that may be renamed ones.
-    pub(super) renames: BTreeMap<TaskName, records::Rename>,
-    /// Where the states live, also those of removed tasks.
-    pub(super) workspaces: BTreeMap<TaskName, Arc<Workspace>>,
-    pub(super) definitions: Definitions,
-    pub(super) pause: Pausing,
-    pub(super) last_seen: LastSeen,
+    /// What it knows as the leader.
+    pub(super) term: Term,
     pub(super) abilities: Abilities,
     pub(super) successes: Successes,
     pub(super) events: Events,
@@ -102,24 +80,12 @@ impl State {
             is_recovered: false,
             is_reloaded: false,
             tasks,
-            plans: BTreeMap::new(),
-            plan_parts: BTreeMap::new(),
-            plan_bases: BTreeMap::new(),
-            revisions: Revisions::default(),
-            undecodable: BTreeMap::new(),
-            stored_events: BTreeMap::new(),
-            lacks_former_end: BTreeSet::new(),
-            renames: BTreeMap::new(),
+            term: Term::default(),
             shown: ShownRoster::default(),
-            terraform_runs: BTreeMap::new(),
-            workspaces: BTreeMap::new(),
-            pause: Pausing::default(),
-            last_seen: LastSeen::default(),
             abilities: Abilities::default(),
             successes: Successes::default(),
             events: Events::default(),
             is_outdated: false,
-            definitions: Definitions::default(),
             outputs: VecDeque::new(),
         }
     }
@@ -132,11 +98,7 @@ impl State {
     /// Drops what came with the leadership. Returns what waited for its writes.
     pub(super) fn end_leadership(&mut self) -> VecDeque<Held> {
         self.is_recovered = false;
-        self.plans.clear();
-        self.lacks_former_end.clear();
-        self.revisions = Revisions::default();
-        self.pause = Pausing::default();
-        self.last_seen = LastSeen::default();
+        self.term = Term::default();
         self.events.end();
         self.abilities.end();
         self.tasks.handle_lease_lost();
@@ -244,8 +206,8 @@ impl State {
             changed: self.roster.last_changes().clone(),
             differs: self.shown.differs.clone(),
             deleted: self.shown.deleted.clone(),
-            pause: self.pause.current().cloned(),
-            plans: self.plans.clone(),
+            pause: self.term.pause.current().cloned(),
+            plans: self.term.plans(),
             revisions: self.roster.stored().clone(),
             executors: self.tasks.assigner().map(ExecutorView::all).unwrap_or_default(),
         })
@@ -275,9 +237,9 @@ impl State {
 
     /// Writes the changed history of a task.
     pub(super) fn record_history(&mut self, task: &TaskName) {
-        let may_write = self.is_recovered && !self.undecodable.contains_key(task);
+        let may_write = self.is_recovered && !self.term.is_undecodable(task);
         let Some(kept) = self.tasks.kept(task).filter(|kept| may_write && kept.count > 0) else { return };
-        let stored = self.stored_events.entry(task.clone()).or_default();
+        let stored = &mut self.term.entry(task).written;
         self.recorder.write(history::entries(task, kept, stored, &self.view.version));
         self.events.note_history(task, kept);
         super::baselines::note_history(task, self);
@@ -285,7 +247,7 @@ impl State {
 
     /// Writes since when a task is behind.
     pub(super) fn record_sync(&mut self, task: &TaskName) {
-        let kept = self.tasks.kept(task).filter(|_| self.is_recovered && !self.undecodable.contains_key(task));
+        let kept = self.tasks.kept(task).filter(|_| self.is_recovered && !self.term.is_undecodable(task));
         self.recorder.write(kept.map(|kept| records::SYNC.put(task, &kept.sync)));
     }
 
@@ -308,7 +270,7 @@ impl State {
         if !self.is_recovered || !self.roster.is_known(task) {
             return false;
         }
-        let runs = self.terraform_runs.entry(task.clone()).or_default();
+        let runs = &mut self.term.entry(task).terraform_runs;
         let is_new = runs.add(event);
         self.recorder.write(is_new.then(|| runs.entry(task, &self.view.version)));
         is_new
@@ -318,23 +280,18 @@ impl State {
     pub(super) fn forget_task(&mut self, task: &TaskName) {
         self.events.note_removed(task);
         self.take_plan(task);
-        self.forget_plan_parts(task);
-        self.last_seen.forget(task);
-        self.stored_events.remove(task);
-        self.lacks_former_end.remove(task);
-        self.renames.remove(task);
-        self.terraform_runs.remove(task);
-        let is_undecodable = self.undecodable.remove(task).is_some();
+        self.term.last_seen.forget(task);
+        let is_undecodable = self.term.remove(task).undecodable.is_some();
         self.tasks.lift_obstacle(task, ObstacleKind::Unreadable);
-        self.revisions.forget(task);
         let is_unknown = is_undecodable && self.tasks.baseline(task).is_none();
         self.recorder.write(is_unknown.then(|| records::BASELINE.delete(task)));
         if is_undecodable || !self.tasks.holds(task).is_empty() {
             let kept = self.tasks.holds(task).iter().filter(|hold| hold.reason.is_behind()).cloned().collect();
             self.record_holds(task, kept);
         }
-        self.recorder
-            .write((is_undecodable && !self.workspaces.contains_key(task)).then(|| records::WORKSPACE.delete(task)));
+        self.recorder.write(
+            (is_undecodable && !self.term.workspaces.contains_key(task)).then(|| records::WORKSPACE.delete(task)),
+        );
         self.recorder.write(records::forget(Owner::Task, task));
         if let Some(epoch) = self.recorder.epoch() {
             self.recorder.hold(Held::Output(Output::ForgetLogs(epoch, task.clone())));
@@ -346,15 +303,16 @@ impl State {
         let plan = Arc::new(plan);
         self.tasks.set_approved(task, plan.is_approved());
         self.events.note(task, Happened::Plan(plan.clone()));
-        self.plans.insert(task.clone(), plan);
+        self.term.entry(task).plan = Some(plan);
         self.show_plan(task);
         self.is_outdated = true;
     }
 
     /// Drops the plan of a task. Returns whether it had one. The caller deletes its records.
     pub(super) fn take_plan(&mut self, task: &TaskName) -> bool {
-        self.plan_bases.remove(task);
-        let Some(plan) = self.plans.remove(task) else { return false };
+        self.forget_plan_parts(task);
+        self.term.entry(task).plan_basis = None;
+        let Some(plan) = self.term.entry(task).plan.take() else { return false };
         self.tasks.set_approved(task, false);
         self.events.note(task, Happened::PlanGone(plan));
         self.show_plan(task);
@@ -366,14 +324,14 @@ impl State {
     pub(super) fn show_plan(&mut self, task: &TaskName) {
         self.tasks.lift_obstacle(task, ObstacleKind::Approval);
         self.tasks.lift_obstacle(task, ObstacleKind::Rejected);
-        if let Some(obstacle) = self.plans.get(task).and_then(|plan| plan.obstacle(task)) {
+        if let Some(obstacle) = self.term.plan(task).and_then(|plan| plan.obstacle(task)) {
             self.tasks.place_obstacle(task, obstacle);
         }
     }
 
     /// Deletes the parts of a task's plan, which is deleted or replaced.
     pub(super) fn forget_plan_parts(&mut self, task: &TaskName) {
-        if let Some(parts) = self.plan_parts.remove(task) {
+        if let Some(parts) = self.term.entry(task).plan_parts.take() {
             self.recorder.write(parts.delete());
         }
     }
@@ -395,7 +353,7 @@ impl State {
         {
             self.roster.touch(task);
         }
-        if self.undecodable.contains_key(task) || !change.clone().apply(&mut holds, self.time.wall.timestamp_millis()) {
+        if self.term.is_undecodable(task) || !change.clone().apply(&mut holds, self.time.wall.timestamp_millis()) {
             return;
         }
         if let Change::Place(hold) = change {
@@ -427,7 +385,10 @@ impl State {
 
     /// Refuses a change of a task that has a record which this agent cannot decode.
     pub(super) fn check_decodable(&self, task: &TaskName) -> Result<(), ChangeError> {
-        self.undecodable.get(task).map_or(Ok(()), |key| Err(ChangeError::Conflict(undecodable(task, key))))
+        self.term
+            .get(task)
+            .and_then(|it| it.undecodable.as_ref())
+            .map_or(Ok(()), |key| Err(ChangeError::Conflict(undecodable(task, key))))
     }
 
     /// Refuses a request for a run that a lasting obstacle would stop.
@@ -438,7 +399,7 @@ impl State {
 
     /// Stops the tasks that have a record which this agent cannot decode.
     pub(super) fn stop_undecodable(&mut self) {
-        for (task, key) in &self.undecodable {
+        for (task, key) in self.term.undecodable() {
             let obstacle =
                 ObstacleKind::Unreadable.by_person(format!("quorate task delete {task}"), undecodable(task, key));
             self.tasks.place_obstacle(task, obstacle);
