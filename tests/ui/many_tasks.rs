@@ -35,6 +35,7 @@ fn equal_failures_are_one_problem_and_long_lists_are_searched_sorted_and_paged()
         status.lines().count() <= 24 && status.matches("\nBehind ").count() == 2 && status.contains(text),
         "{status}"
     );
+    assert!(status.contains("Last error: sh ended with exit code 1: wrong password\n"), "{status}");
     assert!(explains(&said("task list lb-31")) && explains(&said("task show lb-31")));
     assert!(said("task show web-41").contains("in sync"));
     let listed = |line| serde_json::from_str::<Value>(&said(line)).unwrap()["tasks"].as_array().unwrap().len();
@@ -45,6 +46,7 @@ fn equal_failures_are_one_problem_and_long_lists_are_searched_sorted_and_paged()
     browser.go(&page(&site, 0, ""));
     browser.wait("two problems", |page| page.contains("The same for 29 more") && page.contains("The same for 9 more"));
     assert_eq!(browser.run("return document.querySelectorAll('.problems > li').length"), 2);
+    assert!(!browser.text().contains("retry attempt"));
     screenshot(&browser, 1280, 900);
     browser.go(&page(&site, 0, "tasks/lb-31"));
     browser.wait("the reason", |page| page.contains("Task lb-31") && explains(page));

@@ -14,7 +14,9 @@ const busy = (word, subject, text, more) => ({ severity: "busy", word, subject, 
 
 /** The line of an error that says most: Terraform's first error, or else the last line. */
 export function gist(error) {
-  const lines = plain(error || "").split("\n").map((line) => line.trim()).filter(Boolean);
+  // The error of a run with retries quotes that of each attempt, the newest first.
+  const newest = error?.match(/^retry attempt #\d+ failed '(.*?)'(?:: retry attempt #|$)/s)?.[1] ?? error;
+  const lines = plain(newest || "").split("\n").map((line) => line.trim()).filter(Boolean);
   return lines.find((line) => line.startsWith("Error: ")) || lines.at(-1) || "";
 }
 

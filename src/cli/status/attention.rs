@@ -31,7 +31,9 @@ pub(super) fn summary(tasks: &[ClusterTaskBody]) -> Option<String> {
     }
     let reasons: Vec<String> = reasons.iter().map(|(name, count)| format!("{count} {name}")).collect();
     let rest = if behind == 0 { String::new() } else { format!(", {behind} behind ({})", reasons.join(", ")) };
-    Some(format!("{} of {} in sync{rest}", tasks.len() - behind, tasks.len()))
+    let drifted = tasks.iter().filter_map(|task| task.drift.as_ref()?.found.as_ref()).count();
+    let drift = if drifted == 0 { String::new() } else { format!("; {drifted} with drift") };
+    Some(format!("{} of {} in sync{rest}{drift}", tasks.len() - behind, tasks.len()))
 }
 
 /// The paragraphs, each after an empty line. Empty if nothing needs a person.
@@ -82,8 +84,16 @@ fn without_name<'a>(text: &'a str, name: &str) -> Vec<&'a str> {
 /// The line that says most about the failure of the newest run: Terraform's first error, or else the last line.
 fn error(task: &ClusterTaskBody) -> Option<&str> {
     let newest = task.events.iter().find(|run| run.outcome != "interrupted")?;
-    let mut lines = newest.error.as_deref().filter(|_| !newest.success)?.lines().map(str::trim);
+    let mut lines = last_attempt(newest.error.as_deref().filter(|_| !newest.success)?).lines().map(str::trim);
     lines.clone().find(|line| line.starts_with("Error: ")).or_else(|| lines.rfind(|line| !line.is_empty()))
+}
+
+/// As in CTS, the error of a run with retries quotes that of each attempt, the newest first.
+fn last_attempt(error: &str) -> &str {
+    let Some((_, rest)) = error.strip_prefix("retry attempt #").and_then(|it| it.split_once(" failed '")) else {
+        return error;
+    };
+    rest.split_once("': retry attempt #").map_or(rest.strip_suffix('\'').unwrap_or(rest), |(newest, _)| newest)
 }
 
 fn paragraph(group: &Group<'_>, now: DateTime<FixedOffset>, color: Color) -> String {
