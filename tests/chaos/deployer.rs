@@ -44,12 +44,7 @@ impl<'a> Deployer<'a> {
         let mut revision = deployer.deploy(DEPLOYMENTS, edition);
         while shared.goes_on(RENAMES, deployer.rng, 6_000) {
             deployer.deploy(DEPLOYMENTS, edition + 1);
-            deployer.repeat(
-                ROLLBACKS,
-                &format!("tasks/{}/rollback?revision={revision}", deployer.name),
-                &json!({}),
-                &[],
-            );
+            deployer.repeat(ROLLBACKS, &format!("tasks/{}/rollback?revision={revision}", deployer.name), &json!({}));
             deployer.await_edition(ROLLBACKS, edition);
             edition += 2;
             deployer.move_state(format!("{PREFIX}{edition}"));
@@ -61,7 +56,7 @@ impl<'a> Deployer<'a> {
     fn deploy(&mut self, kind: &'static str, edition: u64) -> Value {
         let task = json!({"task": {"name": self.name, "module": module(&self.shared.dir, edition), "grace": "2s",
             "variables": {"edition": edition.to_string()}, "condition": {}, "policy": {"retry_later": true, "retry_later_cap": "2s"}}});
-        let mut answer = self.repeat(kind, &format!("tasks/{}/deploy", self.name), &task, &[]);
+        let mut answer = self.repeat(kind, &format!("tasks/{}/deploy", self.name), &task);
         self.await_edition(kind, edition);
         answer["to"].take()
     }
@@ -72,16 +67,22 @@ impl<'a> Deployer<'a> {
             let answer = call(shared.agent(self.rng), "DELETE", &format!("/v1/tasks/{from}"), None);
             (!matches!(answer, Some((404, _)))).then(|| format!("{from} is not deleted: {answer:?}"))
         });
-        // 404: a request whose answer was lost has moved it.
-        self.repeat(RENAMES, &format!("cluster/state/{from}/move?to={}", self.name), &json!({}), &[404]);
+        shared.wait(RENAMES, || {
+            let (agent, path) = (shared.agent(self.rng), format!("/v1/cluster/state/{from}"));
+            // An unsaved state of an earlier edition would prevent the move.
+            call(agent, "POST", &format!("{path}/dismiss"), None);
+            let answer = call(agent, "POST", &format!("{path}/move?to={}", self.name), None);
+            // 404: a request whose answer was lost has moved it.
+            (!matches!(answer, Some((200 | 404, _)))).then(|| format!("the state of {from} is not moved: {answer:?}"))
+        });
     }
 
-    /// Repeats a request until it is acknowledged, or has one of these other answers.
-    fn repeat(&mut self, kind: &'static str, path: &str, body: &Value, others: &[u16]) -> Value {
+    /// Repeats a request until it is acknowledged.
+    fn repeat(&mut self, kind: &'static str, path: &str, body: &Value) -> Value {
         let (shared, mut result) = (self.shared, Value::Null);
         shared.wait(kind, || {
             match call_within(shared.agent(self.rng), "POST", &format!("/v1/{path}"), Some(body), PATIENCE) {
-                Some((status, answer)) if status == 200 || others.contains(&status) => {
+                Some((200, answer)) => {
                     result = answer;
                     None
                 }

@@ -150,3 +150,26 @@ fn a_guard_protects_the_resources_of_a_task_that_is_added_again_or_renamed() {
     until("it follows Consul again", || task(&site)["events"][1]["outcome"] == "success");
     site.end();
 }
+
+#[test]
+fn a_deployment_overrules_no_guard() {
+    let consul = Consul::start();
+    consul.register("web", "w1", "10.0.0.1");
+    let mut site = Site::new(1, "calm", "1h", Vec::new());
+    site.shape.more = format!("consul {{ address = \"{}\" }}\nbuffer_period {{ enabled = false }}\n", consul.address());
+    site.found();
+    let file = site.path().join("runs");
+    let deploy = |min_instances: u32| {
+        let task = json!({"task": {"name": "t", "command": ["sh", "-c", format!("echo {min_instances} >> $0"), file],
+            "min_instances": min_instances, "condition": {"services": {"names": ["web"]}}}});
+        site[0].send("POST", "/v1/tasks/t/deploy", Some(&task)).unwrap()
+    };
+    until("the task is deployed", || deploy(1).status == 200);
+    let stopped = deploy(2);
+    assert!(stopped.status == 409 && stopped.body.contains("has revision 2, but"), "{}", stopped.body);
+    assert_eq!(site[0].get("/v1/tasks/t").unwrap().json::<Value>()["task"]["min_instances"], 2);
+    let back = site[0].send("POST", "/v1/tasks/t/rollback", None).unwrap();
+    assert_eq!(back.status, 200, "{}", back.body);
+    assert!(!fs::read_to_string(&file).unwrap().contains('2'));
+    site.end();
+}

@@ -59,6 +59,9 @@ impl AfterRestore {
             let has_run_since = history.events.front().is_some_and(|event| event.epoch >= point.epoch.0);
             if !has_run_since && rules.keep(Rule::RestoreEndsSkips) {
                 history.last_success = None;
+                if state.roster.revision(task).is_some_and(|revision| revision.spec.module().is_some()) {
+                    history.sync.require_run(state.time.wall);
+                }
             }
         }
     }

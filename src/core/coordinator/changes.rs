@@ -17,9 +17,9 @@ use crate::access::Caller;
 use crate::cluster::Feature;
 use crate::hold;
 use crate::records::{ACCEPTED, RUN_REQUEST, RunRequest};
-use crate::revision::RevisionId;
+use crate::revision::{Cause, RevisionId};
 use crate::roster::{Source, Submission};
-use crate::task::{Obstacle, ObstacleKind, Outcome, RunId, RunKind, TaskError, TaskName, TaskSpec};
+use crate::task::{Obstacle, ObstacleKind, Outcome, RunId, RunKind, TaskError, TaskName, TaskSpec, Tasks};
 
 /// A request that waits for its trial run.
 #[derive(Debug)]
@@ -274,7 +274,10 @@ impl Changes {
         if !runs {
             return Ok(Progress::Changed(Answer::Deployment(deployment)));
         }
-        let ticket = cx.state.tasks.trigger_confirmed(task, Some(by.kept()), time.now, time.wall)?;
+        // A pipeline may deploy at any time, also while a guard holds back a loss of instances.
+        let trigger =
+            if submission.revision.cause == Cause::Upgrade { Tasks::trigger_confirmed } else { Tasks::trigger_guarded };
+        let ticket = trigger(&mut cx.state.tasks, task, Some(by.kept()), time.now, time.wall)?;
         self.store_request(task, ticket, by, cx);
         self.waiting.insert(ticket, (id, task.clone()));
         self.deployments.insert(ticket, deployment);
@@ -320,8 +323,10 @@ impl Changes {
     pub(super) fn answer_stuck(&mut self, state: &mut State) {
         self.waiting.retain(|ticket, (caller, task)| {
             let Some(obstacle) = state.tasks.stuck_at(task).map(Obstacle::to_string) else { return true };
-            self.deployments.remove(ticket);
-            state.answer(*caller, Err(ChangeError::Conflict(format!("the requested run waits: {obstacle}"))));
+            let stored =
+                self.deployments.remove(ticket).map(|it| format!("the task has revision {}, but ", it.to.number));
+            let stored = stored.unwrap_or_default();
+            state.answer(*caller, Err(ChangeError::Conflict(format!("{stored}the requested run waits: {obstacle}"))));
             false
         });
     }

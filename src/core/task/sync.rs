@@ -86,6 +86,11 @@ pub struct SyncRecord {
 }
 
 impl SyncRecord {
+    /// The task is behind until a run succeeds.
+    pub(crate) fn require_run(&mut self, since: DateTime<Local>) {
+        self.lag.require_run(since);
+    }
+
     pub(super) fn behind_since(&self) -> Option<Timestamp> {
         self.lag.since.into_iter().chain(self.obstructed).min()
     }

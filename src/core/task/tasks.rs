@@ -643,7 +643,7 @@ impl Tasks {
         now: Now,
         wall: DateTime<Local>,
     ) -> Result<u64, TaskError> {
-        self.request(task, by, None, Moment { mono: now.mono, wall })
+        self.request(task, by, |_| true, Moment { mono: now.mono, wall })
     }
 
     /// The same for a person who has said yes to a plan. The request accepts a loss only if that inspection has shown it.
@@ -654,19 +654,36 @@ impl Tasks {
         now: Now,
         wall: DateTime<Local>,
     ) -> Result<u64, TaskError> {
-        self.lease.ok_or(TaskError::NotLeading)?;
-        let id = self.existing(task)?;
-        // The run may have to wait, and only it applies that plan.
-        self.slots[id].require_run(wall);
-        let inspected = self.slots[id].history.sync().inspected.take();
-        self.request(task, by, inspected, Moment { mono: now.mono, wall })
+        let inspected = self.confirm_plan(task, wall)?;
+        self.request(task, by, |left| inspected.is_none_or(|shown| shown == left), Moment { mono: now.mono, wall })
     }
 
+    /// The same for a request that accepts no loss, so the guards can stop its run.
+    pub fn trigger_guarded(
+        &mut self,
+        task: &str,
+        by: Option<String>,
+        now: Now,
+        wall: DateTime<Local>,
+    ) -> Result<u64, TaskError> {
+        self.confirm_plan(task, wall)?;
+        self.request(task, by, |_| false, Moment { mono: now.mono, wall })
+    }
+
+    /// Puts a task behind, because only the next run applies a confirmed plan. Returns the hash of that plan's instances.
+    fn confirm_plan(&mut self, task: &str, wall: DateTime<Local>) -> Result<Option<u64>, TaskError> {
+        self.lease.ok_or(TaskError::NotLeading)?;
+        let id = self.existing(task)?;
+        self.slots[id].require_run(wall);
+        Ok(self.slots[id].history.sync().inspected.take())
+    }
+
+    /// `accepts`: whether the request overrules the guards when the instances with this hash are left.
     fn request(
         &mut self,
         task: &str,
         by: Option<String>,
-        inspected: Option<u64>,
+        accepts: impl FnOnce(u64) -> bool,
         at: Moment,
     ) -> Result<u64, TaskError> {
         self.lease.ok_or(TaskError::NotLeading)?;
@@ -680,9 +697,7 @@ impl Tasks {
         // A person who asks while all is well has not accepted a loss that comes before a later attempt.
         if self.sources.refusal(slot).is_some() {
             let left = self.sources.instances(&slot.definition.spec);
-            slot.requests.overruling = inspected
-                .is_none_or(|shown| shown == digest(&left))
-                .then_some((self.tickets, Accepted::Instances(left)));
+            slot.requests.overruling = accepts(digest(&left)).then_some((self.tickets, Accepted::Instances(left)));
         }
         slot.end_back_off(at);
         if slot.run.is_none() || slot.is_started() {
