@@ -68,7 +68,7 @@ fn a_guarded_task_is_behind_in_the_api_the_metrics_and_the_notices_until_a_reque
 fn a_change_that_no_variable_shows_replaces_no_plan_and_causes_no_apply() {
     let consul = Consul::start();
     let weigh = |weight: u32| {
-        consul.register_as(&json!({"ID": "w1", "Name": "web", "Weights": {"Passing": weight, "Warning": 1}}))
+        consul.register_as(&json!({"ID": "w1", "Name": "web", "Weights": {"Passing": weight, "Warning": 1}}));
     };
     weigh(1);
     let mut site = site(&consul, "module = \"DIR/module\"\n approval = \"always\"");

@@ -45,7 +45,7 @@ fn no_mistake_beside_a_secret_shows_it() {
     for wrong in mistakes(TASK_FILE) {
         match config::task_file(&sandbox.file("made.hcl", wrong), &sandbox.path("")) {
             Ok(config::TaskFile { warnings, .. }) => {
-                assert_clean("the warnings of task create", &format!("{warnings:?}"))
+                assert_clean("the warnings of task create", &format!("{warnings:?}"));
             }
             Err(why) => assert_clean("the error of task create", &why),
         }

@@ -508,7 +508,11 @@ impl EventLoop {
 
     fn spawn(&self, work: impl Future<Output = Option<Completion>> + Send + 'static) {
         let completed = self.completed.clone();
-        tokio::spawn(async move { drop(work.await.map(|completion| completed.send(completion))) });
+        tokio::spawn(async move {
+            if let Some(completion) = work.await {
+                completed.send(completion).ok();
+            }
+        });
     }
 
     /// Sends a command to the gossip thread. Commands arrive in order.

@@ -182,7 +182,9 @@ impl Order {
         for task in self.outdated.clone() {
             let new = self.links.get(&task).filter(|link| link.progress.basis == Basis::New);
             if let Some((mut present, had)) = new.and_then(|it| listed(&it.place.queries, answers).zip(had(&task))) {
-                present.iter_mut().for_each(|(_, instances)| Arc::make_mut(instances).retain(&had));
+                for (_, instances) in &mut present {
+                    Arc::make_mut(instances).retain(&had);
+                }
                 self.update(&task, |progress| progress.join(present));
             }
         }

@@ -114,7 +114,7 @@ impl World {
         };
         executor.queries.insert(run, query);
         self.stats.count("runs delegated");
-        let Some(begin) = self.prepare(life, start, true) else { return true };
+        let Some(begin) = self.prepare(life, &start, true) else { return true };
         let then = move |world: &mut Self, reply| match authority(reply) {
             Some(answer) => {
                 let now = world.time(life.host).now;

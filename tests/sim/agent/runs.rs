@@ -83,7 +83,7 @@ impl World {
             let end = RunEnd::not_begun("a delegated run of the task is here".to_owned());
             return self.with_coordinator(life, |coordinator, time| coordinator.handle_run_ended(run, end, None, time));
         }
-        let Some(begin) = self.prepare(life, start, false) else { return };
+        let Some(begin) = self.prepare(life, &start, false) else { return };
         let then = move |world: &mut Self, reply| match reply {
             Reply::Done => world.spawn(life, run),
             _ => world.end(life, run, Outcome::Interrupted("the journal does not have it".to_owned())),
@@ -92,13 +92,13 @@ impl World {
     }
 
     /// Takes an attempt. Returns the call that enters it in the journal, unless it is not needed.
-    pub(super) fn prepare(&mut self, life: Life, start: Start, is_delegated: bool) -> Option<Call> {
+    pub(super) fn prepare(&mut self, life: Life, start: &Start, is_delegated: bool) -> Option<Call> {
         let (run, attempt) = (start.run, start.attempt);
         self.process(life)?
             .attempts
             .insert(run, Attempt { start: start.clone(), is_delegated, pinned: None, cancelled: None, found: None });
         if start.spec.module().is_some()
-            && let Err(outcome) = self.pin(life, &start)
+            && let Err(outcome) = self.pin(life, start)
         {
             self.end(life, run, outcome);
             return None;

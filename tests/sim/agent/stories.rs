@@ -114,7 +114,7 @@ impl World {
                 self.start(agent - 1);
             }
             Stops(agent) => {
-                self.with_coordinator(self.life_of(agent - 1).unwrap(), quorate_core::coordinator::Coordinator::stop)
+                self.with_coordinator(self.life_of(agent - 1).unwrap(), quorate_core::coordinator::Coordinator::stop);
             }
             Dies(agent) => self.kill(agent - 1, false),
             IsRemoved(agent) => {

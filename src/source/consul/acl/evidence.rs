@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use reqwest::{Method, RequestBuilder, StatusCode};
 use serde::Deserialize;
-use serde::de::{DeserializeOwned, IgnoredAny};
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::rules::Rules;
@@ -74,7 +74,8 @@ async fn listed(client: &Client, scope: &Scope) -> Result<BTreeSet<Right>, Consu
         node: String,
     }
     let [services, _, nodes] = plan::sentinels(scope);
-    let services: BTreeMap<String, IgnoredAny> = read(client, client.get(&services, None)).await?.unwrap_or_default();
+    let services: BTreeMap<String, serde_json::Value> =
+        read(client, client.get(&services, None)).await?.unwrap_or_default();
     let nodes: Vec<Node> = read(client, client.get(&nodes, None)).await?.unwrap_or_default();
     Ok(services.into_keys().map(Right::Service).chain(nodes.into_iter().map(|it| Right::Node(it.node))).collect())
 }
