@@ -60,6 +60,7 @@ fn outputs_reach_later_tasks_outlive_the_leader_and_keep_their_secrets() {
     for (words, expected) in [
         (&["task", "outputs", "fw"][..], "password = (sensitive value)"),
         (&["task", "terraform", "fw", "--", "output"], "password = <sensitive>"),
+        (&["task", "terraform", "fw", "--", "output", "-json"], "${dmz}"),
         (&["task", "show", "-inputs", "-json", "lb"], "${dmz}"),
         (&["task", "show", "commit"], "after fw; outputs of fw"),
         (&["task", "logs", "commit"], "${dmz}"),

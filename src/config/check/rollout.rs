@@ -61,7 +61,11 @@ impl BlocksSummary {
             writeln!(out, "target   {name}: {max_parallel} at a time, at least {min_interval} between starts")?;
         }
         for (name, openings) in &self.windows {
-            writeln!(out, "window   {name} {}", if openings.is_empty() { "never opens again" } else { "is open" })?;
+            writeln!(
+                out,
+                "window   {name}: {}",
+                if openings.is_empty() { "no more openings" } else { "next openings" }
+            )?;
             for Opening { from, until } in openings {
                 writeln!(out, "         from {} until {}", from.replace('T', " "), until.replace('T', " "))?;
             }

@@ -426,6 +426,7 @@ fn admit(request: &Request, force: bool, state: &State) -> Result<(), ChangeErro
     let ask_enabled = |spec: TaskSpec, force| state.admit(&TaskSpec { enabled: true, ..spec }, RunKind::Apply, force);
     match request {
         Request::Create { spec, run: RunMode::Now, .. } if spec.enabled && !state.roster.has(&spec.name) => {
+            super::rollout::check_definition(spec, state)?;
             state.admit(spec, RunKind::FirstApply, force)
         }
         Request::Run { task, .. } => ask(task, RunKind::Apply),

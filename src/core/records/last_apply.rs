@@ -44,7 +44,7 @@ impl LastApply {
             members: self.members.clone(),
             data: self.data.iter().cloned().collect(),
             outputs: self.outputs.clone(),
-            exports: false,
+            ..Inputs::default()
         }
     }
 }

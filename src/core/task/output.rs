@@ -16,7 +16,7 @@ use super::run_data::{Subject, parts};
 use super::spec::TaskSpec;
 use super::sync::Behind;
 use super::{Data, Query};
-use crate::rollout::OutputsByTask;
+use crate::rollout::{Outputs, OutputsByTask};
 use crate::rules::{Rule, Rules};
 use crate::task::{RunId, RunKind, TaskName};
 use crate::workspace::Workspace;
@@ -168,6 +168,8 @@ pub struct Inputs {
     pub outputs: OutputsByTask,
     /// Its run exports the outputs of its own module.
     pub exports: bool,
+    /// Its own outputs, for a command of Terraform, whose text must not show the sensitive ones.
+    pub own_outputs: Option<Arc<Outputs>>,
 }
 
 impl Inputs {
@@ -175,7 +177,7 @@ impl Inputs {
     #[must_use]
     pub fn hidden(&self) -> Self {
         let outputs = self.outputs.iter().map(|(task, outputs)| (task.clone(), Arc::new(outputs.hidden())));
-        Self { outputs: outputs.collect(), ..self.clone() }
+        Self { outputs: outputs.collect(), own_outputs: None, ..self.clone() }
     }
 
     /// The inputs of a command, under the names of the variables that a module would get: `services`,

@@ -210,7 +210,8 @@ impl Environment {
         for provider in texts.settings.providers.iter_mut().filter(|provider| providers.contains(&provider.name)) {
             provider.by_env = true;
         }
-        secrets.extend(start.inputs.outputs.values().flat_map(|outputs| outputs.secret_texts()));
+        let outputs = start.inputs.outputs.values().chain(&start.inputs.own_outputs);
+        secrets.extend(outputs.flat_map(|outputs| outputs.secret_texts()));
         secrets.extend(named_secrets(&texts.settings, &texts.set));
         let mask =
             Mask::of(&secrets).map_err(|why| Stopped::Failed(format!("task {:?} cannot run: {why}", start.task)))?;

@@ -288,7 +288,8 @@ impl Tasks {
         }
         let unless = slot.history.unchanged_since().filter(|_| may_skip);
         let task = slot.name().clone();
-        let inputs = self.inputs_for(&spec);
+        let mut inputs = self.inputs_for(&spec);
+        inputs.own_outputs = self.outputs(&task).filter(|_| kind == RunKind::Terraform).cloned();
         self.begin_rollout(&task, run, kind);
         let executor = self.assign(id, run, place);
         if kind.applies() {

@@ -107,6 +107,7 @@ impl Sources {
             data: data.collect(),
             outputs: outputs.collect(),
             exports,
+            own_outputs: None,
         }
     }
 
