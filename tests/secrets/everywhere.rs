@@ -34,14 +34,14 @@ fn a_planted_secret_is_in_no_output() {
     wait_idle(&agent, "net");
     let plan = poll(|| Some(agent.call("GET", "/v1/tasks/net/plan", None)).filter(|(status, _)| *status == 200)).1;
     assert!(plan.contains("(sensitive value)") && plan.contains("\"on\":true"), "{plan}");
-    read_routes(&agent);
+    read_routes(&agent, &[]);
     run(&["task", "plan", "net"]);
     run(&["task", "approve", "-auto-approve", "net"]);
     let failed = poll(|| agent.event("net")["error"]["message"].as_str().map(str::to_owned));
     assert!(failed.contains("local-exec") && failed.contains("(sensitive value)"), "{failed}");
     let made = run(&["task", "create", "-auto-approve", "-task-file", "made.hcl"]);
     assert!(made.contains("Task 'made' created"), "{made}");
-    read_routes(&agent);
+    read_routes(&agent, &[]);
 
     // A secret where the path of its file belongs, and files that are not what they should be.
     let (token, key) = (format!("qrt_{}", MARK.repeat(8)), format!("{MARK}{}=", "A".repeat(35)));
@@ -92,6 +92,8 @@ task { name = "cmd" command = ["true"] condition "services" { inventory = "broke
 /// Its second output has lost Terraform's mark.
 const WITH_OUTPUTS: &str = r#"variable "services" {}
 variable "pin" {}
+variable "rotated" {}
+resource "terraform_data" "it" { triggers_replace = var.rotated }
 output "marked" {
   value     = "output-${"Zq9x"}Kw7v"
   sensitive = true
@@ -118,7 +120,8 @@ fn deployments_outputs_and_inventories_show_no_secret() {
         let source =
             format!("http://deploy:{version}-{MARK}@{}/module.zip?private_token={version}-{MARK}", server.addr);
         let task = planted::TASK_FILE.replace("\"./small\"", &format!("\"{source}\"\noutputs = true"));
-        sandbox.file("made.hcl", task.replace("made-", &format!("made-{version}-")));
+        let task = task.replace("{ pin =", &format!(r#"{{ rotated = "\"{version}-{MARK}\"" pin ="#));
+        sandbox.file("made.hcl", task.replace(r#"["pin"]"#, r#"["pin", "rotated"]"#));
         run(&format!("task deploy {flags} -task-file made.hcl"));
         assert_eq!(agent.events("made").iter().filter(|event| event["success"] == true).count(), version);
     }
@@ -141,8 +144,9 @@ fn deployments_outputs_and_inventories_show_no_secret() {
     says("task create -auto-approve -task-file net.hcl", "created");
     run("task run -wait net");
     says("task logs net", "east");
-    run("task inputs net");
-    read_routes(&agent);
+    says("task show net", "net");
+    // Without `at_rest`, a backup has the stored secrets as they are.
+    read_routes(&agent, &["/v1/snapshot"]);
     agent.stop();
     for name in ["log", "audit.log"] {
         assert_clean(name, &std::fs::read_to_string(sandbox.path(name)).unwrap());
@@ -213,8 +217,10 @@ fn routes(agent: &Agent) -> Vec<(String, String)> {
     all
 }
 
-fn read_routes(agent: &Agent) {
-    for (_, path) in routes(agent).into_iter().filter(|(method, _)| method == "GET") {
+fn read_routes(agent: &Agent, except: &[&str]) {
+    for (_, path) in
+        routes(agent).into_iter().filter(|(method, path)| method == "GET" && !except.contains(&path.as_str()))
+    {
         let query = match path.as_str() {
             "/v1/events" => "?format=json",
             path if path.starts_with("/v1/status/tasks") => "?include=events",

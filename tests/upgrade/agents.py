@@ -310,3 +310,9 @@ def has_command(program: Path, *words: str) -> bool:
     """Whether the program has a command. Older releases lack some."""
     listing = run(program, *words[:-1], "-help", cwd=HERE, env={})
     return f"\n  {words[-1]}" in listing.stdout + listing.stderr
+
+
+def cluster_version(program: Path) -> int:
+    """The newest cluster version of a program, known by a command that came with it."""
+    commands = {"inventory": 7, "snapshot": 6, "ready": 5}
+    return next((version for name, version in commands.items() if has_command(program, name)), 1)

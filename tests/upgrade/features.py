@@ -13,7 +13,7 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from agents import Agent, CheckError, Site, api_task, command_task, has_command, until
+from agents import Agent, CheckError, Site, api_task, cluster_version, command_task, until
 from stored import MODULE_PATH, module_task, write_module
 
 #: Settings of the block `cluster` that the first release does not have.
@@ -46,8 +46,8 @@ def executor(agent: Agent, name: str) -> str:
 class Trial:
     def __init__(self, site: Site, old: Path, new: Path) -> None:
         self.site, self.old, self.new = site, old, new
-        self.is_first = not has_command(old, "ready")
-        self.old_version = 1 if self.is_first else 5
+        self.old_version = cluster_version(old)
+        self.is_first = self.old_version == 1
         #: Text at the top level of all files, and of those whose program knows it.
         self.files = ""
         self.new_files = ""

@@ -16,9 +16,12 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from agents import NEVER, Agent, CheckError, Site, has_command, until
+from agents import NEVER, Agent, CheckError, Site, cluster_version, until
 from features import require, version
 from servers import ROOT, start_consul, start_vault
+
+#: The releases, by their cluster version.
+FIRST, SECOND, THIRD = 1, 5, 6
 
 ON_REQUEST = f'condition "schedule" {{ cron = "{NEVER}" }}'
 
@@ -48,8 +51,7 @@ class Trial:
 
     def __init__(self, site: Site, old: Path, new: Path) -> None:
         self.site, self.old, self.new = site, old, new
-        #: The place of the older program among the releases. 3 is 0.2.0.
-        self.release = 1 + sum(has_command(old, name) for name in ("ready", "snapshot", "inventory"))
+        self.release = cluster_version(old)
 
     def stages(self, not_in: tuple[int, ...] = ()) -> Iterator[Agent]:
         """Gives the leader of each stage. `not_in`: the releases that cannot run this set-up."""
@@ -142,8 +144,8 @@ def shared_directory(trial: Trial) -> None:
         trial.site.configuration += trial.recording_task(name, f'"{name}"', f'working_dir = "~/tasks"\n{ON_REQUEST}')
     # The releases let both tasks write there at once, unless the operator prevented that.
     in_turn = trial.site.configuration
-    trial.site.configuration += "max_parallel = 1\n" if trial.release == 2 else ""
-    for leader in trial.stages(not_in=(1, 3)):
+    trial.site.configuration += "max_parallel = 1\n" if trial.release == SECOND else ""
+    for leader in trial.stages(not_in=(FIRST, THIRD)):
         trial.site.configuration = in_turn
         leader.expect("POST", "/v1/tasks/two/run")
         leader.run_task("one")
@@ -171,7 +173,7 @@ driver "terraform" {{ backend "local" {{ workspace_dir = "{trial.site.dir}/state
 
         register("hidden")
         register("web-a")
-        for _ in trial.stages(not_in=(1, 3)):
+        for _ in trial.stages(not_in=(FIRST, THIRD)):
             register("web-b")
             trial.wait_for("edge", "web-a web-b")
             consul.put("catalog/deregister", {"Node": "n", "ServiceID": "web-b"})
@@ -188,7 +190,7 @@ def secret_for_an_application(trial: Trial) -> None:
         secret = json.dumps('{{ with secret "consul/creds/app" }}{{ .Data.token }}{{ end }}')
         app = trial.recording_task("app", "var.value", f"variables = {{ value = {secret} }}\n{ON_REQUEST}")
         trial.site.configuration = f'vault {{ address = "http://{vault.address}" token = "{ROOT}" }}\n{app}'
-        for leader in trial.stages(not_in=(1, 3)):
+        for leader in trial.stages(not_in=(FIRST, THIRD)):
             succeed(leader, "app")
         trial.site.stop()
         works = [consul.request("GET", "acl/token/self", token=token) for token in trial.applied("app")]
@@ -207,7 +209,7 @@ def deployment_and_back(trial: Trial) -> None:
     for leader in trial.stages():
         succeed(leader, "edge")
         # 0.2.0 could not go back in this way.
-        if len(trial.site.running()) == 3 and (leader.program == trial.new or trial.release != 3):
+        if len(trial.site.running()) == 3 and (leader.program == trial.new or trial.release != THIRD):
             for value in ("2", "1"):
                 configure(value)
                 succeed(trial.restart(leader.program), "edge")
@@ -240,7 +242,7 @@ def waiting_plan(trial: Trial) -> None:
     def plan(agent: Agent) -> Any:
         return agent.get("/v1/cluster/tasks")["tasks"][0].get("plan")
 
-    for leader in trial.stages(not_in=(1,)):
+    for leader in trial.stages(not_in=(FIRST,)):
         until("a plan", partial(plan, leader))
         leader.wait_for_rest()
     command(trial.site.leader(), "task", "approve", "-auto-approve", "edge")
