@@ -144,7 +144,7 @@ fn deployments_outputs_and_inventories_show_no_secret() {
     says("task create -auto-approve -task-file net.hcl", "created");
     run("task run -wait net");
     says("task logs net", "east");
-    says("task show net", "net");
+    run("task show -inputs net");
     // Without `at_rest`, a backup has the stored secrets as they are.
     read_routes(&agent, &["/v1/snapshot"]);
     agent.stop();
