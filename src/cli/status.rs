@@ -178,7 +178,7 @@ fn render(
     }
     for (agent, differs) in tasks.iter().flat_map(|tasks| &tasks.differences) {
         let list: Vec<String> = differs.iter().map(|(task, how)| format!("{task} {}", how.as_str())).collect();
-        let text = format!("the configuration files of {agent} differ from the leader's: {}", list.join(", "));
+        let text = format!("the configuration files of {agent} differ from those that count: {}", list.join(", "));
         screen.line("Files", Style::Warn, &text);
     }
     if let Ok(tasks) = &tasks {

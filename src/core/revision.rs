@@ -162,7 +162,7 @@ pub struct Revision {
     pub is_validated: bool,
     /// Where and why it was made.
     pub origin: Origin,
-    /// The parts of earlier revisions, oldest first. Cluster version 6 recognises outdated files by them.
+    /// The parts of earlier revisions, oldest first. Files with one of them are outdated.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub replaced: Vec<RevisionId>,
 }

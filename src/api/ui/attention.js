@@ -126,7 +126,7 @@ export function ofAllTasks({ consul, sources = consul ? [consul] : [], differenc
   const faults = sources.flatMap((source) => source.faults.map((fault) => ({ ...source, ...fault }))).map(({ name, address, since, error, queries }) =>
     bad(name ? "inventory" : "Consul", name || address, `${queries.length === 1 ? queries[0] : `${queries.length} queries`} cannot be read since ${moment(since)}. Tasks keep their last data.`, { quote: error }));
   const files = Object.entries(differences).map(([agent, tasks]) =>
-    busy("files differ", agent, `Its files define these tasks differently from the leader's: ${Object.keys(tasks).join(", ")}`));
+    busy("files differ", agent, `Its files define these tasks differently from those that count: ${Object.keys(tasks).join(", ")}`));
   return [...faults, ...files];
 }
 

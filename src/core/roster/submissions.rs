@@ -74,7 +74,8 @@ impl Submission {
     pub fn take_copy(&mut self, copy: &ModuleCopy, roster: &Roster) {
         let task = roster.entry(&self.spec.name);
         let had = |it: &Arc<TaskRevision>| copy.digests.iter().all(|(key, own)| it.files().parts.get(key) == Some(own));
-        let is_outdated = matches!(self.source, Source::Upgrade) && task.revisions.iter().any(had);
+        let is_replaced = copy.digests.values().any(|own| task.has_replaced(*own));
+        let is_outdated = matches!(self.source, Source::Upgrade) && (is_replaced || task.revisions.iter().any(had));
         self.copy = (!is_outdated).then(|| copy.clone());
         if let Some(packed) = copy.packed.as_deref().filter(|_| !is_outdated && self.revision.module.is_some()) {
             self.revision = TaskRevision::clone(&self.revision).with_module(Some(&self.revision), Some(packed)).into();
@@ -188,7 +189,10 @@ impl Roster {
                 };
                 let is_outdated = |spec: &TaskSpec| {
                     let providers = self.own.machine().providers.of(spec);
-                    providers != wanted.providers && task.revisions.iter().any(|it| it.providers == providers)
+                    let source = providers.definition(spec).map(|definition| definition.digest());
+                    let mut parts = source.into_iter().chain([Digest::of(&super::plain_variables(spec))]);
+                    parts.any(|part| task.has_replaced(part))
+                        || providers != wanted.providers && task.revisions.iter().any(|it| it.providers == providers)
                 };
                 let spec = spec.filter(|spec| !wanted.has_sent_module() && !is_outdated(spec));
                 let mut revision = spec.map_or_else(|| TaskRevision::clone(wanted), |it| self.draft(it, None, leader));

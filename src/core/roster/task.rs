@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::record::{Origin, Record};
 use super::supplied::plain_variables;
 use super::task_revision::TaskRevision;
+use crate::revision::Digest;
 
 /// The number of revisions that a task keeps.
 pub const REVISIONS_MAX: usize = 10;
@@ -43,6 +44,13 @@ impl Task {
     pub fn previous(&self) -> Option<&Arc<TaskRevision>> {
         let newest = self.newest()?.number;
         self.revisions.iter().rfind(|it| it.number < newest && !it.is_draft() && it.rejection.is_none())
+    }
+
+    /// Whether a later revision has replaced this package, source or set of variables. This reaches back further than the
+    /// history, also to before cluster version 7.
+    pub(super) fn has_replaced(&self, part: Digest) -> bool {
+        let module = self.current().and_then(|current| current.module.as_ref());
+        module.is_some_and(|module| module.replaced.contains(&part.short()))
     }
 
     /// Whether the configuration files have created it.

@@ -229,6 +229,7 @@ fn a_task_of_cluster_version_6_has_the_variables_that_it_last_ran_with() {
         is_validated: true,
         ..Revision::default()
     };
+    let old = Revision { replaced: vec![Digest::of(&plain_variables(&own)).short()], ..old };
     let record = br#"{"origin": {"files": {"hash": "", "enabled": true}}}"#.to_vec();
     let values = [("task/m".to_owned(), record), ("revision/m".to_owned(), serde_json::to_vec(&old).unwrap())];
     let mut stored = StoredTasks::read(&values.into(), &mut BTreeMap::new());
@@ -237,6 +238,9 @@ fn a_task_of_cluster_version_6_has_the_variables_that_it_last_ran_with() {
     assert!(partial.lacks_variables("m", roster.own()));
     partial.set_content(&quorate_proto::codec::encode(&Content { variables, ..Content::default() }).unwrap());
     let roster = stored.roster(&roster);
+    let leader = Leader { stores_modules: true, ..Leader::default() };
+    let upgrade = roster.plan(&"m".into(), Source::Upgrade, String::new(), &leader).unwrap();
+    assert_eq!(upgrade.spec, ran, "an upgrade takes no outdated files");
     assert_eq!((roster.tasks(), roster.revision("m").unwrap().id()), (vec![ran], Some(old.id())));
 }
 
