@@ -9,7 +9,7 @@ use super::recorder::Held;
 use super::recovery::Recovery;
 use super::runs::Runs;
 use super::state::State;
-use super::{CancelledReport, ChangeError, InputsView, Output, Tenure, baselines, definitions, plans};
+use super::{CancelledReport, ChangeError, InputsView, Output, Tenure, definitions, plans};
 use crate::access::Caller;
 use crate::records::plans::{Decision, PlanView};
 use crate::records::{self, APPROVAL, CANCELLATION, Cancellation, DRAINED, Owner, RUN_REQUEST, TASK};
@@ -103,7 +103,7 @@ impl Context<'_> {
         super::rollout::check_removal(task, self.state)?;
         match self.state.roster.delete(task, by.kept(), time.wall.timestamp()) {
             Ok(()) => {
-                baselines::keep(task, self.state);
+                self.state.begin_removal(task);
                 self.state.tasks.remove(task, time.now, time.wall);
                 self.state.watch();
             }

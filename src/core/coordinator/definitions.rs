@@ -12,7 +12,7 @@ use super::context::{forget, wait_for_former_run};
 use super::recovery::Recovery;
 use super::runs::Runs;
 use super::state::State;
-use super::{ChangeError, Mode, baselines, plans, renames};
+use super::{ChangeError, Mode, plans, renames};
 use crate::cluster::member::MemberState;
 use crate::cluster::settings::LeadershipMode;
 use crate::cluster::{Feature, View};
@@ -250,7 +250,7 @@ pub(super) fn follow(served: Option<&TaskName>, runs: &mut Runs, recovery: &Reco
     let difference = compare(&changes, state);
     renames::note_added(&difference.added, None, state);
     for task in &difference.removed {
-        baselines::keep(task, state);
+        state.begin_removal(task);
     }
     if !difference.is_empty() {
         state.tasks.begin_reload(state.roster.tasks(), state.time.now, state.time.wall);

@@ -276,6 +276,13 @@ impl State {
         is_new
     }
 
+    /// A task is about to be removed. Its baseline stays with its state, and the holds that are not about that state end.
+    pub(super) fn begin_removal(&mut self, task: &TaskName) {
+        super::baselines::keep(task, self);
+        let ending: Vec<Hold> = self.tasks.holds(task).iter().filter(|it| !it.reason.is_behind()).cloned().collect();
+        self.events.note_holds(task, &ending, &[]);
+    }
+
     /// Deletes what is stored about a task that does not exist, except its journal entry.
     pub(super) fn forget_task(&mut self, task: &TaskName) {
         self.events.note_removed(task);
