@@ -70,7 +70,9 @@ impl PlanReview<'_> {
         let found = self.run.authority.delegated.approved_plan(self.run.start.run).await;
         let Some((record, by)) = found.map_err(Stopped::Failed)? else { return Ok(None) };
         if record.fingerprint == Some(OUTDATED) {
-            self.note_outdated("the revision, the inputs, the state or the review may have changed since it was made");
+            self.note_outdated(
+                "a person has replaced the state, or the revision, the inputs or the review may have changed",
+            );
             return Ok(None);
         }
         let now = self.run.wait_for(self.hasher.fingerprint()).await?;
