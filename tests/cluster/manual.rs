@@ -114,7 +114,7 @@ fn terraforms_own_commands_work_on_a_task_and_are_no_apply() {
     net.write("names", "a,b");
     assert!(net.ok("task inspect net").contains("1 to add"));
     net.ok("task disable net");
-    net.refused("task run net", "409 status code with error: task 'net' is disabled");
+    net.refused("task run net", "409 status code with error: task 'net' cannot run now: the task is disabled");
     assert!(
         net.ok("task terraform net -- import module.net.terraform_data.it[\"b\"] id-7").contains("Import successful")
     );
