@@ -18,7 +18,7 @@ use super::scenario::{MS, RETRY_LATER, command, module, on_services};
 use super::world::{Life, World};
 use crate::leadership::clock::Real;
 
-const CHAIN: [&str; 3] = ["firewall", "balancer", "dns"];
+const CHAIN: [&str; 3] = ["firewall", "balancer", "name-server"];
 const COMMIT: &str = "commit";
 /// The target of the firewall and of the commit.
 const APPLIANCE: &str = "appliance";
