@@ -15,7 +15,7 @@ fn lose(machines: &mut Machines, number: usize) {
 fn restore(mut procedure: Procedure, mut machines: Machines, on: usize) {
     procedure.run(&mut machines, &ALL);
     let printed = procedure.run(&mut machines, &[on]);
-    assert!(printed.contains("the cluster is paused") && printed.contains("No changes"), "{printed}");
+    assert!(printed.contains("the cluster is paused") && printed.contains("edge: no changes"), "{printed}");
     procedure.run(&mut machines, &[on]);
     machines.end(on);
 }
