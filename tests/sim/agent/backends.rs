@@ -11,7 +11,7 @@ use quorate_core::workspace::{Access, Location, Search};
 use super::world::{Life, World};
 
 /// The name of the module.
-pub(super) const EXTERNAL: &str = "dns";
+pub(super) const EXTERNAL: &str = "external";
 
 #[derive(Debug, Default)]
 pub(super) struct Backends {
