@@ -244,8 +244,8 @@ mod tests {
     fn every_change_has_a_name_for_the_audit_trail() {
         for (Route { method, path, .. }, _) in documented() {
             let operation = Operation::parse(method, &path.replace("{name}", "web"));
-            // A snapshot has every secret of the cluster, so its reader is recorded too.
-            let is_recorded = method != "GET" || path == "/v1/snapshot";
+            // A snapshot has every secret of the cluster, so its reader is recorded too. So is that of a task's history.
+            let is_recorded = method != "GET" || ["/v1/snapshot", "/v1/tasks/{name}/history"].contains(&path);
             assert_eq!(operation.action().is_some_and(|it| it.contains('.')), is_recorded, "{method} {path}");
             assert_eq!(operation.task(), path.contains("{name}").then_some("web"), "{method} {path}");
         }
