@@ -11,6 +11,7 @@ use super::TaskObject;
 pub struct DeployRequest {
     /// The whole definition, as for `POST /v1/tasks`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schemars(with = "Option<serde_json::Map<String, serde_json::Value>>"))]
     pub task: Option<TaskObject>,
     /// The files of its local module. Without them, the leader reads the module from its own disk.
     #[serde(default, skip_serializing_if = "Option::is_none")]

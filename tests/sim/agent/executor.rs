@@ -80,7 +80,7 @@ impl World {
     pub(super) fn assign(&mut self, leader: Life, start: Start, member: &MemberId) {
         let (run, attempt, to) = (start.run, start.attempt, self.life_of_member(member));
         let serve = move |world: &mut Self, answer: Then<bool>| {
-            let is_taken = world.take(to.unwrap(), leader, start);
+            let is_taken = world.take(to.unwrap(), leader, &start);
             answer(world, is_taken);
         };
         let then = move |world: &mut Self, is_taken| {
@@ -93,10 +93,10 @@ impl World {
         self.exchange(leader, to, Box::new(serve), Box::new(then));
     }
 
-    fn take(&mut self, life: Life, leader: Life, start: Start) -> bool {
+    fn take(&mut self, life: Life, leader: Life, start: &Start) -> bool {
         let (began, asked) = (start.began(self.time(leader.host).wall).timestamp_micros(), self.time(life.host).now);
         let executor = &mut self.process(life).unwrap().executor;
-        let Start { run, attempt, epoch, .. } = start;
+        let Start { run, attempt, epoch, .. } = *start;
         if executor.is_stopping || executor.runs.assigned(&start.task, run, attempt, epoch) != Taken::New {
             return false;
         }
@@ -114,7 +114,7 @@ impl World {
         };
         executor.queries.insert(run, query);
         self.stats.count("runs delegated");
-        let Some(begin) = self.prepare(life, &start, true) else { return true };
+        let Some(begin) = self.prepare(life, start, true) else { return true };
         let then = move |world: &mut Self, reply| match authority(reply) {
             Some(answer) => {
                 let now = world.time(life.host).now;

@@ -639,7 +639,7 @@ impl World {
                 let then = process.replies.remove(&id).expect("a call gets one reply");
                 self.later(life, 100, move |world| then(world, reply));
             }
-            Output::Run(start) => self.later(life, 100, move |world| world.execute(life, *start)),
+            Output::Run(start) => self.later(life, 100, move |world| world.execute(life, &start)),
             Output::Assign(start, member) => self.assign(life, *start, &member),
             Output::Cancel { run, by, .. } => self.cancel(life, run, by),
             Output::CancelAt { member, run, by, .. } => self.cancel_at(life, &member, run, by),

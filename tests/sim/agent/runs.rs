@@ -77,13 +77,13 @@ impl World {
     }
 
     /// Executes an attempt under this agent's own lease.
-    pub(super) fn execute(&mut self, life: Life, start: Start) {
+    pub(super) fn execute(&mut self, life: Life, start: &Start) {
         let run = start.run;
         if self.process(life).unwrap().executor.runs.of_task(&start.task).is_some() {
             let end = RunEnd::not_begun("a delegated run of the task is here".to_owned());
             return self.with_coordinator(life, |coordinator, time| coordinator.handle_run_ended(run, end, None, time));
         }
-        let Some(begin) = self.prepare(life, &start, false) else { return };
+        let Some(begin) = self.prepare(life, start, false) else { return };
         let then = move |world: &mut Self, reply| match reply {
             Reply::Done => world.spawn(life, run),
             _ => world.end(life, run, Outcome::Interrupted("the journal does not have it".to_owned())),
