@@ -52,9 +52,11 @@ impl MeasuredAgent {
     pub(crate) fn configure(&self, shape: &Shape, join: &[String], record: Option<&Path>) {
         let task = record.map(|record| {
             let exe = std::env::current_exe().expect("this program");
-            let words = [&exe.display().to_string(), "mark", &record.display().to_string(), &self.id];
+            let script = r#"exec "$0" mark "$1" "$AGENT""#;
+            let words = ["sh", "-c", script, &exe.display().to_string(), &record.display().to_string()];
+            let env = format!("run_env {{ set {{ AGENT = {:?} }} }}", self.id);
             // Without a condition it runs once for every leader.
-            format!("\ntask {{\n  name    = \"mark\"\n  command = {words:?}\n}}\n")
+            format!("\ntask {{\n  name    = \"mark\"\n  command = {words:?}\n  {env}\n}}\n")
         });
         let text = shape.head(self, join) + &task.unwrap_or_default() + &shape.more;
         std::fs::write(self.config(), text).expect("write the configuration");

@@ -123,12 +123,14 @@ working_dir = "{dir}/tasks"
         )
     }
 
-    /// The whole file of an agent.
+    /// The whole file of an agent. Also writes its id where its runs look for it.
     pub(crate) fn render(&self, agent: &Agent, join: &[String], resource: &Resource) -> String {
+        std::fs::write(agent.dir.join("next-id"), &agent.id).expect("write the id");
+        std::fs::rename(agent.dir.join("next-id"), agent.dir.join("id")).expect("move the id");
         let mut text = self.head(agent, join);
         for task in &self.tasks {
             let mut command = vec![resource.work.display().to_string(), resource.record.display().to_string()];
-            command.extend([agent.id.clone(), task.milliseconds.to_string()]);
+            command.extend(["-".to_owned(), task.milliseconds.to_string()]);
             command.extend(task.slow_to_stop.then(|| "stubborn".to_owned()));
             let condition =
                 task.cron.map_or(String::new(), |cron| format!("condition \"schedule\" {{ cron = \"{cron}\" }}"));

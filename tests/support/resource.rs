@@ -9,10 +9,12 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// The program that the tasks run: `work RECORD AGENT MILLISECONDS [stubborn]`.
+/// The program that the tasks run: `work RECORD AGENT MILLISECONDS [stubborn]`. The arguments are part of the revision, and so
+/// the same on all agents: with `-` as AGENT it reads the file `id` in the directory of the agent that runs it.
 const WORK: &str = r#"#!/usr/bin/env bash
 LC_ALL=C
 record=$1 agent=$2 length=$3 kind=${4:-}
+if [ "$agent" = - ]; then exec "$BASH" "$0" "$record" "$(<"${QUORATE_INPUT%/tasks/*}/id")" "${@:3}"; fi
 line() { printf '%s %s %s %s %s %s\n' "$EPOCHREALTIME" "$QUORATE_TASK" "$QUORATE_EPOCH" "$QUORATE_RUN_ID" "$agent" "$1" >>"$record"; }
 exec {nap}<> <(:)
 word=beat

@@ -370,12 +370,16 @@ fn show_obstacles(name: &TaskName, state: &mut State) {
         }
     };
     let rejected = rejection.filter(|(number, _)| *number != task.record.current).map(|(number, rejection)| {
+        let why = &rejection.why;
         let retry = rejection.retry_at.and_then(|at| DateTime::from_timestamp(at, 0));
         format!(
-            "revision {number} has failed its validation, so runs use revision {}. `quorate task logs {name}` has the error. {} \
+            "revision {number} has failed its validation, so runs use revision {}. {why}. {} \
              it again; correct it, or go back",
             task.record.current,
-            retry.map_or_else(|| "A reload tries".to_owned(), |at| format!("At {at}, and at a reload, the leader tries")),
+            retry.map_or_else(
+                || "A reload tries".to_owned(),
+                |at| format!("At {at}, and at a reload, the leader tries")
+            ),
         )
     });
     let waiting =

@@ -266,7 +266,7 @@ pub(super) fn end(task: &TaskName, run: RunId, outcome: &Outcome, state: &mut St
         state.roster.reject(
             task,
             revision.number,
-            format!("run {run} could not validate it"),
+            format!("`quorate task logs -run {run} {task}` has the error"),
             state.time.wall.timestamp(),
         );
     }
