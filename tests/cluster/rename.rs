@@ -51,8 +51,9 @@ fn a_renamed_task_waits_for_its_state_after_a_reload_and_after_a_take_over() {
     // The next leader still has the old name, which counts only when somebody goes back to it.
     net.site[0].kill();
     net.site.wait_leader(1, &[1, 2]);
-    wait_applied(&net, "edge");
+    eventually("it lacks the password of edge", || net.task("edge").to_string().contains("revision-unusable"));
     rename(&mut net, "edge", &[1], "");
+    wait_applied(&net, "edge");
     rename(&mut net, "net", &[1], "");
     wait_held(&net, "net", "edge");
     net.refused("state delete edge", "nobody approved");
