@@ -208,8 +208,8 @@ fn render_one(
     now: DateTime<FixedOffset>,
     color: Color,
 ) -> String {
-    let mut head = Table::new(&["TASK", "ENABLED", "STATUS", "SYNC", "NOW"]);
-    head.row(vec![plain(&task.name), plain(yes(task.enabled)), status(task), sync::state(task), activity(task, now)]);
+    let mut head = Table::new(&["TASK", "ENABLED", "STATUS", "NOW", "SYNC"]);
+    head.row(vec![plain(&task.name), plain(yes(task.enabled)), status(task), activity(task, now), sync::state(task)]);
     if task.sync.is_none() || sync::behind(task).is_some() {
         add_reason(&mut head, task, now);
     }
@@ -359,11 +359,11 @@ mod tests {
     fn the_list_has_the_expected_text() {
         let (_, now) = sample();
         let expected = "\
-TASK  ENABLED  STATUS      LAST RUN              SYNC     NOW                     SOURCE
-web   yes      successful  04:00:02 (3m10s ago)  unknown  idle, next at 04:05:00  ./web
-db    yes      errored     04:01:13 (2m0s ago)   unknown  tries again in 7s       ./db
-new   no       unknown     never                 unknown  disabled                ./new
-dns   yes      unknown     never                 unknown  running for 12s         ./dns
+TASK  ENABLED  STATUS      LAST RUN              NOW                     SOURCE  SYNC
+web   yes      successful  04:00:02 (3m10s ago)  idle, next at 04:05:00  ./web   unknown
+db    yes      errored     04:01:13 (2m0s ago)   tries again in 7s       ./db    unknown
+new   no       unknown     never                 disabled                ./new   unknown
+dns   yes      unknown     never                 running for 12s         ./dns   unknown
 ";
         assert_eq!(render_list(&sample_tasks().tasks, now, NO_COLOUR), expected);
         assert_eq!(render_list(&[], now, NO_COLOUR), "no tasks configured\n");
@@ -378,12 +378,12 @@ dns   yes      unknown     never                 unknown  running for 12s       
         let why = "waits for a member that may run it (labels site=ams): none is here";
         tasks[1].unplaced = Some(why.to_owned());
         let expected = "\
-TASK  ENABLED  STATUS      LAST RUN              WHERE   SYNC     NOW                     SOURCE
-web   yes      successful  04:00:02 (3m10s ago)  cts-02  unknown  idle, next at 04:05:00  ./web
-db    yes      errored     04:01:13 (2m0s ago)   -       unknown  waits                   ./db
+TASK  ENABLED  STATUS      LAST RUN              WHERE   NOW                     SOURCE  SYNC
+web   yes      successful  04:00:02 (3m10s ago)  cts-02  idle, next at 04:05:00  ./web   unknown
+db    yes      errored     04:01:13 (2m0s ago)   -       waits                   ./db    unknown
     waits for a member that may run it (labels site=ams): none is here
-new   no       unknown     never                 -       unknown  disabled                ./new
-dns   yes      unknown     never                 cts-01  unknown  running for 12s         ./dns
+new   no       unknown     never                 -       disabled                ./new   unknown
+dns   yes      unknown     never                 cts-01  running for 12s         ./dns   unknown
 ";
         assert_eq!(render_list(&tasks, now, NO_COLOUR), expected);
         assert!(render_one(&tasks[0], &BTreeMap::new(), now, NO_COLOUR).contains("\nWhere      cts-02 ran it last\n"));
@@ -438,8 +438,8 @@ dns   yes      unknown     never                 cts-01  unknown  running for 12
     fn one_task_is_shown_with_its_runs() {
         let (_, now) = sample();
         let expected = "\
-TASK  ENABLED  STATUS   SYNC     NOW
-db    yes      errored  unknown  tries again in 7s
+TASK  ENABLED  STATUS   NOW                SYNC
+db    yes      errored  tries again in 7s  unknown
 
 Source     ./db
 Providers  local

@@ -64,20 +64,21 @@ pub(super) fn render_list(tasks: &[ClusterTaskBody], now: DateTime<FixedOffset>,
     }
     // Whether members execute runs.
     let is_shared = tasks.iter().any(|task| task.agent.is_some() || task.unplaced.is_some());
-    let mut head = vec!["TASK", "ENABLED", "STATUS", "LAST RUN", "SYNC", "NOW", "SOURCE"];
+    let mut head = vec!["TASK", "ENABLED", "STATUS", "LAST RUN", "NOW", "SOURCE", "SYNC"];
     if is_shared {
         head.insert(4, "WHERE");
     }
-    let mut table = Table::new(&head).cutting_only_last_column();
+    let source = head.len() - 2;
+    let mut table = Table::new(&head).cutting_only(source);
     for task in tasks {
         let mut row = vec![
             plain(&task.name),
             plain(yes(task.enabled)),
             status(task),
             plain(task.events.first().map_or_else(|| "never".to_owned(), |run| ended(run, now))),
-            sync::state(task),
             if task.unplaced.is_some() { cell(Style::Warn, "waits") } else { activity(task, now) },
             plain(&task.source),
+            sync::state(task),
         ];
         if is_shared {
             row.insert(4, plain(task.agent.as_deref().unwrap_or("-")));
