@@ -17,7 +17,7 @@ use crate::records::plans::{self, Basis, PlanView, Record};
 use crate::rules::Rule;
 use crate::task::report::RunResult;
 use crate::task::review::{Approval, Review};
-use crate::task::{Inputs, Outcome, RunId, RunKind, SavedHistory, Start, TaskName, TaskSpec, Trigger};
+use crate::task::{Inputs, Outcome, RunId, RunKind, Start, TaskName, TaskSpec, Trigger};
 
 /// The plan that a run must apply.
 #[derive(Debug, Clone)]
@@ -152,9 +152,7 @@ pub(super) fn check_guards(spec: &TaskSpec, state: &State) -> Result<(), ChangeE
 
 /// A person is about to change or delete the state of a task. Neither its last success nor its plan is for the new one.
 pub(super) fn note_state_replaced(task: &TaskName, state: &mut State) {
-    if state.tasks.kept(task).is_some_and(SavedHistory::has_just_applied) {
-        state.forbid_skip(task);
-    }
+    state.tasks.note_state_edited(task);
     let Some(plan) = state.term.plan(task).filter(|_| !state.term.is_undecodable(task)) else { return };
     let known = basis(task, state).cloned().unwrap_or_else(|| unknown_basis(plan.id, present_review(task, state)));
     record_basis(task, Basis { is_state_replaced: true, ..known }, state);

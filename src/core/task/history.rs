@@ -118,6 +118,7 @@ impl History {
             .filter(|since| Some(*since) != basis.lag.since && !event.has_trigger(Trigger::Destroy));
         if event.is_success() {
             self.kept.last_success = basis.fingerprint;
+            self.kept.sync.is_state_edited = false;
         }
         if is_applied(&event) {
             self.kept.sync.lag = basis.lag;

@@ -309,8 +309,6 @@ pub(super) struct LastRun {
     pub(super) home: Option<MemberId>,
     /// A run of it was interrupted, and it is unknown what it did. So the task runs again, even if nothing has changed.
     pub(super) interrupted: bool,
-    /// The task was disabled since, which people do to edit its state. So its next trigger is not skipped.
-    pub(super) was_disabled: bool,
     /// The hash of the inputs of an adopted run, until this leader has compared it with its own inputs.
     pub(super) adopted_inputs: Option<Fingerprint>,
 }
@@ -722,14 +720,15 @@ impl Slot {
     pub(super) fn has_news(&self) -> bool {
         let always = self.definition.spec.runs_only_on_schedule() || self.inputs.queries.is_empty();
         let is_owed = self.history.kept().sync.lag.needs_run && self.history.kept().has_just_applied();
-        let LastRun { interrupted, was_disabled, .. } = self.last_run;
-        always || self.inputs.stale || is_owed || interrupted || was_disabled || !self.history.is_well()
+        let is_in_doubt = self.last_run.interrupted || self.history.kept().sync.is_state_edited;
+        always || self.inputs.stale || is_owed || is_in_doubt || !self.history.is_well()
     }
 
     /// Whether the last success still counts for a trigger of the condition, if the run turns out to have the same fingerprint.
     pub(super) fn may_skip_change(&self) -> bool {
-        let is_in_doubt =
-            self.history.kept().sync.lag.needs_run || self.last_run.was_disabled || self.history.has_drifted();
+        let is_in_doubt = self.history.kept().sync.lag.needs_run
+            || self.history.kept().sync.is_state_edited
+            || self.history.has_drifted();
         self.definition.spec.skips_unchanged() && !is_in_doubt
     }
 

@@ -72,6 +72,10 @@ pub struct SyncRecord {
     /// The time from which `warn_behind` counts. A wait that a person has chosen does not count.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) counts_from: Option<Timestamp>,
+    /// A person may have edited the state since the last success, so the next change or tick is not skipped. A take-over
+    /// still is, because the person may not be done.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(super) is_state_edited: bool,
     /// The last warning since it was in sync.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) warning: Option<Warning>,

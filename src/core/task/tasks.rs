@@ -620,7 +620,9 @@ impl Tasks {
         if slot.definition.enabled == enabled {
             return Ok(());
         }
-        (slot.definition.enabled, slot.last_run.was_disabled) = (enabled, true);
+        slot.definition.enabled = enabled;
+        // People disable a module to edit its state.
+        slot.history.sync().is_state_edited = slot.definition.spec.module().is_some();
         slot.drop_pending(at);
         self.outbox.log(Level::Info, slot.name(), None, if enabled { "enabled" } else { "disabled" }.to_owned());
         self.settle(true, at);
@@ -745,6 +747,14 @@ impl Tasks {
     pub fn set_revised(&mut self, task: &str, revised: Option<(u64, i64)>) {
         if let Some(id) = self.slots.named_if(task, |slot| slot.definition.revised != revised) {
             self.slots[id].definition.revised = revised;
+        }
+    }
+
+    /// A person is about to change the state of a task.
+    pub fn note_state_edited(&mut self, task: &str) {
+        if let Ok(id) = self.existing(task) {
+            self.slots[id].history.sync().is_state_edited = true;
+            self.unsettle(task);
         }
     }
 

@@ -281,7 +281,7 @@ impl Tasks {
             trigger => first && trigger.is_of_condition() && slot.may_skip_change(),
         };
         if kind.applies() {
-            (slot.inputs.stale, slot.last_run.was_disabled) = (false, false);
+            slot.inputs.stale = false;
             // A part of the change may be applied from now on, so its way back needs a run too.
             let sync = slot.history.sync();
             (sync.lag.needs_run, sync.inspected) = (sync.lag.since.is_some(), None);

@@ -213,7 +213,7 @@ fn every_other_reason_to_run_stays() {
     let half = failed.started();
     failed.fail(&half, "no");
     enabled.enable("a", false).and_then(|()| enabled.enable("a", true)).unwrap();
-    edited.tasks.forget_fingerprint("a");
+    edited.tasks.note_state_edited("a");
     let configured = [as_cts, only_watches, on_services("a", &["web"])].map(World::in_sync);
     for (case, mut world) in configured.into_iter().chain([failed, enabled, edited]).enumerate() {
         world.check_says(1);
