@@ -168,8 +168,11 @@ fn a_task_is_enabled_after_a_plan_and_a_yes() {
             "PATCH /v1/tasks/web?run=inspect",
             "GET /v1/cluster/pause",
             "PATCH /v1/tasks/web?run=now",
+            // The command says if the run waits for a window.
+            "GET /v1/cluster/tasks?task=web",
             "PATCH /v1/tasks/same?run=inspect",
-            "PATCH /v1/tasks/same"
+            "PATCH /v1/tasks/same",
+            "GET /v1/cluster/tasks?task=same",
         ]
     );
     let mut changes = seen.iter().filter(|request| request.line().starts_with("PATCH"));
