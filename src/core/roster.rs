@@ -259,11 +259,28 @@ impl Roster {
             if let Some(own) = own.filter(|_| !self.rules.keep(Rule::WholeRevision)) {
                 spec.condition = own.condition.clone();
             }
+            if let Some(own) = own.filter(|own| self.keeps_own_command(revision, own)) {
+                spec.work = own.work.clone();
+            }
         }
         secrets.0.extend(record.secrets.0.clone());
         let secret = secrets.fill(&mut spec).map(|name| format!("the value of {name}"));
         let block = revision.providers.blocks.difference(&machine.providers.blocks).next();
         (spec, secret.or_else(|| block.map(|id| format!("the block terraform_provider {id:?}"))))
+    }
+
+    /// Before cluster version 7 each agent ran its own `command`, which may name the agent. A task from that time still does,
+    /// if nothing else differs. A command that a revision has had is only outdated.
+    fn keeps_own_command(&self, revision: &TaskRevision, own: &TaskSpec) -> bool {
+        let task = self.entry(&own.name);
+        let is_sent = matches!(revision.cause, revision::Cause::Deploy | revision::Cause::Rollback);
+        let has_module = own.module().is_some() || revision.spec.module().is_some();
+        if task.record.id != TaskId::default() || is_sent || has_module {
+            return false;
+        }
+        let own = supplied::portable(own);
+        let same = TaskSpec { work: own.work.clone(), enabled: own.enabled, ..supplied::portable(&revision.spec) };
+        own == same && task.revisions.iter().all(|it| supplied::portable(&it.spec).work != own.work)
     }
 
     /// The tasks that this agent's configuration defines otherwise than the files that last counted.

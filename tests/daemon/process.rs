@@ -38,7 +38,10 @@ fn a_local_backend_has_its_state_in_four_places() {
         ("own", "", "working_dir = \"mine\"", "mine/terraform.tfstate.d/own"),
     ] {
         // With the module of the task before it, the task would count as renamed.
-        sandbox.file(&format!("m-{name}/main.tf"), "variable \"services\" {}\nresource \"terraform_data\" \"x\" {}\n");
+        sandbox.file(
+            &format!("m-{name}/main.tf"),
+            &format!("variable \"services\" {{}}\nresource \"terraform_data\" \"{name}\" {{}}\n"),
+        );
         let agent = sandbox.start(&format!(
             "task {{\n  name = \"{name}\"\n  module = \"./m-{name}\"\n  {more}\n  condition \"schedule\" {{ cron = \"0 0 1 1 *\" \
              }}\n}}\ndriver \"terraform\" {{\n  backend \"local\" {{\n    {backend}\n  }}\n}}\n"

@@ -116,7 +116,7 @@ fn an_unreadable_value_fails_the_run_with_its_location_and_a_later_run_finds_it(
     let agent = sandbox.start(
         r#"task {
   name      = "cmd"
-  command   = ["sh", "-c", "echo said $DB >&2; test \"$DB\" = right-Pw1"]
+  command   = ["sh", "-c", "echo said $DB >&2; test \"$DB\" = right-''Pw1"]
   policy { retries = 0 }
   run_env { set { DB = file("missing") } }
 }

@@ -245,6 +245,19 @@ fn a_task_of_cluster_version_6_has_the_variables_that_it_last_ran_with() {
 }
 
 #[test]
+fn a_task_of_an_earlier_release_keeps_the_arguments_of_each_agent() {
+    let mut cluster = Cluster::new(&[command("a", "old")]);
+    cluster.roster.edit(&"a".into(), 0, |task| task.record.id = TaskId::default());
+    cluster.reload(&[command("a", "a1")]);
+    cluster.take_over("a3", &[command("a", "old")]);
+    assert_eq!(cluster.roster.tasks(), [command("a", "a1")], "outdated arguments do not come back");
+    cluster.take_over("a2", &[command("a", "a2")]);
+    assert_eq!(cluster.roster.tasks(), [command("a", "a2")]);
+    cluster.send(&command("a", "sent")).unwrap();
+    assert_eq!(cluster.roster.tasks(), [command("a", "sent")]);
+}
+
+#[test]
 fn a_schedule_counts_from_the_moment_at_which_the_task_has_it() {
     let on = |cron: &str| TaskSpec {
         condition: Condition::Schedule { cron: cron.to_owned(), timezone: None },
