@@ -118,9 +118,6 @@ fn terraforms_own_commands_work_on_a_task_and_are_no_apply() {
     assert!(
         net.ok("task terraform net -- import module.net.terraform_data.it[\"b\"] id-7").contains("Import successful")
     );
-    net.write("module/added.tf", "resource \"terraform_data\" \"added\" {}\n");
-    net.ok("task terraform net -- import module.net.terraform_data.added id-8");
-    std::fs::remove_file(net.site.path().join("module/added.tf")).unwrap();
     let missing = net.say("task terraform net -- state rm module.net.terraform_data.none");
     assert!(missing.code == 1 && missing.err.contains("No matching objects"), "{missing:?}");
     assert_eq!(
@@ -137,11 +134,15 @@ fn terraforms_own_commands_work_on_a_task_and_are_no_apply() {
     let runs: Value = net.site[2].get("/v1/runs").unwrap().json();
     let summary = |run: &Value| format!("{} {}", run["trigger"].as_str().unwrap(), run["exit_code"]);
     let runs: Vec<String> = runs["runs"].as_array().unwrap().iter().map(summary).collect();
-    assert_eq!(runs, ["terraform 1", "terraform 0", "terraform 0", "terraform 0", "take-over 0"]);
+    assert_eq!(runs, ["terraform 1", "terraform 0", "terraform 0", "take-over 0"]);
 
     net.write("names", "a,b,c");
     assert!(net.ok("task run -wait net").contains("Apply complete! Resources: 1 added"));
     assert_eq!(net.record(), "made a\nmade c\n", "b was imported");
+
+    // An import with an edited module stores it as a revision.
+    net.write("module/added.tf", "resource \"terraform_data\" \"added\" {}\n");
+    net.ok("task terraform net -- import module.net.terraform_data.added id-8");
     net.site.end();
 }
 

@@ -40,7 +40,7 @@ fn a_local_backend_has_its_state_in_four_places() {
         // With the module of the task before it, the task would count as renamed.
         sandbox.file(
             &format!("m-{name}/main.tf"),
-            &format!("variable \"services\" {{}}\nresource \"terraform_data\" \"{name}\" {{}}\n"),
+            format!("variable \"services\" {{}}\nresource \"terraform_data\" \"{name}\" {{}}\n"),
         );
         let agent = sandbox.start(&format!(
             "task {{\n  name = \"{name}\"\n  module = \"./m-{name}\"\n  {more}\n  condition \"schedule\" {{ cron = \"0 0 1 1 *\" \

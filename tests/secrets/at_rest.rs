@@ -30,6 +30,9 @@ fn events_of(site: &Site, number: usize, task: &str) -> Vec<(bool, String)> {
 /// Texts of the task and of its runs. None of them may be found on a disk.
 const TOLD: [&str; 3] = ["mark-description-Hq3", "mark-argument-Wd8", "mark-output-Xc5"];
 
+/// What a disk without `at_rest` shows. A long history is compressed, so its first bytes stand for the output.
+const UNSEALED: [&str; 3] = [TOLD[0], TOLD[1], "\0QrZ\x01"];
+
 /// Makes a task that fails with a long text, and one that waits for its schedule, through the API.
 fn make_tasks(site: &Site, number: usize) {
     let [description, argument, output] = TOLD;
@@ -43,7 +46,7 @@ fn make_tasks(site: &Site, number: usize) {
         assert!(answer.status < 300, "{} {}", answer.status, answer.body);
     };
     made("fails", "* * * * * * *", json!(["sh", "-c", shell, argument]));
-    made("rests", "0 0 1 1 *", json!(["true", argument]));
+    made("rests", "0 0 1 1 *", json!(["true", argument.repeat(500)]));
     eventually("the task has failed, and says why", || {
         events_of(site, number, "fails").first().is_some_and(|event| !event.0 && event.1.contains(output))
     });
@@ -56,7 +59,7 @@ fn knows_tasks(site: &Site, number: usize) -> bool {
 }
 
 fn assert_sealed(site: &Site, number: usize) {
-    for text in TOLD {
+    for text in TOLD.into_iter().chain(UNSEALED) {
         let found = files_with(&site[number].data(), text);
         assert_eq!(found, Vec::<std::path::PathBuf>::new(), "{text} on the disk of agent {number}");
     }
@@ -110,11 +113,11 @@ fn user_data_is_unreadable_on_disks_and_readable_by_any_leader_with_a_key() {
     site.found();
     make_tasks(&site, 2);
     for number in 0..3 {
-        for text in TOLD {
+        for text in UNSEALED {
             eventually("it is there in plain text", || !files_with(&site[number].data(), text).is_empty());
         }
         let blobs = site[number].data().join("blobs");
-        eventually("also as a large value", || !files_with(&blobs, TOLD[2]).is_empty());
+        eventually("also as a large value", || !files_with(&blobs, TOLD[1]).is_empty());
     }
     (0..3).for_each(|number| site[number].kill());
     for number in 0..3 {
