@@ -141,7 +141,7 @@ impl Fields {
     }
 
     fn required(&mut self, name: &'static str) -> Result<String, FieldError> {
-        Some(self.text(name)?).filter(|text| !text.is_empty()).ok_or(FieldError::Missing(name))
+        Some(self.text(name)?).filter(|text| !text.trim().is_empty()).ok_or(FieldError::Missing(name))
     }
 
     fn text(&mut self, name: &'static str) -> Result<String, FieldError> {
@@ -209,6 +209,7 @@ mod tests {
             (format!("[{good}"), "EOF while parsing a list at line 1 column 40"),
             (format!("[]\n[{good}]"), "trailing characters at line 2"),
             (second(r#""id":"""#), "instance 2: `id` is missing or empty at line 2"),
+            (format!("[{}]", good.replace('x', " ")), "instance 1: `address` is missing or empty"),
             (second(r#""id":"a.b","node":"n""#), "instances 1 and 2 have the same id \"a.b\""),
             (second(r#""id":"a","node":"b""#), "the same key \"a.b\""),
             (second(r#""id":"c","port":65536"#), "instance 2: `port` must be a number"),
