@@ -139,7 +139,7 @@ impl Check {
                 };
                 out = out + "\nThe configuration is good" + &odd + ".\n";
                 if !self.ok {
-                    out += "An agent cannot start with it here: see `on this machine` above.\n";
+                    out += "An agent cannot work with it here: see `on this machine` above.\n";
                 }
                 if self.terraform.as_ref().is_some_and(|program| program.needed && !program.found) {
                     out += "Its modules cannot run here: see `driver` above.\n";
