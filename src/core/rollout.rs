@@ -27,7 +27,7 @@ use serde::{Deserialize, Serialize};
 pub use self::order::{Changed, HeldBack, Order};
 pub use self::outputs::{OUTPUTS_MAX, Outputs, OutputsByTask};
 pub use self::progress::{Effect, Progress};
-pub use self::target::{Target, TargetWait, Targets};
+pub use self::target::{Target, TargetWait, Targets, WaitingSince};
 pub use self::window::{Closed, Hours, Window};
 use crate::extensible::is_default;
 use crate::task::TaskName;

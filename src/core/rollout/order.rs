@@ -229,6 +229,11 @@ impl Order {
         self.links.get(task).and_then(|link| link.choice.as_ref()).map_or(&[], |choice| &choice.held_back)
     }
 
+    /// How many new instances a task gets as soon as the earlier tasks have applied them.
+    pub fn coming(&self, task: &str) -> usize {
+        self.links.get(task).and_then(|link| link.choice.as_ref()).map_or(0, |choice| choice.coming.len())
+    }
+
     /// The earlier task without which a task cannot make its first apply. Nothing says which instances the task has, so
     /// any choice could remove some that are in use.
     pub fn waits_for(&self, task: &str) -> Option<&TaskName> {

@@ -34,12 +34,21 @@ pub enum TargetWait {
     Interval(Duration),
 }
 
+/// The place of a task in a queue. The lowest goes first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct WaitingSince {
+    /// Since when its run is due, by `Now::mono`. After a take-over that is the same for all tasks.
+    pub due: Duration,
+    /// The stored time of its oldest change that no success has served, in microseconds since 1970. `i64::MAX` without one.
+    pub behind: i64,
+}
+
 /// The use of all targets, as one leader knows it. Times are those of `Now::mono`.
 #[derive(Debug, Default)]
 pub struct Targets {
     all: BTreeMap<String, Use>,
     /// Since when each task waits, and for which targets.
-    waiting: BTreeMap<TaskName, (Duration, BTreeSet<String>)>,
+    waiting: BTreeMap<TaskName, (WaitingSince, BTreeSet<String>)>,
     /// The targets whose use has changed.
     changed: BTreeSet<String>,
 }
@@ -49,7 +58,7 @@ struct Use {
     holders: BTreeMap<RunId, Holder>,
     /// A time, and how long before it the last run began. That may be before the start of this machine.
     last_start: Option<(Duration, Duration)>,
-    queue: BTreeSet<(Duration, TaskName)>,
+    queue: BTreeSet<(WaitingSince, TaskName)>,
     /// When the queue is looked at again.
     timer: Option<Duration>,
 }
@@ -105,8 +114,8 @@ impl Targets {
         !self.changed.is_empty()
     }
 
-    /// Nothing but these targets keeps a task from starting. It has been due `since`. Returns whether that is new.
-    pub fn join_queue(&mut self, task: &TaskName, targets: &BTreeSet<String>, since: Duration) -> bool {
+    /// Nothing but these targets keeps a task from starting. Returns whether that is new.
+    pub fn join_queue(&mut self, task: &TaskName, targets: &BTreeSet<String>, since: WaitingSince) -> bool {
         if self.waiting.get(task).is_some_and(|known| known.0 == since && known.1 == *targets) {
             return false;
         }

@@ -19,6 +19,8 @@ const ANSWER_DELAY_MAX: Duration = Duration::from_secs(10);
 pub(super) struct Choice {
     pub(super) answers: Answers,
     pub(super) held_back: Vec<HeldBack>,
+    /// The keys of the new instances that only wait for an earlier task. One that has moved waits for this task too.
+    pub(super) coming: BTreeSet<String>,
     /// An earlier task that may still turn out to watch one of the instances of the first answers.
     pub(super) undecided: Option<TaskName>,
     /// When the next [`ANSWER_DELAY_MAX`] ends.
@@ -94,7 +96,10 @@ impl<'a> Chooser<'a> {
             // An instance that has moved has its old key, so its new address must wait until the old one is gone.
             for instance in instances.iter().filter(|it| kept.is_empty() || !kept.contains_key(&it.key())) {
                 match self.lacking(link, &earlier, query, instance, &mut choice) {
-                    Some(by) => choice.hold_back(by, false),
+                    Some(by) => {
+                        choice.hold_back(by, false);
+                        choice.coming.insert(instance.key());
+                    }
                     None => chosen.push(instance.clone()),
                 }
             }
@@ -103,6 +108,11 @@ impl<'a> Chooser<'a> {
             choice.instances.extend(chosen.iter().map(id));
             let before = link.choice.as_ref().and_then(|before| before.answers.get(query));
             choice.answers.insert(query.clone(), Answer::new(Arc::new(Data::Services(Arc::new(chosen))), before));
+        }
+        if !choice.coming.is_empty() {
+            for (_, instance) in link.progress.possible() {
+                choice.coming.remove(&instance.key());
+            }
         }
         Some(choice)
     }

@@ -8,7 +8,7 @@ use super::Tasks;
 use super::slots::SlotId;
 use super::sources::{self, Sources};
 use crate::cluster::{Feature, Now};
-use crate::rollout::{Blocks, Changed, Closed, Effect, Order, Outputs, Progress, TargetWait, Targets};
+use crate::rollout::{Blocks, Changed, Closed, Effect, Order, Outputs, Progress, TargetWait, Targets, WaitingSince};
 use crate::task::report::RunResult;
 use crate::task::slot::{Moment, Slot};
 use crate::task::spec::Condition;
@@ -168,7 +168,11 @@ impl Tasks {
         let is_placed = !slot.unplaced.as_ref().is_some_and(NoExecutor::is_for_good);
         let may_start = is_placed && (slot.trial.is_some() || !self.only_trials);
         match slot.due().filter(|(kind, _)| !targets.is_empty() && ObstacleKind::Target.stops(*kind)) {
-            Some((kind, since)) if may_start && is_free(kind) => self.targets.join_queue(slot.name(), targets, since),
+            Some((kind, due)) if may_start && is_free(kind) => {
+                let behind =
+                    slot.history.kept().sync.lag.since.map_or(i64::MAX, |since| since.time().timestamp_micros());
+                self.targets.join_queue(slot.name(), targets, WaitingSince { due, behind })
+            }
             _ => self.targets.leave_queue(slot.name()),
         }
     }

@@ -167,10 +167,22 @@ impl Sources {
             return None;
         }
         let now = self.instances(&slot.definition.spec);
-        let text = if let Some(min) =
-            min_instances.filter(|min| now.len() < usize::try_from(*min).unwrap_or(usize::MAX))
-        {
-            format!("only {} instances are there and min_instances is {min}", now.len())
+        // An accepted loss flows back to the earlier task, whose success triggers this one again.
+        let is_repeat = !slot.definition.spec.run.rollout.after.is_empty() && slot.history.applied() == Some(&now);
+        let min = min_instances.map_or(0, |min| usize::try_from(min).unwrap_or(usize::MAX));
+        let text = if now.len() < min && !is_repeat {
+            let text = format!("only {} instances are there and min_instances is {min}", now.len());
+            if now.len() + self.order.coming(slot.name()) >= min {
+                let first: Vec<String> = self
+                    .order
+                    .held_back(slot.name())
+                    .iter()
+                    .filter(|it| !it.removes)
+                    .map(ToString::to_string)
+                    .collect();
+                return Some(ObstacleKind::Guard.by_itself(format!("{text}: {}", first.join(", and "))));
+            }
+            text
         } else {
             let (percent, applied) = (max_change_percent?, self.baselines.get(slot.name()).or(slot.history.applied())?);
             let (gone, all) = (too_many_gone(applied, &now, percent)?, applied.len());

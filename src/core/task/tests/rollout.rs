@@ -22,6 +22,24 @@ fn the_task_that_has_waited_longest_takes_all_its_targets() {
 }
 
 #[test]
+fn a_new_leader_gives_a_target_first_to_the_task_that_is_behind_longest() {
+    let watching = |name: &str| TaskSpec { condition: on_services(name, &[name]).condition, ..at(name, &["x"]) };
+    let mut world = site(vec![watching("a"), watching("b"), watching("c")], 0);
+    for name in ["a", "b", "c"] {
+        world.data(&service(name), listed(""));
+    }
+    world.apply_all();
+    world.tasks.stop_starting();
+    for name in ["c", "b"] {
+        world.pass(1.0);
+        world.data(&service(name), listed("new:1"));
+    }
+    world.lose();
+    world.lead(2);
+    assert_eq!(world.apply_all(), ["c new:1", "b new:1", "a"]);
+}
+
+#[test]
 fn a_task_with_another_obstacle_keeps_nobody_from_its_target() {
     let mut world = site(vec![at("a", &["x"]), at("b", &["x"]), at("lost", &["x", "unknown"])], 0);
     world.tasks.place_obstacle(&"a".into(), ObstacleKind::RenameCheck.by_itself("not yet"));
@@ -95,6 +113,24 @@ fn a_broken_firewall_delays_additions_and_no_removal() {
     assert_eq!(world.end("fw", failure()), "fw b:1");
     assert_eq!(world.obstacle("lb", ObstacleKind::Order).text, "task 'fw' must add 1 instance first");
     assert_eq!(world.apply_all(), ["fw a:1", "lb a:1"]);
+}
+
+#[test]
+fn a_guard_in_a_chain_asks_for_a_person_only_once_and_only_for_a_real_loss() {
+    let mut tasks = linked(&["fw", "lb"]);
+    tasks[1].guards.min_instances = Some(2);
+    let mut world = site(tasks, 0);
+    world.register("a:1 b:1");
+    world.apply_all();
+    world.register("c:1 d:1");
+    assert_eq!(world.obstacle("lb", ObstacleKind::Guard).command(), None, "the new instances are on their way");
+    assert_eq!(world.apply_all()[..2], ["fw a:1 b:1 c:1 d:1", "lb c:1 d:1"]);
+    world.register("c:1");
+    world.request("lb").unwrap();
+    assert_eq!(world.apply_all(), ["lb c:1", "fw c:1", "lb c:1"]);
+    assert_eq!(world.told, ["guard", "in-sync"]);
+    world.register("c:2 d:1");
+    assert!(world.obstacle("lb", ObstacleKind::Guard).command().is_some(), "the old address must go first");
 }
 
 #[test]
