@@ -255,6 +255,7 @@ impl Roster {
         if matches!(record.origin, Origin::Files { .. }) {
             let own = self.own.spec(&spec.name);
             supplied::place(&mut spec, own, &machine.working_dir);
+            revision.keep_sent_program(&mut spec);
             secrets = own.map(|own| Secrets::split(own).1).unwrap_or_default();
             if let Some(own) = own.filter(|_| !self.rules.keep(Rule::WholeRevision)) {
                 spec.condition = own.condition.clone();

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use quorate_proto::message::VALUE_MAX;
 
+use super::supplied::program_of;
 use super::{
     Changed, Files, Leader, ModuleCopy, Offers, Origin, Record, Rejection, Roster, RosterError, Secrets, Standing,
     Task, TaskId, TaskRevision, ToRead, hash,
@@ -201,6 +202,9 @@ impl Roster {
                 (revision, Cause::Upgrade)
             }
         };
+        if cause == Cause::Deploy || cause == Cause::Edit && self.own.spec(name).is_none() {
+            revision.sent_program = self.sent_program(&revision.spec);
+        }
         if let Some(wanted) = task.wanted().filter(|_| files.is_none()) {
             keep_confinement(&mut revision.spec, &wanted.spec);
         }
@@ -218,6 +222,13 @@ impl Roster {
                 base: self.base(name),
             }),
         }
+    }
+
+    /// The program of a definition that came with a request, if this or an earlier deployment has changed it.
+    fn sent_program(&self, sent: &TaskSpec) -> Option<String> {
+        let wanted = self.revision(&sent.name)?;
+        let is_changed = wanted.sent_program.is_some() || program_of(&self.spec_of(wanted)) != program_of(sent);
+        program_of(sent).filter(|_| is_changed).cloned()
     }
 
     /// Notes the secrets of a definition that a request has, and that the API has created a new task.

@@ -158,6 +158,11 @@ pub(super) fn place(spec: &mut TaskSpec, own: Option<&TaskSpec>, working_dir: &P
     }
 }
 
+/// The program of a command.
+pub(super) fn program_of(spec: &TaskSpec) -> Option<&String> {
+    if let Work::Command { argv } = &spec.work { argv.first() } else { None }
+}
+
 /// The programs of the command and of the policy.
 fn programs(spec: &mut TaskSpec) -> [Option<&mut String>; 2] {
     let command = if let Work::Command { argv } = &mut spec.work { argv.first_mut() } else { None };

@@ -45,6 +45,9 @@ pub struct TaskRevision {
     pub cause: Cause,
     /// The definition, with empty values in the place of secrets.
     pub spec: TaskSpec,
+    /// The program of its command, if a deployment has changed it. No agent supplies its own directory then.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub sent_program: Option<String>,
     /// Its providers.
     #[serde(default, skip_serializing_if = "is_default")]
     pub providers: Providers,
@@ -84,6 +87,7 @@ impl TaskRevision {
             at: 0,
             cause: Cause::First,
             spec: Secrets::split(spec).0,
+            sent_program: None,
             providers: providers.of(spec),
             module: None,
             layers: Vec::new(),
@@ -209,7 +213,16 @@ impl TaskRevision {
 
     /// The hash of everything that it defines.
     pub fn digest(&self) -> Digest {
-        Digest::of(&(TaskSpec { enabled: true, ..portable(&self.spec) }, &self.providers, self.id()))
+        let mut spec = TaskSpec { enabled: true, ..portable(&self.spec) };
+        self.keep_sent_program(&mut spec);
+        Digest::of(&(spec, &self.providers, self.id()))
+    }
+
+    /// Puts [`Self::sent_program`] back into a copy of its definition.
+    pub(super) fn keep_sent_program(&self, spec: &mut TaskSpec) {
+        if self.sent_program.is_some() {
+            spec.work.clone_from(&self.spec.work);
+        }
     }
 
     /// What an agent reports whose files are this revision.
@@ -223,6 +236,9 @@ impl TaskRevision {
     /// The names of the keys, variables, files and providers in which it differs from an earlier revision.
     pub fn changes_from(&self, before: &Self) -> Vec<String> {
         let mut names: Vec<String> = Self::differences(Some(self), Some(before)).into_keys().collect();
+        if self.sent_program != before.sent_program && !names.iter().any(|name| name == "command") {
+            names.push("command".to_owned());
+        }
         if let Some((now, before)) = self.module.as_ref().zip(before.module.as_ref()) {
             let fetched = now.packages.iter().filter(|(key, _)| now.is_fetched(key, &self.spec.name));
             let moved =

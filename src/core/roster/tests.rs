@@ -175,6 +175,26 @@ fn each_agent_supplies_its_own_secrets_and_directories() {
 }
 
 #[test]
+fn a_deployment_changes_the_directory_of_a_program() {
+    let [old, new] = ["/v1/render", "/v2/render"]
+        .map(|program| [TaskSpec::new("a", Work::Command { argv: vec![program.to_owned()] })]);
+    for files in [old.to_vec(), Vec::new()] {
+        let mut cluster = Cluster::new(&files);
+        for [spec] in [&old, &old, &new, &new] {
+            cluster.send(spec).unwrap();
+        }
+        cluster.take_over("a2", &files);
+        let task = cluster.roster.entry("a");
+        assert_eq!((cluster.roster.tasks(), task.revisions.len()), (new.to_vec(), 2));
+        assert_eq!(task.revisions[1].changes_from(&task.revisions[0]), ["command"]);
+        for expected in [&old, &new] {
+            cluster.submit("a", Source::Earlier(None)).unwrap();
+            assert_eq!(cluster.roster.tasks(), expected);
+        }
+    }
+}
+
+#[test]
 fn a_roll_back_keeps_the_newest_secret_and_what_confines_the_runs() {
     let confined = |mut spec: TaskSpec| {
         spec.run.no_new_privs = true;
