@@ -15,6 +15,10 @@ resource "terraform_data" "it" {
   triggers_replace = ["EDITION", var.group]
   provisioner "local-exec" { command = "echo EDITION ${var.group} ${length(fileset(path.module, "*"))} >> RECORD" }
 }
+resource "terraform_data" "fails" {
+  count = var.group == "failing" ? 1 : 0
+  provisioner "local-exec" { command = "false" }
+}
 "#;
 
 /// Runs `task deploy` with files that exist only during the command. The module counts its files.
@@ -23,7 +27,7 @@ fn deploy(net: &Net, flags: &str, edition: &str, group: &str) -> crate::manual::
     let (path, record) = (dir.path().display(), net.site.path().join("made").display().to_string());
     let task = format!(
         "task {{\n name = \"sent\"\n module = \"{path}\"\n variable_files = [\"{path}/values\"]\n \
-         sensitive_variables = [\"password\"]\n grace = \"2s\"\n}}\n"
+         sensitive_variables = [\"password\"]\n grace = \"2s\"\n policy {{ retries = 0 }}\n}}\n"
     );
     let files = [
         ("main.tf", MODULE.replace("EDITION", edition).replace("RECORD", &record)),
@@ -69,6 +73,10 @@ fn a_sent_module_is_changed_in_place_and_the_next_leader_rolls_it_back() {
     let history = net.ok("task history sent");
     assert!(history.contains("rollback") && history.contains("variables.group: \"green\" -> \"blue\""), "{history}");
     assert!(![history, changed.out, net.ok("task history -json sent")].concat().contains("hunter22"));
+
+    assert_eq!(deploy(&net, "-auto-approve", "three", "failing").code, 11);
+    let undone = net.ok("task rollback -auto-approve sent");
+    assert!(undone.contains("has revision 5; it is applied"), "half an apply is undone without approval: {undone}");
     net.site.end();
 }
 

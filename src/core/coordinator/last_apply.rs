@@ -5,6 +5,7 @@ use quorate_proto::message::{Entry, VALUE_MAX};
 use super::state::State;
 use crate::cluster::version::Feature;
 use crate::records::{LAST_APPLY, LastApply};
+use crate::roster::Task;
 use crate::task::{Inputs, RunId, TaskName};
 
 /// An apply has succeeded, and has its event. The inputs of an adopted one are unknown.
@@ -15,5 +16,15 @@ pub(super) fn record(task: &TaskName, run: RunId, inputs: Option<Inputs>, state:
     if state.view.version.allows(Feature::ExtensibleRecords) {
         let entry = inputs.map(|inputs| LAST_APPLY.put(task, &LastApply::new(run, revision, inputs))).filter(fits);
         state.recorder.write([entry.unwrap_or_else(|| LAST_APPLY.delete(task))]);
+    }
+}
+
+/// Forgets the last apply when another module or other variables become current. Their runs may fail halfway, and a roll-back
+/// then has a good reason to delete resources.
+pub(super) fn forget_if_replaced(task: &TaskName, before: &Task, now: &Task, state: &mut State) {
+    let both = before.current().zip(now.current());
+    let is_replaced = both.is_some_and(|(was, is)| was.number != is.number && was.id() != is.id());
+    if is_replaced && state.view.version.allows(Feature::ExtensibleRecords) {
+        state.recorder.write([LAST_APPLY.delete(task)]);
     }
 }
