@@ -5,10 +5,12 @@ use std::path::{Path, PathBuf};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::Args;
+use reqwest::StatusCode;
 use serde_json::json;
 
 use super::super::address::Address;
 use super::super::client::Client;
+use super::super::client_error::ClientError;
 use super::super::color::clean;
 use super::super::confirm::{Approval, indented};
 use super::super::exit::Exit;
@@ -111,7 +113,17 @@ fn carry_out(
     let (client, shown) = (Client::without_timeout(&flags.address)?, clean(name));
     let post = |endpoint: Endpoint, request: &DeployRequest| {
         let answer = when_free(&client, name, || client.send(flags.force.on(endpoint.clone()), &json!(request)));
-        answer.map_err(|error| Failure::new(format!("unable to {verb} '{shown}'\n{error}")))
+        answer.map_err(|error| {
+            Failure::new(match &error {
+                ClientError::Unreachable(..) | ClientError::Refusal { status: StatusCode::GATEWAY_TIMEOUT, .. } => {
+                    format!(
+                        "the request to {verb} '{shown}' got no answer\n{error}\n\
+                         Before you repeat it, see whether the task has a new revision: quorate task history {shown}"
+                    )
+                }
+                _ => format!("unable to {verb} '{shown}'\n{error}"),
+            })
+        })
     };
     let first = if flags.approval.is_given() { endpoint.clone() } else { endpoint.clone().with("run", "inspect") };
     if flags.json {
