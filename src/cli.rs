@@ -63,7 +63,7 @@ use crate::daemon::{env, exit};
 #[command(
     name = "quorate",
     override_usage = "quorate <command> [-help] [options]",
-    after_help = "Flags take one dash or two: -config-file x, --config-file=x. Without a command, flags are those of start.",
+    after_help = "Flags take one dash or two: -config-file x, --config-file=x. Flags without a command start an agent.",
     disable_help_subcommand = true,
     disable_version_flag = true
 )]
@@ -78,7 +78,7 @@ enum Command {
     Start(Box<start::StartArgs>),
     /// Show the cluster: members, leader and tasks
     Status(status::StatusArgs),
-    /// Check whether an agent can process changes; the result is the exit code
+    /// Check whether an agent can process changes; exit with 0 if so, else 11
     Ready(ready::ReadyArgs),
     /// List the members of the cluster
     Members(members::MembersArgs),
@@ -90,7 +90,7 @@ enum Command {
     ForceLeave(leave::ForceLeaveArgs),
     /// Hand over the leadership to another agent
     StepDown(leave::StepDownArgs),
-    /// Pause the cluster: no run starts by itself
+    /// Pause the cluster: active runs finish, and new ones wait
     Pause(pause::PauseArgs),
     /// End the pause of the cluster
     Resume(pause::ResumeArgs),
@@ -107,7 +107,7 @@ enum Command {
     /// List, read and write the Terraform state that the cluster stores
     #[command(subcommand)]
     State(state::StateCommand),
-    /// Save, inspect and restore snapshots of all that the cluster stores
+    /// Save, inspect and restore backups of the cluster's data
     #[command(subcommand)]
     Snapshot(snapshot::SnapshotCommand),
     /// Create, list and revoke tokens for the API
@@ -118,7 +118,7 @@ enum Command {
     Config(config::ConfigCommand),
     /// Print a new key for encrypt = "..."
     Keygen,
-    /// List and change the keys of the cluster's traffic
+    /// List and rotate the keys that encrypt the traffic between agents
     #[command(subcommand)]
     Keyring(keyring::KeyringCommand),
     /// Print the version

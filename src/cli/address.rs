@@ -49,7 +49,7 @@ pub(super) struct Address {
     /// File with the token [env: QUORATE_TOKEN (the token itself), QUORATE_TOKEN_FILE]
     #[arg(long, value_name = "FILE", help_heading = HEADING)]
     token_file: Option<PathBuf>,
-    /// How long a command that needs a leader waits for one; 15s unless given [env: QUORATE_LEADER_WAIT]
+    /// How long to wait for a leader, if the command needs one (15s by default) [env: QUORATE_LEADER_WAIT]
     #[arg(long, value_name = "DURATION", help_heading = HEADING)]
     leader_wait: Option<String>,
 }

@@ -9,7 +9,7 @@ use crate::config::Overrides;
 /// See the module.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Args)]
 pub(super) struct ConfigArgs {
-    /// File or directory with the configuration; repeatable, later ones win
+    /// File or directory with the configuration; repeatable, later files override earlier ones
     #[arg(long = "config-file", visible_alias = "config-dir", value_name = "PATH")]
     pub(super) files: Vec<PathBuf>,
     /// Id of this agent; the lowest id alive leads
@@ -21,16 +21,16 @@ pub(super) struct ConfigArgs {
     /// Address of the API; also unix:///path
     #[arg(long, value_name = "HOST:PORT")]
     pub(super) http_addr: Option<String>,
-    /// Address for gossip, UDP and TCP
+    /// Address on which to listen for other agents, UDP and TCP
     #[arg(long, value_name = "HOST:PORT")]
     pub(super) gossip_addr: Option<String>,
-    /// Address for gossip that other agents use
+    /// Address at which other agents reach this one, if it differs from -gossip-addr
     #[arg(long, value_name = "HOST:PORT")]
     pub(super) advertise: Option<String>,
     /// Agents to contact at start; repeatable, or separated by commas
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
     pub(super) join: Vec<String>,
-    /// Number of agents that start the cluster the first time
+    /// Number of agents that a new cluster waits for at its first start
     #[arg(long, value_name = "N")]
     pub(super) expect: Option<u16>,
     /// Directory for the agent's votes and the replicated data

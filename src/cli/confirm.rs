@@ -8,7 +8,7 @@ use super::output::{Failure, print_stderr_unended, print_stdout};
 /// The flag that answers beforehand.
 #[derive(Debug, Clone, clap::Args)]
 pub(super) struct Approval {
-    /// Do not ask
+    /// Do not ask for confirmation
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value_t = false,
           action = clap::ArgAction::Set, hide_default_value = true, hide_possible_values = true)]
     auto_approve: bool,

@@ -20,7 +20,7 @@ use crate::task::duration;
 /// Flags of `pause`.
 #[derive(Debug, Args)]
 pub(super) struct PauseArgs {
-    /// Why; status, the web page and refusals show it
+    /// Reason for the pause, shown in `quorate status` and on the web page
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
     /// Resume after this time, such as 90m or 2h [default: when somebody resumes]
@@ -46,7 +46,7 @@ pub(super) struct ResumeArgs {
 /// The flag of commands that start a run.
 #[derive(Debug, Clone, Args)]
 pub(super) struct Force {
-    /// Run although the cluster is paused or the window is closed
+    /// Run even if the cluster is paused or the task's change window is closed
     #[arg(long)]
     force: bool,
 }

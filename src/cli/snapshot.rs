@@ -14,10 +14,10 @@ use super::output::{Failure, print_stderr};
 /// Commands about snapshots.
 #[derive(Debug, Subcommand)]
 pub(super) enum SnapshotCommand {
-    /// Save all that the cluster stores to a file
+    /// Back up the cluster's data to a file
     #[command(override_usage = "quorate snapshot save [-help] [options] <file>")]
     Save(save::SaveArgs),
-    /// Verify a snapshot and show what it has; needs no agent
+    /// Verify a snapshot and list its contents; needs no agent
     #[command(override_usage = "quorate snapshot inspect [-help] [options] <file>")]
     Inspect(inspect::InspectArgs),
     /// Replace the data of the cluster by a snapshot, and pause the cluster

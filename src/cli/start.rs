@@ -32,7 +32,7 @@ pub struct StartArgs {
     /// Reload the tasks when a configuration file has changed
     #[arg(long)]
     pub auto_reload_config: bool,
-    /// A new cluster runs nothing before `quorate resume`, so that a snapshot can be restored first
+    /// Start a new cluster paused, so that you can restore a snapshot first; no effect on an existing cluster
     #[arg(long, conflicts_with_all = ["once", "inspect", "inspect_task"])]
     pub paused: bool,
     /// A flag of CTS Enterprise that has no effect here

@@ -42,13 +42,13 @@ pub(super) enum StateCommand {
     /// Make an old version the current one again
     #[command(override_usage = "quorate state restore [-help] -version N [options] <task name>")]
     Restore(RestoreArgs),
-    /// Give a state to a task with another name
+    /// Move a state to another task name, to rename a task
     #[command(override_usage = "quorate state move [-help] [options] <old name> <new name>")]
     Move(rename::MoveArgs),
     /// Delete a state with all its versions; the resources stay
     #[command(override_usage = "quorate state delete [-help] [options] <task name>")]
     Delete(rename::DeleteArgs),
-    /// Release a held or marked task, and forget the states that its runs could not save
+    /// Let a held task run again, and clear its warnings about unsaved state and lost applies
     #[command(override_usage = "quorate state dismiss [-help] [options] <task name>")]
     Dismiss(DismissArgs),
 }
@@ -58,7 +58,7 @@ pub(super) enum StateCommand {
 pub(super) struct PullArgs {
     #[command(flatten)]
     address: Address,
-    /// An old version (see history)
+    /// Print this version instead of the current one; `state history` lists the versions
     #[arg(long, value_name = "N")]
     version: Option<u64>,
     /// Name of the task
@@ -100,7 +100,7 @@ pub(super) struct HistoryArgs {
 pub(super) struct RestoreArgs {
     #[command(flatten)]
     address: Address,
-    /// Number of the version (see history)
+    /// Number of the version, as `state history` lists it
     #[arg(long, value_name = "N")]
     version: u64,
     /// Name of the task

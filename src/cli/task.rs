@@ -102,10 +102,10 @@ pub(super) enum TaskCommand {
     /// Reject the waiting plan, after showing it
     #[command(override_usage = "quorate task reject [-help] [options] <task name>")]
     Reject(approve::DecideArgs),
-    /// Give a task the newest module and providers that it allows, after showing the plan
+    /// Upgrade a task's module and providers within their version constraints, after showing the plan
     #[command(override_usage = "quorate task upgrade [-help] [options] <task name>")]
     Upgrade(upgrade::UpgradeArgs),
-    /// Run a task without the data that Consul hides, after its token lost rights on purpose
+    /// Confirm that you reduced the Consul token's rights, and run a task without the data that is now hidden
     #[command(override_usage = "quorate task accept-hidden [-help] [options] <task name>")]
     AcceptHidden(hidden::AcceptArgs),
     /// Print the outputs of a task's last successful run

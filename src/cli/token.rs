@@ -96,7 +96,7 @@ pub(super) struct ShowArgs {
     /// Print JSON
     #[arg(long)]
     json: bool,
-    /// Accessor of the token (see list)
+    /// Public id of the token, as `token list` shows it
     #[arg(value_name = "ACCESSOR")]
     accessor: Option<String>,
 }
@@ -106,7 +106,7 @@ pub(super) struct ShowArgs {
 pub(super) struct RevokeArgs {
     #[command(flatten)]
     address: Address,
-    /// Accessor of the token (see list)
+    /// Public id of the token, as `token list` shows it
     #[arg(value_name = "ACCESSOR", required = true)]
     accessors: Vec<String>,
 }
@@ -119,7 +119,7 @@ pub(super) struct RotateArgs {
     /// Print JSON
     #[arg(long)]
     json: bool,
-    /// Accessor of the token (see list)
+    /// Public id of the token, as `token list` shows it
     #[arg(value_name = "ACCESSOR")]
     accessor: String,
 }

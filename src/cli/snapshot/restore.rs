@@ -27,10 +27,10 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// Flags of `snapshot restore`.
 #[derive(Debug, Args)]
 pub(in crate::cli) struct RestoreArgs {
-    /// Replace Terraform states that the cluster has, and accept a snapshot that lacks values
+    /// Restore even if the cluster already has Terraform states, or the snapshot is incomplete
     #[arg(long)]
     force: bool,
-    /// The epoch afterwards is at least this; needed only if a clock was wrong
+    /// Lowest epoch of the restored cluster; needed only if a clock was wrong at this or an earlier restore
     #[arg(long, value_name = "N")]
     min_epoch: Option<u64>,
     #[command(flatten)]

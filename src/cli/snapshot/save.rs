@@ -22,7 +22,7 @@ use crate::store::{self, OpenError, Store};
 /// Flags of `snapshot save`.
 #[derive(Debug, Args)]
 pub(in crate::cli) struct SaveArgs {
-    /// Save the copy of the agent that is asked, also without a leader; it may lack the newest writes
+    /// Save this agent's own copy of the data, which needs no leader but may lack the newest writes
     #[arg(long)]
     stale: bool,
     /// Save from the data directory of a stopped agent, which is not changed

@@ -36,7 +36,7 @@ pub(in super::super) struct DecideArgs {
     address: Address,
     #[command(flatten)]
     approval: Approval,
-    /// Id of the plan; refused if another plan waits
+    /// Fail unless the waiting plan has this id
     #[arg(long, value_name = "ID")]
     plan: Option<String>,
     /// Name of the task

@@ -21,7 +21,7 @@ use crate::api::endpoints::{DELETE_TASK, UPDATE_TASK};
 pub(in super::super) struct DisableArgs {
     #[command(flatten)]
     address: Address,
-    /// Also end the current run
+    /// Also cancel the current run
     #[arg(long)]
     cancel: bool,
     #[command(flatten)]
@@ -38,7 +38,7 @@ pub(in super::super) struct DeleteArgs {
     address: Address,
     #[command(flatten)]
     approval: Approval,
-    /// Also end the current run
+    /// Also cancel the current run
     #[arg(long)]
     cancel: bool,
     /// Name of the task

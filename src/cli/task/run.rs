@@ -30,7 +30,7 @@ pub(in super::super) struct RunArgs {
     /// Print the log of the run until its end; the exit code is 0 if it was successful, else 11
     #[arg(long)]
     wait: bool,
-    /// Print JSON; with -wait, the run in place of its log
+    /// Print JSON; with -wait, print the result of the run instead of its log
     #[arg(long)]
     json: bool,
     #[command(flatten)]
