@@ -47,19 +47,20 @@ pub(super) fn note_added(added: &[TaskName], stored: Option<&BTreeMap<TaskName, 
 /// Whether a new task would do what a removed one did. What is unknown, such as the value of a secret, counts as equal.
 fn continues(new: &TaskRevision, removed: &Task, rules: Rules) -> bool {
     let Some(source) = new.spec.module() else { return false };
-    let Some(last) = removed.revisions.last().filter(|_| removed.record.deleted) else {
+    if !removed.record.deleted {
         // Earlier releases have stored only the source of the module, or nothing.
-        return !removed.record.deleted
-            && removed.record.module.as_deref().is_none_or(|known| may_be_same(known, source));
-    };
+        return removed.record.module.as_deref().is_none_or(|known| may_be_same(known, source));
+    }
     let contents = |it: &TaskRevision| Some(it.module.as_ref()?.packages.get(it.spec.name.as_str())?.digest);
-    let has_module = last.spec.module().is_some_and(|known| match contents(last).zip(contents(new)) {
-        Some((was, is)) => was == is || Path::new(known) == Path::new(source),
-        None => may_be_same(known, source),
-    });
-    let has_arguments =
-        || last.spec.condition == new.spec.condition && plain_variables(&last.spec) == plain_variables(&new.spec);
-    has_module && (has_arguments() || !rules.keep(Rule::OtherTasksRun))
+    removed.revisions.iter().any(|last| {
+        let has_module = last.spec.module().is_some_and(|known| match contents(last).zip(contents(new)) {
+            Some((was, is)) => was == is || Path::new(known) == Path::new(source),
+            None => may_be_same(known, source),
+        });
+        let has_arguments =
+            || last.spec.condition == new.spec.condition && plain_variables(&last.spec) == plain_variables(&new.spec);
+        has_module && (has_arguments() || !rules.keep(Rule::OtherTasksRun))
+    })
 }
 
 /// Compares two sources. Each agent may have its local modules in another directory.
@@ -230,5 +231,8 @@ mod tests {
         let mut other = revision("new", "/a/m", "one", "1");
         other.spec.condition = Condition::Members { use_as_module_input: true };
         assert!(!waits(&other), "another condition");
+        let mut deployed = removed.clone();
+        deployed.revisions.push(revision("old", "/sent", "two", "2").into());
+        assert!(continues(&revision("new", "/a/m", "one", "1"), &deployed, Rules::default()), "its files are renamed");
     }
 }

@@ -174,7 +174,7 @@ impl Roster {
 
     /// Notes where the leader's files are still behind. Returns whether an edit has left no such place.
     fn catch_up(&mut self, name: &TaskName, task: &Task, leader: &Leader) -> bool {
-        let counted = task.revisions.iter().rfind(|it| !matches!(it.cause, Cause::Deploy | Cause::Rollback));
+        let counted = task.last_of_files();
         let own = self.own_revision(name, task, leader);
         let now = TaskRevision::differences(own.as_ref(), counted.filter(|_| !task.record.deleted).map(|it| &**it));
         let Some(left) = self.outdated.get_mut(name) else {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::record::{Origin, Record};
 use super::supplied::plain_variables;
 use super::task_revision::TaskRevision;
-use crate::revision::Digest;
+use crate::revision::{Cause, Digest};
 
 /// The number of revisions that a task keeps.
 pub const REVISIONS_MAX: usize = 10;
@@ -44,6 +44,11 @@ impl Task {
     pub fn previous(&self) -> Option<&Arc<TaskRevision>> {
         let newest = self.newest()?.number;
         self.revisions.iter().rfind(|it| it.number < newest && !it.is_draft() && it.rejection.is_none())
+    }
+
+    /// The newest revision that is neither a sent deployment nor a roll-back.
+    pub(super) fn last_of_files(&self) -> Option<&Arc<TaskRevision>> {
+        self.revisions.iter().rfind(|it| !matches!(it.cause, Cause::Deploy | Cause::Rollback))
     }
 
     /// Whether a later revision has replaced this package, source or set of variables. This reaches back further than the
@@ -101,11 +106,13 @@ impl Task {
     }
 
     /// Deletes the task. The last revision of a module stays with its state: a renamed task is recognised by it, and gets
-    /// its pins.
+    /// its pins. If a person has replaced the revision of the files, that one stays too, because renamed files still have it.
     pub(super) fn delete(&mut self) {
         let last = self.current().filter(|current| current.spec.module().is_some()).cloned();
+        let of_files = self.last_of_files().filter(|it| self.is_of_files() && it.number < self.record.current);
+        let revisions = of_files.filter(|_| last.is_some()).cloned().into_iter().chain(last).collect();
         let Record { id, offers, .. } = std::mem::take(&mut self.record);
-        *self = Self { record: Record { id, offers, ..Record::default() }, revisions: last.into_iter().collect() };
+        *self = Self { record: Record { id, offers, ..Record::default() }, revisions };
         self.record.offers.reset_parts(&[].into());
     }
 

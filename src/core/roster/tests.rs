@@ -140,6 +140,19 @@ fn a_task_of_the_api_leaves_nothing_when_it_and_its_state_are_deleted() {
 }
 
 #[test]
+fn a_removed_task_keeps_the_revision_of_its_files_beside_a_deployed_one() {
+    let mut cluster = Cluster::new(&[module(&[("zone", "1")])]);
+    for zone in ["2", "3"] {
+        cluster.send(&module(&[("zone", zone)])).unwrap();
+        cluster.run("1");
+    }
+    cluster.reload(&[]);
+    cluster.take_over("a2", &[]);
+    let kept: Vec<u64> = cluster.roster.entry("m").revisions.iter().map(|it| it.number).collect();
+    assert_eq!(kept, [1, 3]);
+}
+
+#[test]
 fn files_that_differ_are_named_and_do_not_count() {
     let mut cluster = Cluster::new(&[command("same", "1"), command("other", "1"), command("first", "1")]);
     let before = cluster.roster.tasks();
