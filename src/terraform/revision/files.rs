@@ -107,6 +107,14 @@ impl Files {
         self.all.iter().filter(|file| file.role == Role::Private).map(|file| file.entry.name().into_owned())
     }
 
+    /// The paths that a copy takes from this agent: the private ones, and outputs that the module reads by their names.
+    pub(super) fn supplied(&self) -> Vec<String> {
+        let outputs =
+            self.all.iter().filter(|file| file.role == Role::Output).map(|file| file.entry.name().into_owned());
+        let read = outputs.filter(|path| self.uses.all().any(|it| it.access == Access::Read && it.pattern == *path));
+        self.private().chain(read).collect()
+    }
+
     /// Packs the files into at most `room` bytes.
     pub(super) fn pack(&self, tree: &Tree, room: usize) -> Result<Vec<u8>, PackError> {
         let stored: Vec<&File> = self.all.iter().filter(|file| file.is_stored()).collect();

@@ -24,6 +24,7 @@ impl IgnoreRules {
         let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
         for line in lines.filter(|line| !line.is_empty() && !line.starts_with('#')) {
             let (ignores, line) = line.strip_prefix('!').map_or((true, line), |rest| (false, rest));
+            let line = line.strip_prefix('.').filter(|rest| rest.starts_with('/')).unwrap_or(line);
             let above = if line.starts_with('/') { "" } else { "(.*/)?" };
             let below = if line.ends_with('/') { "/.*" } else { "(/.*)?" };
             let glob = line.trim_matches('/');
@@ -71,7 +72,8 @@ mod tests {
     fn the_last_matching_rule_decides() {
         let mut rules = IgnoreRules::default();
         rules.add("", "# secrets\r\n.env\r\nkeys/\n!keys/*.pub\n/top\na/**/z\nid_[0-9]\nodd[\n");
-        rules.add("part/", "/own\n");
+        rules.add("part/", "/own\n./key\n");
+        assert!(rules.ignores("part/key") && !rules.ignores("part/x/key"));
         for path in [".env", "x/.env", "keys/", "x/keys/id", "top/x", "a/z", "a/b/c/z", "id_1", "odd[", "part/own"] {
             assert!(rules.ignores(path), "{path}");
         }

@@ -192,7 +192,7 @@ impl Installation<'_> {
         if modules.directory_id(key).is_some() {
             package.needs.iter().try_for_each(|path| modules.link_private(key, root, path))?;
             // A script may read the others. A read-only copy goes without them.
-            let own = self.sources.read(root).map(|(_, files)| files.private().collect::<Vec<_>>()).unwrap_or_default();
+            let own = self.sources.read(root).map(|(_, files)| files.supplied()).unwrap_or_default();
             own.iter().filter(|path| !is_configuration(path)).for_each(|it| drop(modules.link_private(key, root, it)));
         }
         Ok(())

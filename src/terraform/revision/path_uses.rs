@@ -185,10 +185,16 @@ impl<'a> Scanner<'a> {
             let Some(rest) = after.strip_prefix(')') else { break };
             (path, after) = (join(&path, if *name == "dirname" { ".." } else { "" }), rest);
         }
-        let access = self.access(before);
+        let mut access = self.access(before);
         if let Some(rest) = after.trim_start().strip_prefix('}').filter(|rest| rest.starts_with(['/', '"'])) {
             let (name, rest) = leading_path(rest, self.attribute != "command" || access == Access::Read);
+            if access == Access::Other && self.attribute == "command" && is_destination(before, &name, rest) {
+                access = Access::Write;
+            }
             (path, after) = (join(&path, &name), rest.strip_prefix('"').unwrap_or(rest));
+        } else if let Some(text) = appended_by_call(before, after) {
+            let (name, _) = leading_path(&text, self.attribute != "command" || access == Access::Read);
+            (path, after) = (join(&path, &name), after.split_once(')').map_or(after, |(_, rest)| rest));
         }
         if self.is_in_call(|name| name == "fileset") {
             let glob = after.strip_prefix(',').and_then(|rest| rest.trim_start().strip_prefix('"'));
@@ -251,6 +257,38 @@ impl<'a> Scanner<'a> {
     }
 }
 
+/// What `format("%s/name", PATH)` or `join("/", [PATH, "name"])` appends to the path between these texts.
+fn appended_by_call(before: &str, after: &str) -> Option<String> {
+    let (function, arguments) = before.rsplit_once('(')?;
+    let (first, between) = arguments.trim_start().strip_prefix('"')?.split_once('"')?;
+    let between = between.trim_start().strip_prefix(',')?.trim();
+    match (function.rsplit(ends_word).next()?, first, between) {
+        ("format", _, "") => {
+            let text = first.replace("%s", "*").replace("%v", "*").replace("%d", "*");
+            text.strip_prefix("*/").map(str::to_owned)
+        }
+        ("join", "/", "[") => {
+            let items = after.split_once(']')?.0.split(',').map(str::trim).filter(|item| !item.is_empty());
+            let names: Vec<&str> =
+                items.map(|it| if it.starts_with('"') { it.trim_matches('"') } else { "*" }).collect();
+            Some(names.join("/"))
+        }
+        _ => None,
+    }
+}
+
+/// Whether `cp`, `mv` or `curl -o` makes the file `name`, which stands between these texts of a command.
+fn is_destination(before: &str, name: &str, after: &str) -> bool {
+    const SEPARATORS: [char; 4] = ['\n', ';', '&', '|'];
+    let command = before.rsplit(SEPARATORS).next().unwrap_or_default().trim_end_matches(OPENING);
+    let has = |word: &str| command.split([' ', '\t', '"']).any(|it| it == word);
+    let rest = after.split(SEPARATORS).next().unwrap_or_default().trim_end();
+    let is_last = !rest.ends_with('\\') && rest.trim_matches(['"', '\'', '\\', ' ', '}']).is_empty();
+    let is_copied = (has("cp") || has("mv")) && !has("-t") && is_last;
+    let is_fetched = has("curl") && (command.ends_with(" -o") || command.ends_with(" --output"));
+    !name.is_empty() && !name.ends_with(['/', '.']) && (is_copied || is_fetched)
+}
+
 fn ends_word(letter: char) -> bool {
     !letter.is_alphanumeric() && !matches!(letter, '_' | '-' | '.')
 }
@@ -282,6 +320,22 @@ fn leading_path(text: &str, has_blanks: bool) -> (String, &str) {
 mod tests {
     use super::Access::{Argument, Other, Read, Write};
     use super::*;
+
+    #[test]
+    fn paths_from_functions_and_destinations_of_commands_are_found() {
+        for (line, access, pattern) in [
+            (r#"a = fileset(format("%s/../../acl", path.module), "*.txt")"#, Read, "../acl/*.txt"),
+            (r#"a = file(format("%s/%s.pem", path.module, var.name))"#, Read, "part/*.pem"),
+            (r#"a = file(join("/", [path.module, "..", "..", "acl", var.name]))"#, Read, "../acl/*"),
+            (r#"command = "render; cp new '${path.module}/out' && reload""#, Write, "part/out"),
+            (r#"command = "curl -s -o ${path.module}/out $URL""#, Write, "part/out"),
+            (r#"command = "cp ${path.module}/in /etc""#, Other, "part/in"),
+            (r#"command = "cp -t /etc ${path.module}/in""#, Other, "part/in"),
+            (r#"command = "cp a b; unzip -o ${path.module}/in""#, Other, "part/in"),
+        ] {
+            assert_eq!(find("part", &[line.to_owned()]), [PathUse { access, pattern: pattern.to_owned() }], "{line}");
+        }
+    }
 
     #[test]
     fn each_use_has_its_access_and_its_path() {

@@ -71,7 +71,9 @@ impl Uses {
             [".tfvars", ".tfvars.json"].iter().any(|end| path.ends_with(end)) && !self.names(path)
                 || [".tfstate", ".tfstate.backup"].iter().any(|end| path.ends_with(end))
         };
-        if is_value(original.as_deref().unwrap_or(path)) {
+        // `terraform state rm` leaves `terraform.tfstate.TIME.backup`.
+        let is_copy = copied_from(path).is_some_and(|it| is_value(it) || split(it).1.contains(".tfstate."));
+        if is_copy || is_value(original.as_deref().unwrap_or(path)) {
             Role::Private
         } else if self.writes(path) {
             Role::Output
@@ -103,7 +105,8 @@ pub(super) fn roles(entries: &[Entry], uses: &Uses, is_local: bool, variable_fil
     let role = |entry: &Entry| {
         let path = entry.name();
         let is_backup = original(&path).is_some_and(|it| private.contains(&it) || private.contains(&hidden(&it)));
-        if private.contains(&*path) || is_backup || lies_in(&path, &aliases) {
+        let is_copy = copied_from(&path).is_some_and(|it| private.contains(it));
+        if private.contains(&*path) || is_backup || is_copy || lies_in(&path, &aliases) {
             Role::Private
         } else if is_local && entry.kind != Kind::Directory {
             uses.role(&path)
@@ -144,6 +147,11 @@ fn original(path: &str) -> Option<String> {
     let swapped = || [".swp", ".swo", ".swx"].iter().find_map(|end| name.strip_prefix('.')?.strip_suffix(end));
     let of_emacs = || name.strip_prefix(".#").or_else(|| name.strip_prefix('#')?.strip_suffix('#'));
     name.strip_suffix('~').or_else(swapped).or_else(of_emacs).map(|name| path_uses::join(dir, name))
+}
+
+/// If this is the usual name of a backup that a person or a tool has made, the file that was copied.
+fn copied_from(path: &str) -> Option<&str> {
+    [".bak", ".backup", ".old", ".orig", ".save"].iter().find_map(|end| path.strip_suffix(*end))
 }
 
 /// The path with a dot before its last name. `.env` and `env` have the same swap file.

@@ -133,6 +133,9 @@ fn private_files_are_not_stored_and_a_copy_gets_those_of_its_agent() {
     for path in [".env", ".env.swp", "keys/id", "prod.values", "prod.values~", "other.tfvars", "terraform.tfstate"] {
         from.put(path, "secret", 0o600);
     }
+    for path in [".env.old", "prod.values.bak", "other.tfvars.orig", "terraform.tfstate.1700000000.backup"] {
+        from.put(path, "secret", 0o644);
+    }
     for (target, link) in [(".env", "settings"), ("keys/id", "id"), ("prod.values", "values")] {
         symlink(target, from.module.join(link)).unwrap();
     }
@@ -189,6 +192,24 @@ fn what_a_run_writes_is_no_edit_and_what_a_person_edits_meanwhile_is_one() {
         drop(run);
         assert_ne!(site.digest(), before, "{path}");
     }
+}
+
+#[test]
+fn a_copy_gets_its_agents_file_that_the_module_writes_and_reads() {
+    let (from, to) = (Site::new(), Site::new());
+    let module = r#"resource "a" "b" {
+      provisioner "local-exec" { command = "echo x >> ${path.module}/hosts" }
+      text = file("${path.module}/hosts")
+    }"#;
+    from.put("hosts.tf", module, 0o644);
+    from.put("hosts", "of the leader", 0o644);
+    to.put("hosts.tf", module, 0o644);
+    to.put("hosts", "its own", 0o644);
+    to.put("main.tf", "stale", 0o644);
+    let (revision, content, _) = from.captured();
+    to.installation().install(&revision, Some(&content)).unwrap();
+    assert!(!to.installed().is_symlink());
+    assert_eq!(fs::read_to_string(to.installed().join("hosts")).unwrap(), "its own");
 }
 
 #[test]
