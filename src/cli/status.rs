@@ -316,7 +316,7 @@ fn head(screen: &mut StatusOutput, cluster: &Cluster, now: DateTime<FixedOffset>
             None => screen.line("Quorum", Style::Good, &format!("held: {count}")),
         },
         (_, false) if details.is_some_and(|details| !details.formed) => {
-            screen.line("Quorum", Style::Warn, &format!("not yet: {} agents found the cluster", quorum.voters));
+            screen.line("Quorum", Style::Warn, &format!("not yet: a new cluster needs {} agents", quorum.voters));
         }
         (_, false) if quorum.alive < quorum.needed => screen.line("Quorum", Style::Bad, &format!("lost: {count}")),
         (_, false) => {

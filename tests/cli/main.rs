@@ -209,7 +209,7 @@ fn a_task_is_disabled_deleted_and_run() {
     let marked = "==> Task 'web' has been marked for deletion and will be deleted when not running.\n";
     assert_eq!((code(&out), stdout(&out).as_str()), (0, marked));
     let out = agent.run(&["task", "run", "web"]);
-    assert!(code(&out) == 0 && stdout(&out).starts_with("==> Task 'web' runs as soon as it is free"), "{out:?}");
+    assert!(code(&out) == 0 && stdout(&out).starts_with("==> Task 'web' will run as soon as possible"), "{out:?}");
     let seen = agent.seen();
     let lines: Vec<_> = seen.iter().map(Request::line).collect();
     assert_eq!(lines, ["PATCH /v1/tasks/a%20b", "DELETE /v1/tasks/web", "POST /v1/tasks/web/run"]);

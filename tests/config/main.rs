@@ -230,7 +230,7 @@ Advice:
  1 │ task {
  2 │   name = "edge"
    ·          ───┬──
-   ·             ╰── runs when a leader begins
+   ·             ╰── runs when an agent becomes leader
  3 │   command = ["./a"]
    ╰────
   help: add, for example: condition "schedule" { cron = "*/5 * * * *" }
@@ -240,7 +240,7 @@ Advice:
  2 │ task {
  3 │   name = "Edge"
    ·          ───┬──
-   ·             ╰── runs when a leader begins
+   ·             ╰── runs when an agent becomes leader
  4 │   command = ["./b"]
    ╰────
   help: add, for example: condition "schedule" { cron = "*/5 * * * *" }
@@ -308,7 +308,7 @@ fn a_missing_expect_says_what_to_write() {
    ·                                         ╰── 127.0.0.1:8569 is not this agent
  5 │     }
    ╰────
-  help: say how many agents found the cluster, the same on each of them: expect = 3
+  help: say how many agents start the cluster, the same on each of them: expect = 3
 
 1 error in the configuration
 "#,

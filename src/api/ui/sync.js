@@ -6,7 +6,7 @@ export const isBehind = (task) => task.sync?.state === "behind";
 
 /** Name, end and text of an obstacle. */
 export function obstacleText({ name, text, until, command }) {
-  const end = command ? null : until ? [`; goes on at ${moment(until)} (`, when(until), ")"] : "; goes on by itself";
+  const end = command ? null : until ? [`; goes on at ${moment(until)} (`, when(until), ")"] : "; goes on when that ends";
   return [h("b", {}, name), end, h("span", { class: "under" }, withCode(text))];
 }
 

@@ -51,7 +51,7 @@ pub(in crate::cli) fn obstacle(
     let end = match (&of.command, of.until.as_deref().and_then(|until| time::parse(until, &now))) {
         (Some(_), _) => String::new(),
         (None, Some(at)) => format!("; goes on at {} (in {})", time::moment(at, now), time::span(at - now)),
-        (None, None) => "; goes on by itself".to_owned(),
+        (None, None) => "; goes on when that ends".to_owned(),
     };
     let head = format!("{before}{}{end}", of.name);
     let lines = [&head, &of.text].into_iter().flat_map(|text| wrap(&clean(text), width, usize::MAX));

@@ -201,7 +201,7 @@ fn a_founding_is_no_lost_quorum_and_says_once_what_it_waits_for() {
     }
     let tasks = Err(format!("no agent leads at the moment: {}", cluster.reason));
     let text = render(&cluster, &tasks, now, NO_COLOUR);
-    assert!(text.contains("\nQuorum   not yet: 3 agents found the cluster\n"), "{text}");
+    assert!(text.contains("\nQuorum   not yet: a new cluster needs 3 agents\n"), "{text}");
     assert_eq!(text.matches("the seed a:1").count(), 1, "{text}");
 }
 

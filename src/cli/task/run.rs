@@ -51,7 +51,7 @@ pub(super) fn run(args: &RunArgs) -> Result<(), Failure> {
     let endpoint = args.force.on(RUN_TASK.of(name));
     if !args.wait {
         let answer = client.call(endpoint).map_err(failed)?;
-        let text = format!("==> Task '{shown}' runs as soon as it is free ('task show' shows the result).\n");
+        let text = format!("==> Task '{shown}' will run as soon as possible ('task show' shows the result).\n");
         return print_stdout(&if args.json { pretty(&answer) } else { text });
     }
     let requested = Requested::send(&client, name, endpoint).map_err(failed)?;

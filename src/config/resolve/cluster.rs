@@ -271,7 +271,7 @@ fn expect(
                     .at(span, format!("{seed} is not this agent"))
                     .at(head, "`expect` is missing here")
                     .help(format!(
-                        "say how many agents found the cluster, the same on each of them: expect = {}",
+                        "say how many agents start the cluster, the same on each of them: expect = {}",
                         count.max(2)
                     )),
             );
@@ -280,7 +280,7 @@ fn expect(
     };
     let wrong = |label: String| Diagnostic::error("`expect` does not fit `join`").at(&given.span, label);
     if given.value == 0 {
-        let help = "say how many agents found the cluster: 1 for a single one, 3 to survive the loss of one";
+        let help = "say how many agents start the cluster: 1 for a single one, 3 to survive the loss of one";
         problems.add(Diagnostic::error("`expect` must be 1 or more").at(&given.span, "nobody would lead").help(help));
     } else if usize::from(given.value) < count {
         let at = gossip.join.as_ref().map_or(head, |join: &Spanned<_>| &join.span);

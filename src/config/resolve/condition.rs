@@ -26,7 +26,7 @@ pub(super) fn condition(
             || task.broken.iter().any(|key| matches!(*key, "condition" | "services"));
         if let (None, false, Some(name)) = (&task.services, said, &task.name) {
             let message = format!("task {} has no condition", name.value);
-            let warning = Diagnostic::warning(message).at(&name.span, "runs when a leader begins");
+            let warning = Diagnostic::warning(message).at(&name.span, "runs when an agent becomes leader");
             problems.add(warning.help("add, for example: condition \"schedule\" { cron = \"*/5 * * * *\" }"));
         }
         return (Condition::None, None);

@@ -285,7 +285,7 @@ impl FoundingMachine {
         }
         let founders: Vec<Voter> = founders.into_iter().map(|(id, instance)| Voter { id, instance }).collect();
         if !founders.iter().any(|v| v.id == me.id && v.instance == me.instance) {
-            return Err("founding: enough other agents found the cluster; this one will join it".to_owned());
+            return Err("founding: enough other agents are founding the cluster; this one will join it".to_owned());
         }
         witness::check_founders(node, &founders)?;
         let mut wishes = founders.iter().filter_map(|founder| Some(f.fresh.get(&founder.id)?.seeds));
