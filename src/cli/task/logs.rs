@@ -9,7 +9,7 @@ use super::super::address::Address;
 use super::super::client::Client;
 use super::super::client_error::ClientError;
 use super::super::color::{clean, clean_shown};
-use super::super::output::{Failure, on_terminal, pretty, print_stdout};
+use super::super::output::{Failure, on_terminal, pretty, print_stderr, print_stdout};
 use super::one_name;
 use crate::api::bodies::{RunBody, RunText, Runs};
 use crate::api::endpoints::{GET_RUN, GET_RUN_LOG, GET_RUNS};
@@ -42,7 +42,7 @@ pub(super) fn logs(args: &LogsArgs) -> Result<(), Failure> {
     let client = Client::new(&args.address)?;
     let run = match args.run.as_deref().and_then(|wanted| whole_id(&client, wanted, name)) {
         Some(run) => run,
-        None => choose(&runs(&client, name)?, args.run.as_deref(), name)?,
+        None => choose_and_warn(&runs(&client, name)?, args.run.as_deref(), name)?,
     };
     if args.json {
         return print_stdout(&pretty(&client.call(GET_RUN.of(&run.id))?));
@@ -128,6 +128,21 @@ fn runs(client: &Client, name: &str) -> Result<Vec<RunBody>, Failure> {
     Ok(runs.runs)
 }
 
+/// As [`choose`]. Without the warning, the log of an older success would pass for that of a run that has just failed.
+fn choose_and_warn(runs: &[RunBody], wanted: Option<&str>, name: &str) -> Result<RunBody, Failure> {
+    if let Some(warning) = unlogged_error(runs).filter(|_| wanted.is_none()) {
+        print_stderr(&warning);
+    }
+    choose(runs, wanted, name)
+}
+
+/// A warning with the error of the newest run, if that run has no log.
+fn unlogged_error(runs: &[RunBody]) -> Option<String> {
+    let newest = runs.first().filter(|run| run.log.is_none_or(|log| log.bytes == 0))?;
+    let error = clean(newest.error.as_deref()?);
+    Some(format!("==> Warning: the newest run ended without a log: {error}\n    Any log below is of an older run."))
+}
+
 /// Finds a run by its id or the beginning of it; without an id, the newest run that has a log.
 fn choose(runs: &[RunBody], wanted: Option<&str>, name: &str) -> Result<RunBody, Failure> {
     let shown = clean(name);
@@ -178,6 +193,15 @@ mod tests {
         assert!(refused(&runs, Some("")).contains("task 'web' has no run ''"));
         assert!(refused(&runs[..1], None).contains("no log of task 'web' is kept"));
         assert!(refused(&[], None).contains("task 'web' is not known, or has not run yet"));
+    }
+
+    #[test]
+    fn an_older_log_does_not_hide_the_error_of_the_newest_run() {
+        let failed = |has_log| RunBody { error: Some("Vault is sealed".to_owned()), ..run("1a2b", has_log) };
+        assert!(unlogged_error(&[failed(false), run("9e8f", true)]).unwrap().contains("Vault is sealed"));
+        assert_eq!(unlogged_error(&[failed(true)]), None);
+        assert_eq!(unlogged_error(&[run("9e8f", true), failed(false)]), None);
+        assert_eq!(unlogged_error(&[run("9e8f", false)]), None);
     }
 
     #[test]
