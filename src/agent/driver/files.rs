@@ -203,6 +203,9 @@ impl Files {
         let mut roster = stored.roster(&roster);
         self.copies.note(roster.clone());
         let difference = self.report(&mut roster, number).await.unwrap_or_default();
+        if stored.is_empty() && reply.is_none() {
+            return;
+        }
         let mut differs = stored.differences(&roster);
         differs.retain(|task, _| !difference.revisions.contains_key(task) && !difference.removed.contains(task));
         let body = serde_json::to_vec(&differs).unwrap_or_default();

@@ -9,8 +9,8 @@ use super::Now;
 /// ρ: how far a clock's rate may be off (docs/protocol.md, "Lease argument").
 pub(super) const RATE_BOUND: f64 = 0.01;
 
-/// The right to act under an epoch until a moment. Only `cluster/leadership` creates one. Code with effects outside of
-/// the process takes a lease and checks it immediately before each effect (rule R15).
+/// The right to act under an epoch until a moment. A majority grants it, and a delegated run gets a part of it. Code with
+/// effects outside of the process takes a lease and checks it immediately before each effect (rule R15).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Lease {
     epoch: Epoch,

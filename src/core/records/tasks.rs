@@ -53,6 +53,11 @@ impl StoredTasks {
         Self { whole, partial, reporters: REPORTERS.get(values, "").unwrap_or_default() }
     }
 
+    /// Whether nothing has arrived from a leader yet, as in the first moments of a cluster.
+    pub fn is_empty(&self) -> bool {
+        self.whole.is_empty() && self.partial.is_empty() && self.reporters.is_empty()
+    }
+
     /// Leaves out the revisions, for an agent whose own files are the revision.
     pub fn forget_revisions(&mut self) {
         let matters = |task: &Task| !task.record.deleted || task.record.offers.counted().definition.is_some();
