@@ -89,6 +89,10 @@ fn reads_without_a_leader_are_answered_from_the_copy_and_say_how_old_it_is() {
         let (mut copy, mut told) = (answer.json(), leader.json());
         if path == "/v1/cluster/tasks" {
             assert_eq!(copy["stale_since"], "2026-11-23T04:00:00.250Z");
+            // Only a leader knows whether a task is in sync.
+            for task in told["tasks"].as_array_mut().unwrap() {
+                assert!(task.as_object_mut().unwrap().remove("sync").is_some());
+            }
         }
         for body in [&mut copy, &mut told] {
             let fields = body.as_object_mut().unwrap();

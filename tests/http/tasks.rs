@@ -113,6 +113,10 @@ fn the_document_has_every_path() {
         let mut agent = ApiServer::leading();
         // Requests that need the agent's loop get an answer, even when the loop has ended.
         agent.requests.close();
+        // This agent has no revisions and no inventories. Their paths show by refusing another method.
+        if path.ends_with("/history") || path.starts_with("/v1/inventories/") {
+            return super::call(agent.addr, "PUT", path, "").status;
+        }
         get(agent.addr, path).status
     });
 }
