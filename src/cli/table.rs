@@ -20,6 +20,13 @@ pub(super) struct Cell {
     style: Style,
 }
 
+impl Cell {
+    /// With a remark in brackets after its text.
+    pub(super) fn with_remark(self, remark: &str) -> Self {
+        cell(self.style, format!("{} ({remark})", self.text))
+    }
+}
+
 /// A cell; control characters are removed from its text.
 pub(super) fn cell(style: Style, text: impl AsRef<str>) -> Cell {
     Cell { text: clean(text.as_ref()), style }
@@ -36,8 +43,8 @@ pub(super) struct Table {
     rows: Vec<Vec<Cell>>,
     /// Lines below the row of that number.
     notes: Vec<(usize, Cell)>,
-    /// Only this column is shortened, even if the table is then too wide.
-    cuts_only: Option<usize>,
+    /// Only the last column is shortened, even if the table is then too wide.
+    cuts_only_last: bool,
 }
 
 impl Table {
@@ -46,13 +53,13 @@ impl Table {
         Self {
             rows: vec![head.iter().map(|text| cell(Style::Head, text)).collect()],
             notes: Vec::new(),
-            cuts_only: None,
+            cuts_only_last: false,
         }
     }
 
     /// For a table with names that people copy.
-    pub(super) fn cutting_only(self, column: usize) -> Self {
-        Self { cuts_only: Some(column), ..self }
+    pub(super) fn cutting_only_last_column(self) -> Self {
+        Self { cuts_only_last: true, ..self }
     }
 
     pub(super) fn row(&mut self, cells: Vec<Cell>) {
@@ -102,9 +109,9 @@ impl Table {
             })
             .collect();
         let room = WIDTH.saturating_sub(GAP.len() * columns.saturating_sub(1));
-        let may_cut = self.cuts_only.map_or(0..columns, |column| column..column + 1);
+        let whole = if self.cuts_only_last { columns - 1 } else { 0 };
         while widths.iter().sum::<usize>() > room {
-            match widths[may_cut.clone()].iter_mut().max() {
+            match widths.iter_mut().skip(whole).max() {
                 Some(widest) if *widest > COLUMN_WIDTH_MIN => *widest -= 1,
                 _ => break,
             }

@@ -208,8 +208,8 @@ fn render_one(
     now: DateTime<FixedOffset>,
     color: Color,
 ) -> String {
-    let mut head = Table::new(&["TASK", "ENABLED", "STATUS", "NOW", "SYNC"]);
-    head.row(vec![plain(&task.name), plain(yes(task.enabled)), status(task), activity(task, now), sync::state(task)]);
+    let mut head = Table::new(&["TASK", "ENABLED", "STATUS", "NOW"]);
+    head.row(vec![plain(&task.name), plain(yes(task.enabled)), status(task), sync::beside(activity(task, now), task)]);
     if task.sync.is_none() || sync::behind(task).is_some() {
         add_reason(&mut head, task, now);
     }
@@ -359,11 +359,11 @@ mod tests {
     fn the_list_has_the_expected_text() {
         let (_, now) = sample();
         let expected = "\
-TASK  ENABLED  STATUS      LAST RUN              NOW                     SOURCE  SYNC
-web   yes      successful  04:00:02 (3m10s ago)  idle, next at 04:05:00  ./web   unknown
-db    yes      errored     04:01:13 (2m0s ago)   tries again in 7s       ./db    unknown
-new   no       unknown     never                 disabled                ./new   unknown
-dns   yes      unknown     never                 running for 12s         ./dns   unknown
+TASK  ENABLED  STATUS      LAST RUN              NOW                     SOURCE
+web   yes      successful  04:00:02 (3m10s ago)  idle, next at 04:05:00  ./web
+db    yes      errored     04:01:13 (2m0s ago)   tries again in 7s       ./db
+new   no       unknown     never                 disabled                ./new
+dns   yes      unknown     never                 running for 12s         ./dns
 ";
         assert_eq!(render_list(&sample_tasks().tasks, now, NO_COLOUR), expected);
         assert_eq!(render_list(&[], now, NO_COLOUR), "no tasks configured\n");
@@ -378,12 +378,12 @@ dns   yes      unknown     never                 running for 12s         ./dns  
         let why = "waits for a member that may run it (labels site=ams): none is here";
         tasks[1].unplaced = Some(why.to_owned());
         let expected = "\
-TASK  ENABLED  STATUS      LAST RUN              WHERE   NOW                     SOURCE  SYNC
-web   yes      successful  04:00:02 (3m10s ago)  cts-02  idle, next at 04:05:00  ./web   unknown
-db    yes      errored     04:01:13 (2m0s ago)   -       waits                   ./db    unknown
+TASK  ENABLED  STATUS      LAST RUN              WHERE   NOW                     SOURCE
+web   yes      successful  04:00:02 (3m10s ago)  cts-02  idle, next at 04:05:00  ./web
+db    yes      errored     04:01:13 (2m0s ago)   -       waits                   ./db
     waits for a member that may run it (labels site=ams): none is here
-new   no       unknown     never                 -       disabled                ./new   unknown
-dns   yes      unknown     never                 cts-01  running for 12s         ./dns   unknown
+new   no       unknown     never                 -       disabled                ./new
+dns   yes      unknown     never                 cts-01  running for 12s         ./dns
 ";
         assert_eq!(render_list(&tasks, now, NO_COLOUR), expected);
         assert!(render_one(&tasks[0], &BTreeMap::new(), now, NO_COLOUR).contains("\nWhere      cts-02 ran it last\n"));
@@ -438,8 +438,8 @@ dns   yes      unknown     never                 cts-01  running for 12s        
     fn one_task_is_shown_with_its_runs() {
         let (_, now) = sample();
         let expected = "\
-TASK  ENABLED  STATUS   NOW                SYNC
-db    yes      errored  tries again in 7s  unknown
+TASK  ENABLED  STATUS   NOW
+db    yes      errored  tries again in 7s
 
 Source     ./db
 Providers  local

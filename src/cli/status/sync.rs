@@ -3,7 +3,7 @@
 use chrono::{DateTime, FixedOffset};
 
 use super::super::color::{Style, clean};
-use super::super::table::{Cell, cell, wrap};
+use super::super::table::{Cell, wrap};
 use super::super::time;
 use crate::api::bodies::{ClusterTaskBody, ObstacleBody, SyncBody};
 
@@ -21,12 +21,12 @@ pub(in crate::cli) fn style(sync: &SyncBody) -> Style {
     if sync.needs_person || sync.overdue { Style::Bad } else { Style::Warn }
 }
 
-/// The column `SYNC`.
-pub(in crate::cli) fn state(task: &ClusterTaskBody) -> Cell {
+/// The column `NOW`: what the task does, and whether it is in sync. Scripts rely on the columns, so that has none of its own.
+pub(in crate::cli) fn beside(activity: Cell, task: &ClusterTaskBody) -> Cell {
     match behind(task) {
-        Some(sync) => cell(style(sync), "behind"),
-        None if task.sync.is_some() => cell(Style::Good, "in sync"),
-        None => cell(Style::Dim, "unknown"),
+        Some(_) => activity.with_remark("behind"),
+        None if task.sync.is_some() => activity.with_remark("in sync"),
+        None => activity,
     }
 }
 

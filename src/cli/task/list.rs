@@ -64,21 +64,20 @@ pub(super) fn render_list(tasks: &[ClusterTaskBody], now: DateTime<FixedOffset>,
     }
     // Whether members execute runs.
     let is_shared = tasks.iter().any(|task| task.agent.is_some() || task.unplaced.is_some());
-    let mut head = vec!["TASK", "ENABLED", "STATUS", "LAST RUN", "NOW", "SOURCE", "SYNC"];
+    let mut head = vec!["TASK", "ENABLED", "STATUS", "LAST RUN", "NOW", "SOURCE"];
     if is_shared {
         head.insert(4, "WHERE");
     }
-    let source = head.len() - 2;
-    let mut table = Table::new(&head).cutting_only(source);
+    let mut table = Table::new(&head).cutting_only_last_column();
     for task in tasks {
+        let doing = if task.unplaced.is_some() { cell(Style::Warn, "waits") } else { activity(task, now) };
         let mut row = vec![
             plain(&task.name),
             plain(yes(task.enabled)),
             status(task),
             plain(task.events.first().map_or_else(|| "never".to_owned(), |run| ended(run, now))),
-            if task.unplaced.is_some() { cell(Style::Warn, "waits") } else { activity(task, now) },
+            sync::beside(doing, task),
             plain(&task.source),
-            sync::state(task),
         ];
         if is_shared {
             row.insert(4, plain(task.agent.as_deref().unwrap_or("-")));
