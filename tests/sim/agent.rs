@@ -116,6 +116,8 @@ fn seeds_that_once_found_a_defect_of_the_agent_pass() {
         ("agent-unsaved-delegated", 9_002_058, Rules::default()),
         // The run of a deleted task ended twice, after a restore had brought the task back.
         ("agent-restores-single", 732, Rules::default()),
+        // A task was enabled, and a pause came before the run that its caller waited for.
+        ("agent-pauses", 1_798_355_994_000_008, Rules::default()),
     ];
     for (name, seed, rules) in seeds.into_iter().chain(clocks).chain(events) {
         let scenario = Scenario::ALL.iter().find(|scenario| scenario.name == name).unwrap();
@@ -136,7 +138,7 @@ fn removing_any_rule_of_the_agent_breaks_a_promise() {
         (Rule::OneOrder, &Scenario::STALLS, &["linearizable", "overlap", "one event"]),
         (Rule::ShowCommitted, &Scenario::STALLS, &["linearizable"]),
         (Rule::WaitForEarlierWrites, &Scenario::STALLS, &["state"]),
-        (Rule::ShowAfterRecovery, &Scenario::SINGLE, &["linearizable"]),
+        (Rule::ShowAfterRecovery, &Scenario::SINGLE, &["linearizable", "in sync"]),
         (Rule::FenceOutlivesTask, &Scenario::STALLS, &["overlap"]),
         (Rule::FirstRunSeesChanges, &Scenario::CALM, &["newest inputs"]),
         (Rule::ScheduleFromNow, &Scenario::CALM, &["tick"]),
@@ -171,7 +173,7 @@ fn removing_any_rule_of_the_agent_breaks_a_promise() {
     let mut unnoticed = Vec::new();
     for (rule, scenario, breaks) in mutations.into_iter().filter(|it| wanted().is_none_or(|name| name == it.1.name)) {
         let run_without = |seed| run(scenario, Rules::without(rule), seed, false);
-        let band = run_band(scenario.name, 1..1_500, run_without, |found| breaks.contains(&found.invariant));
+        let band = run_band(scenario.name, 1..6_000, run_without, |found| breaks.contains(&found.invariant));
         let Some(found) = band.failures.iter().find(|found| breaks.contains(&found.violation.invariant)) else {
             unnoticed.push(rule);
             continue;

@@ -49,10 +49,10 @@ impl World {
         workspace.note_used(&own);
         let call = Call::KeepWorkspace { from: self.me(life), run, workspace: serde_json::to_vec(&workspace).unwrap() };
         let then = move |world: &mut Self, reply| match reply {
-            Reply::Done => world.spawn_process(life, run),
+            Some(Reply::Done) => world.spawn_process(life, run),
             _ => world.end(life, run, Outcome::Interrupted("the location is not stored".to_owned())),
         };
-        self.call(life, call, Box::new(then));
+        self.call_for_run(life, run, call, Box::new(then));
     }
 
     /// The process of an apply begins.

@@ -138,6 +138,10 @@ impl World {
                 self.stats.count("changes acknowledged");
             }
             (_, Err(ChangeError::Unknown(_))) => call.answered = Some((self.now, Answer::Missing)),
+            // The task is enabled, and its run has met an obstacle since.
+            (Op::Enable(_), Err(ChangeError::Conflict(why))) if why.contains("the requested run waits") => {
+                call.answered = Some((self.now, Answer::Done));
+            }
             // The task may have been enabled for a run that failed.
             (_, Err(ChangeError::Lost)) | (Op::Enable(_), Err(ChangeError::Failed(_))) => {
                 self.stats.count("outcomes unknown");
