@@ -118,6 +118,8 @@ fn seeds_that_once_found_a_defect_of_the_agent_pass() {
         ("agent-restores-single", 732, Rules::default()),
         // A task was enabled, and a pause came before the run that its caller waited for.
         ("agent-pauses", 1_798_355_994_000_008, Rules::default()),
+        // The plan for a new task was shown as a change of a task that the files had created meanwhile.
+        ("agent-revisions", 1_050, Rules::default()),
     ];
     for (name, seed, rules) in seeds.into_iter().chain(clocks).chain(events) {
         let scenario = Scenario::ALL.iter().find(|scenario| scenario.name == name).unwrap();

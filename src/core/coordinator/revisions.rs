@@ -91,7 +91,7 @@ impl Revisions {
 
 /// Keeps a submission whose plan a person gets now.
 pub(super) fn note_planned(submission: Submission, plan: Plan, state: &mut State) -> Deployment {
-    let (id, from) = (submission.id(), state.roster.entry(&submission.spec.name).newest().cloned());
+    let (id, from) = (submission.id(), submission.planned_on(&state.roster));
     let (to, planned) = (submission.revision.clone(), &mut state.term.revisions.planned);
     planned.drain(..planned.len().saturating_sub(PLANNED_MAX - 1));
     planned.push_back((submission, actions(&plan)));

@@ -65,6 +65,13 @@ impl Submission {
         self.id() == id || matches!(self.source, Source::Upgrade) && self.revision.id() == Some(id)
     }
 
+    /// The revision that was the newest when its plan began. The task may have got another one during the plan.
+    pub fn planned_on(&self, roster: &Roster) -> Option<Arc<TaskRevision>> {
+        let task = roster.entry(&self.spec.name);
+        let (_, number) = self.base.filter(|(id, _)| *id == task.record.id)?;
+        task.numbered(number).cloned()
+    }
+
     /// The local module that the leader must read for it.
     pub fn to_read(&self, roster: &Roster) -> Option<ToRead> {
         let is_own = self.files.is_some() || matches!(self.source, Source::Sent { module: None, .. });
