@@ -81,6 +81,7 @@ impl World {
         let result = match &start.manual {
             None => return (Outcome::Success, None),
             Some(ManualRun::Destroy { .. }) if self.rng.percent(30) => {
+                self.resources.refuse_destroy();
                 return (Outcome::Unchanged, Some(TrialResult::Manual(ManualResult::Refused("policy".to_owned()))));
             }
             Some(ManualRun::Destroy { plan, .. }) => {

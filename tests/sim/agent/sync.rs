@@ -14,22 +14,31 @@ use crate::leadership::facts::Violation;
 
 /// The value in Consul that the resources of each task have. A task is missing while only a part of a change is applied.
 #[derive(Debug, Default)]
-pub(super) struct Resources(BTreeMap<TaskName, Option<u64>>);
+pub(super) struct Resources {
+    values: BTreeMap<TaskName, Option<u64>>,
+    /// What the last destruction has found.
+    before_destroy: Option<(TaskName, Option<u64>)>,
+}
 
 impl Resources {
     /// A process begins.
     pub(super) fn begin(&mut self, start: &Start) {
-        if start.kind == RunKind::Destroy
-            || start.kind.applies() && self.0.get(&start.task) != Some(&consul_value(start))
-        {
-            self.0.remove(&start.task);
+        if start.kind == RunKind::Destroy {
+            self.before_destroy = self.values.remove_entry(&start.task);
+        } else if start.kind.applies() && self.values.get(&start.task) != Some(&consul_value(start)) {
+            self.values.remove(&start.task);
         }
+    }
+
+    /// A policy has refused the destruction, so it has touched nothing.
+    pub(super) fn refuse_destroy(&mut self) {
+        self.values.extend(self.before_destroy.take());
     }
 
     /// It has done all its work.
     pub(super) fn finish(&mut self, start: &Start) {
         if start.kind.applies() {
-            self.0.insert(start.task.clone(), consul_value(start));
+            self.values.insert(start.task.clone(), consul_value(start));
         }
     }
 }
@@ -39,7 +48,7 @@ impl World {
     pub(super) fn check_published(&mut self, life: Life) {
         let shown = self.process(life).and_then(|process| process.shown.clone()).unwrap_or_default();
         let is_in_sync = shown.tasks.iter().any(|task| task.name == MODULE && task.behind.is_none());
-        if is_in_sync && self.leader() == Some(life) && !self.resources.0.contains_key(MODULE) {
+        if is_in_sync && self.leader() == Some(life) && !self.resources.values.contains_key(MODULE) {
             self.fail("in sync", format!("{MODULE} is called in sync, and a change is half applied"));
         }
     }
@@ -55,7 +64,7 @@ impl World {
                     // `reviews` knows the resources of its task better.
                     let follows = task.name != REVIEWED
                         && shown.specs.iter().any(|it| it.name == task.name && it.condition == on_consul());
-                    let real = self.resources.0.get(&task.name).copied().flatten();
+                    let real = self.resources.values.get(&task.name).copied().flatten();
                     // The agents of a scenario may end with different files. `stories` has the ways on from there.
                     let needs_files = task.obstacles.iter().any(|it| it.kind == ObstacleKind::FilesWait);
                     if needs_files || task.behind.is_none() && (!follows || real == Some(self.consul)) {
