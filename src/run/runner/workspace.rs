@@ -125,11 +125,14 @@ impl Workspace<'_> {
     }
 
     /// Whether the steps can begin without `init`. For a prepared revision whose state is in the cluster, `init` would
-    /// only note the backend, so this does that.
+    /// only note the backend, so this does that, and exports the outputs as the steps after `init` would.
     pub(super) async fn skips_init(&self) -> Result<bool, Stopped> {
         let is_prepared = self.run.revision.as_ref().is_some_and(|revision| revision.is_prepared());
         if self.is_initialised || !(is_prepared && self.is_kept() && self.program.has_usual_data_dir()) {
             return Ok(self.is_initialised);
+        }
+        if self.run.start.inputs.exports {
+            super::outputs::export(self).await?;
         }
         let (dir, binary) = (self.run.dir().to_owned(), self.binary.clone());
         let noted =
