@@ -119,9 +119,9 @@ pub(super) fn keep(task: &TaskName, record: &Record, basis: Option<Basis>, state
     state.forget_plan_parts(task);
     state.term.entry(task).plan_parts = record.parts();
     state.recorder.write(plans::keep(task, record));
-    state.set_plan(task, record.shown(None));
     // The run may have completed its revision since its start.
     record_basis(task, Basis { revision: revision(task, record.run, state), ..basis }, state);
+    state.set_plan(task, record.shown(None));
 }
 
 /// Deletes the plan of a task, if it has one.

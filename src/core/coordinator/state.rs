@@ -331,7 +331,8 @@ impl State {
     pub(super) fn show_plan(&mut self, task: &TaskName) {
         self.tasks.lift_obstacle(task, ObstacleKind::Approval);
         self.tasks.lift_obstacle(task, ObstacleKind::Rejected);
-        if let Some(obstacle) = self.term.plan(task).and_then(|plan| plan.obstacle(task)) {
+        let basis = self.term.get(task).and_then(|it| it.plan_basis.as_ref());
+        if let Some(obstacle) = self.term.plan(task).and_then(|plan| plan.obstacle(task, basis)) {
             self.tasks.place_obstacle(task, obstacle);
         }
     }

@@ -134,9 +134,19 @@ pub struct PlanView {
 
 impl PlanView {
     /// What it is to its task, unless it is approved.
-    pub fn obstacle(&self, task: &str) -> Option<Obstacle> {
+    pub fn obstacle(&self, task: &str, basis: Option<&Basis>) -> Option<Obstacle> {
         let summary = self.summary;
+        // Only the check of a first run lets a plan wait that needs no approval.
+        let is_of_first_run = basis.is_some_and(|it| it.plan == self.id && !it.review.approval.holds(summary.destroy));
         match &self.decision {
+            None if is_of_first_run => Some(ObstacleKind::Approval.by_person(
+                format!("quorate task approve {task}"),
+                format!(
+                    "a plan ({summary}) waits for approval: it would delete or change resources although the inputs do \
+                     not explain that. Agent {} may lack files of the module. Read `quorate task plan {task}` first",
+                    self.agent
+                ),
+            )),
             None => {
                 Some(ObstacleKind::Approval.by_person(
                     format!("quorate task approve {task}"),
