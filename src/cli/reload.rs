@@ -45,11 +45,15 @@ fn text(body: &Body) -> String {
     list("changed, but needs a restart", &body.needs_restart);
     let differs: Vec<String> = body.differs.iter().map(|(task, how)| format!("{task} ({})", how.as_str())).collect();
     list("different from the leader's files", &differs);
-    for (task, agents) in &body.waiting {
-        let lacking =
-            if agents.is_empty() { String::new() } else { format!(" and are missing on {}", agents.join(", ")) };
-        let way = format!("`quorate task deploy {task}` takes those of the leader");
-        lines.push(format!("    waits: {}", clean(&format!("the files of {task} do not count{lacking}; {way}"))));
+    for (task, agents) in body.waiting.iter().filter(|&(task, _)| !body.still_deleted.contains(task)) {
+        let lacking = if agents.is_empty() {
+            String::new()
+        } else {
+            format!(", because they are not yet on {}", agents.join(", "))
+        };
+        let way = format!("`quorate task deploy {task}` deploys the leader's files");
+        let why = format!("task {task} does not use this agent's files{lacking}; {way}");
+        lines.push(format!("    waits: {}", clean(&why)));
     }
     if !body.leading {
         lines.push(format!("    {agent} does not lead: its changes count when the leader has them too"));
@@ -65,6 +69,14 @@ mod tests {
 
     use super::*;
     use crate::api::bodies::Differs;
+
+    #[test]
+    fn a_deleted_task_does_not_wait() {
+        let waiting = BTreeMap::from([("x".to_owned(), vec![]), ("y".to_owned(), vec!["a2".to_owned()])]);
+        let shown = text(&Body { still_deleted: vec!["x".to_owned()], waiting, ..Body::default() });
+        assert!(shown.contains("(they stay deleted): x\n") && !shown.contains("task deploy x"), "{shown}");
+        assert!(shown.contains("task y does not use this agent's files, because they are not yet on a2;"), "{shown}");
+    }
 
     #[test]
     fn a_leader_says_what_changed_and_a_follower_what_differs() {

@@ -115,7 +115,10 @@ fn a_leader_with_an_earlier_module_input_keeps_the_later_one() {
         String::from_utf8(net.site.command(agent, &["reload"]).stdout).unwrap()
     };
     let (follower, leader) = (reload(2), reload(0));
-    assert!(follower.contains("waits: the files of net do not count and are missing on a1, a2"), "{follower}");
+    assert!(
+        follower.contains("waits: task net does not use this agent's files, because they are not yet on a1, a2"),
+        "{follower}"
+    );
     assert!(leader.contains("net has revision 2"), "{leader}");
     net.site[0].kill();
     net.site.wait_leader(1, &[1, 2]);
