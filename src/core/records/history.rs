@@ -100,6 +100,9 @@ pub fn read(
         let mut kept = if let Some(Newest { history, events }) = json::decode::<Newest<SavedHistory, RunEvent>>(value) {
             written.insert(task.into(), Written::Events(history.count));
             let older = older.remove(task).filter(|_| history.count > NEWEST_MAX).unwrap_or_default();
+            // The registers are read one after the other, so these events may have joined the older ones meanwhile.
+            let shared = events.last().and_then(|last| older.iter().position(|event| event.id == last.id));
+            let older = older.into_iter().skip(shared.map_or(0, |last| last + 1));
             SavedHistory { events: events.into_iter().chain(older).take(EVENTS_MAX).collect(), ..history }
         } else if let Some(kept) = legacy::history::read(task, value, values) {
             written.insert(task.into(), Written::Legacy(None));

@@ -61,6 +61,18 @@ fn a_history_is_read_back_however_many_events_a_write_has() {
 }
 
 #[test]
+fn a_write_between_the_reads_of_the_two_registers_repeats_no_event() {
+    let mut leader = Leader::default();
+    (1..=16).for_each(|n| leader.add(event(n)));
+    leader.write(7);
+    let (before, newest) = (leader.kept.clone(), leader.values[&HISTORY.key("t")].clone());
+    leader.add(event(17));
+    leader.write(7);
+    leader.values.insert(HISTORY.key("t"), newest);
+    assert_eq!(leader.successor().kept, before);
+}
+
+#[test]
 fn the_first_write_of_version_7_keeps_everything_and_deletes_the_old_registers() {
     for (version, count) in [(1, 9), (1, 45), (5, 31), (6, 16), (6, 130)] {
         let mut leader = Leader::default();
