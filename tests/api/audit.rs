@@ -67,8 +67,8 @@ fn every_change_of_the_api_leaves_exactly_one_line_and_a_read_none() {
             let target = format!("{}?version=1&format=json&secret={SECRET}", path.replace("{name}", "long"));
             let answer = site[0].send(&method.to_uppercase(), &target, body.as_ref()).unwrap();
             let found = new_lines(&trail, before);
-            // A snapshot has all states, so saving one is audited like a change.
-            if method == "get" && path != "/v1/snapshot" {
+            // A snapshot has all states, so saving one is audited like a change. So is the history of revisions.
+            if method == "get" && !["/v1/snapshot", "/v1/tasks/{name}/history"].contains(&path.as_str()) {
                 assert_eq!(found, Vec::<Value>::new(), "{path}");
                 continue;
             }
