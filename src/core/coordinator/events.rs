@@ -251,7 +251,7 @@ impl Events {
     /// The holds of a task are written.
     pub(super) fn note_holds(&mut self, task: &TaskName, before: &[Hold], after: &[Hold]) {
         let lacks = |holds: &[Hold], hold: &Hold| {
-            !holds.iter().any(|it| (it.reason, it.since_ms) == (hold.reason, hold.since_ms))
+            !holds.iter().any(|it| (it.reason, it.since_ms, it.run) == (hold.reason, hold.since_ms, hold.run))
         };
         let released = before.iter().filter(|hold| lacks(after, hold)).cloned().map(Happened::Released);
         let placed = after.iter().filter(|hold| lacks(before, hold)).cloned().map(Happened::Held);
