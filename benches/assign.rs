@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use chrono::Local;
 use clap::Args;
-use quorate::cluster::Now;
+use quorate::task::Moment;
 use quorate::task::run_on::{Executor, RunOn};
 use quorate::task::spec::{RunOptions, Work};
 use quorate::task::{Assigner, Outcome, Output, RunId, Settings, TaskSpec, Tasks};
@@ -82,14 +82,14 @@ impl Site {
         Self { tasks, mono: Duration::from_secs(1000) }
     }
 
-    fn now(&self) -> Now {
-        Now { mono: self.mono, boot: self.mono }
+    fn moment(&self) -> Moment {
+        Moment { mono: self.mono, wall: Local::now() }
     }
 
     /// Starts the runs of a new leader. Returns them and the time that this took.
     fn begin(&mut self) -> (Vec<RunId>, Duration) {
         let begun = Instant::now();
-        self.tasks.handle_lease(Epoch(7), Vec::new(), self.now(), Local::now());
+        self.tasks.handle_lease(Epoch(7), Vec::new(), self.moment());
         (self.started(), begun.elapsed())
     }
 
@@ -98,9 +98,9 @@ impl Site {
         let (mut count, mut took) = (0, Duration::ZERO);
         while let Some(run) = running.pop() {
             self.mono += Duration::from_millis(1);
-            let (now, wall) = (self.now(), Local::now());
+            let at = self.moment();
             let begun = Instant::now();
-            self.tasks.handle_run_finished(run, Outcome::Success, now, wall);
+            self.tasks.handle_run_finished(run, Outcome::Success, at);
             let next = self.started();
             took += begun.elapsed();
             count += next.len();

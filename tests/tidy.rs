@@ -12,7 +12,7 @@ const CORE: &[(&str, &[&str])] = &[
     ("ids", &[]),
     ("hold", &["ids"]),
     ("revision", &["ids"]),
-    ("task", &["cluster", "hold", "ids", "revision", "rollout", "rules", "workspace"]), // Only `cluster::Now`, see below.
+    ("task", &["cluster", "hold", "ids", "revision", "rollout", "rules", "workspace"]), // Only its version, see below.
     ("delegation", &["cluster", "revision", "task"]), // Its clock, its lease and its timing.
     ("journal", &["cluster", "records", "task"]),     // One layer with `records`, which names its types.
     ("roster", &["revision", "rules", "task"]),
@@ -127,8 +127,8 @@ fn uses_of(dir: &str, module: &str, is_forbidden: impl Fn(&str) -> bool) -> Vec<
 }
 
 #[test]
-fn the_task_module_uses_only_the_clock_and_the_version_of_the_cluster() {
-    const ALLOWED: [&str; 5] = ["Now", "ClusterVersion", "Feature", "version", "TooOld"];
+fn the_task_module_uses_only_the_version_of_the_cluster() {
+    const ALLOWED: [&str; 4] = ["ClusterVersion", "Feature", "version", "TooOld"];
     let named = |text: &str| {
         let Some((_, names)) = text.split_once("crate::cluster") else { return false };
         !names.split(|c: char| !c.is_alphanumeric()).all(|name| name.is_empty() || ALLOWED.contains(&name))

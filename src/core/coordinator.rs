@@ -226,7 +226,7 @@ impl Coordinator {
             definitions::handle_view(&mut self.state);
         }
         if let Some(members) = members {
-            self.state.tasks.handle_members(members, time.now, time.wall);
+            self.state.tasks.handle_members(members, time.moment());
         }
     }
 
@@ -256,7 +256,7 @@ impl Coordinator {
     /// A complete new answer to a query of [`Output::Watch`].
     pub fn handle_data(&mut self, query: &Query, data: &Arc<Data>, time: Time) {
         self.state.time = time;
-        self.state.tasks.handle_data(query, data, time.now, time.wall);
+        self.state.tasks.handle_data(query, data, time.moment());
     }
 
     /// The queries that fail at the moment, and why, for people.
@@ -447,7 +447,7 @@ impl Coordinator {
             Pausing::handle_timeout(&mut self.state);
         }
         Pausing::schedule(takes_changes, &mut self.state);
-        self.state.tasks.handle_timeout(time.now, time.wall);
+        self.state.tasks.handle_timeout(time.moment());
         self.state.recorder.handle_timeout(time.now);
         self.removals.handle_timeout(&mut self.state);
         let is_live = self.tenure.live_lease(time.now).is_some();
@@ -508,19 +508,14 @@ impl Coordinator {
             for task in std::mem::take(&mut state.term.definitions.switched) {
                 self.changes.outdate(&task);
             }
-            state.tasks.settle_changes(state.time.now, state.time.wall);
+            state.tasks.settle_changes(state.time.moment());
             rollout::record(state);
             let Some(output) = state.tasks.poll_output() else { break };
             match output {
                 task::Output::Start(mut start) => {
                     self.recovery.settle(&start.task, state);
                     if !plans::handle_start(&mut start, state) {
-                        state.tasks.handle_run_finished(
-                            start.run,
-                            task::Outcome::Unchanged,
-                            state.time.now,
-                            state.time.wall,
-                        );
+                        state.tasks.handle_run_finished(start.run, task::Outcome::Unchanged, state.time.moment());
                         continue;
                     }
                     start.tick = state.tasks.tick_of(start.run);

@@ -67,6 +67,7 @@ pub use query::{Fault, InventoryQuery, Query, Selector, SourceId};
 pub use report::TaskReport;
 pub use run_kind::RunKind;
 pub use seen::Seen;
+pub use slot::Moment;
 pub use spec::TaskSpec;
 pub(crate) use tasks::Answer;
 pub use tasks::{AdoptedRun, Cancelling, Settings, TaskError, Tasks, Unfinished};

@@ -209,7 +209,7 @@ impl Changes {
             return Ok(Progress::Changed(Answer::Done));
         }
         let time = cx.state.time;
-        let ticket = cx.state.tasks.trigger_confirmed(task, Some(by.kept()), time.now, time.wall)?;
+        let ticket = cx.state.tasks.trigger_confirmed(task, Some(by.kept()), time.moment())?;
         self.waiting.insert(ticket, (id, task.clone()));
         cx.waive(task, ticket);
         Ok(Progress::WaitsForRun)
@@ -263,7 +263,7 @@ impl Changes {
         if from.is_some() { cx.check_providers(&spec) } else { cx.check_new(&spec) }?;
         // A new revision may be what ends another obstacle, so only a pause refuses it.
         let runs = spec.enabled && !spec.runs_only_on_schedule();
-        let refusals = cx.state.tasks.refusals(&spec, RunKind::Apply, cx.force, time.now, time.wall);
+        let refusals = cx.state.tasks.refusals(&spec, RunKind::Apply, cx.force, time.moment());
         if let Some(pause) = refusals.iter().find(|it| runs && it.kind == ObstacleKind::Paused) {
             return Err(ChangeError::stopped(task, pause));
         }
@@ -277,7 +277,7 @@ impl Changes {
         // A pipeline may deploy at any time, also while a guard holds back a loss of instances.
         let trigger =
             if submission.revision.cause == Cause::Upgrade { Tasks::trigger_confirmed } else { Tasks::trigger_guarded };
-        let ticket = trigger(&mut cx.state.tasks, task, Some(by.kept()), time.now, time.wall)?;
+        let ticket = trigger(&mut cx.state.tasks, task, Some(by.kept()), time.moment())?;
         self.store_request(task, ticket, by, cx);
         self.waiting.insert(ticket, (id, task.clone()));
         self.deployments.insert(ticket, deployment);
@@ -288,7 +288,7 @@ impl Changes {
 
     /// Returns the ticket, if events can name it.
     fn request_run(&mut self, task: &TaskName, by: &Caller, cx: &mut Context<'_>) -> Result<Option<u64>, ChangeError> {
-        let ticket = cx.state.tasks.trigger_by(task, Some(by.kept()), cx.state.time.now, cx.state.time.wall)?;
+        let ticket = cx.state.tasks.trigger(task, Some(by.kept()), cx.state.time.moment())?;
         self.store_request(task, ticket, by, cx);
         Ok(cx.state.view.version.allows(Feature::ExtensibleRecords).then_some(ticket))
     }
@@ -344,7 +344,7 @@ impl Changes {
         cx.check_triable(&spec)?;
         let (task, state) = (spec.name.clone(), &mut *cx.state);
         let by = if let Next::Create(by) | Next::Enable(by) = &next { Some(by.kept()) } else { None };
-        let run = state.tasks.begin_trial(spec, kind, by, state.time.now, state.time.wall)?;
+        let run = state.tasks.begin_trial(spec, kind, by, state.time.moment())?;
         self.trials.insert(run, Trial { caller, task, kind, next, is_outdated: false });
         state.watch();
         Ok(Progress::WaitsForRun)
@@ -405,7 +405,7 @@ impl Changes {
             Next::Enable(by) => cx.set_enabled(&task, true, &by).map(|()| Answer::Done),
         });
         if cx.state.tasks.is_provisional(&task) {
-            cx.state.tasks.remove(&task, cx.state.time.now, cx.state.time.wall);
+            cx.state.tasks.remove(&task, cx.state.time.moment());
             // The files of another agent may have a task of this name, whose events stay.
             if !cx.state.roster.is_known(&task) {
                 forget(&task, cx.runs, cx.recovery, cx.state);
@@ -440,7 +440,7 @@ fn admit(request: &Request, force: bool, state: &State) -> Result<(), ChangeErro
         }
         Request::Decide { task, approved: true, .. } if let Some(spec) = state.roster.task(task) => {
             // An approved plan may wait for its time.
-            let all = state.tasks.refusals(&spec, RunKind::Apply, force, state.time.now, state.time.wall);
+            let all = state.tasks.refusals(&spec, RunKind::Apply, force, state.time.moment());
             let refusal = all.iter().find(|it| it.kind != ObstacleKind::Window);
             refusal.map_or(Ok(()), |obstacle| Err(ChangeError::stopped(task, obstacle)))
         }

@@ -79,17 +79,17 @@ impl Context<'_> {
 
     /// Creates a task, which may be provisional.
     pub(super) fn create(&mut self, submission: &Submission) -> Result<(), ChangeError> {
-        let (now, wall, spec) = (self.state.time.now, self.state.time.wall, submission.spec.clone());
+        let (at, spec) = (self.state.time.moment(), submission.spec.clone());
         let task = spec.name.clone();
         self.check_new(&spec)?;
         self.state.roster.submit(submission, &definitions::leader(self.state))?;
         info!(task = task.as_str(), by = submission.revision.by, "task created through the API");
         definitions::store(&task, self.state);
         if self.state.tasks.is_provisional(&task) {
-            self.state.tasks.confirm(&task, now, wall);
+            self.state.tasks.confirm(&task, at);
             self.state.record_history(&task);
         } else {
-            self.state.tasks.add(spec, now, wall);
+            self.state.tasks.add(spec, at);
             wait_for_former_run(&task, self.recovery, self.state);
             self.state.watch();
         }
@@ -104,7 +104,7 @@ impl Context<'_> {
         match self.state.roster.delete(task, by.kept(), time.wall.timestamp()) {
             Ok(()) => {
                 self.state.begin_removal(task);
-                self.state.tasks.remove(task, time.now, time.wall);
+                self.state.tasks.remove(task, time.moment());
                 self.state.watch();
             }
             Err(_) if self.state.term.is_undecodable(task) => self.state.recorder.write([TASK.delete(task)]),
@@ -120,7 +120,7 @@ impl Context<'_> {
     pub(super) fn set_enabled(&mut self, task: &TaskName, enabled: bool, by: &Caller) -> Result<(), ChangeError> {
         let state = &mut *self.state;
         let is_new = enabled && state.roster.task(task).is_some_and(|before| !before.enabled);
-        state.tasks.set_enabled(task, enabled, state.time.now, state.time.wall)?;
+        state.tasks.set_enabled(task, enabled, state.time.moment())?;
         state.roster.set_enabled(task, enabled, by.kept(), state.time.wall.timestamp());
         definitions::store(task, state);
         if is_new {
@@ -166,7 +166,7 @@ impl Context<'_> {
             let (start_time, trigger) = (state.time.wall, Trigger::Request.as_str().to_owned());
             return Ok(CancelledReport { run, start_time, trigger, by: text, ends_within, queued: None });
         }
-        let cancelling = state.tasks.cancel(task, &text, state.time.now, state.time.wall)?;
+        let cancelling = state.tasks.cancel(task, &text, state.time.moment())?;
         let event = &cancelling.event;
         let text = event.error.clone().unwrap_or(text);
         info!(task = task.as_str(), run = %event.id, by = %by, force, "the run is cancelled");
@@ -227,7 +227,7 @@ impl Context<'_> {
             return Err(ChangeError::Invalid(format!("there is no member {member}")));
         }
         info!(%member, drained, %by, "the member {}", if drained { "takes no new runs" } else { "takes runs again" });
-        state.tasks.drain(member, drained, state.time.now, state.time.wall);
+        state.tasks.drain(member, drained, state.time.moment());
         let (member, is_stored) = (member.as_str(), drained && state.settings.rules.keep(Rule::DrainOutlivesLeader));
         state.recorder.write([if is_stored { DRAINED.put(member, &by.kept()) } else { DRAINED.delete(member) }]);
         Ok(())
@@ -249,7 +249,7 @@ impl Context<'_> {
 pub(super) fn wait_for_former_run(task: &TaskName, recovery: &Recovery, state: &mut State) {
     let time = state.time;
     if let Some(it) = recovery.alive(task, state) {
-        state.tasks.hold_until(task, &it.run.agent, it.until, time.now, time.wall);
+        state.tasks.hold_until(task, &it.run.agent, it.until, time.moment());
         let mut entry = it.run.clone();
         entry.disown();
         state.record_run(task, &entry);

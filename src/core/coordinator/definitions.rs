@@ -128,9 +128,9 @@ pub(super) fn take_over(mut stored: StoredTasks, copies: ModuleCopies, state: &m
     specs.extend(before.stored().keys().filter(|name| !state.roster.has(name)).filter_map(|name| before.task(name)));
     // The scheduler of an earlier leadership may have another task under one of these names.
     for name in earlier.stored().keys().filter(|name| is_whole && earlier.id(name) != state.roster.id(name)) {
-        state.tasks.remove(name, state.time.now, state.time.wall);
+        state.tasks.remove(name, state.time.moment());
     }
-    state.tasks.replace(specs, state.time.now, state.time.wall);
+    state.tasks.replace(specs, state.time.moment());
 }
 
 /// The scheduler has the histories of the tasks, and no lease yet.
@@ -228,7 +228,7 @@ pub(super) fn reload(
     let difference = Difference { still_deleted, waiting, ..follow(None, runs, recovery, state) };
     if difference.is_empty() {
         // The order of the tasks may have changed.
-        state.tasks.replace(state.roster.tasks(), state.time.now, state.time.wall);
+        state.tasks.replace(state.roster.tasks(), state.time.moment());
         info!("configuration reloaded: no task changed");
     } else {
         let [added, changed, removed] =
@@ -253,7 +253,7 @@ pub(super) fn follow(served: Option<&TaskName>, runs: &mut Runs, recovery: &Reco
         state.begin_removal(task);
     }
     if !difference.is_empty() {
-        state.tasks.begin_reload(state.roster.tasks(), state.time.now, state.time.wall);
+        state.tasks.begin_reload(state.roster.tasks(), state.time.moment());
     }
     let (added, mut decided): (BTreeSet<&TaskName>, _) = (difference.added.iter().collect(), Vec::new());
     // These come first, because any later step may start a run.

@@ -97,7 +97,7 @@ impl Delegator {
         state: &mut State,
     ) {
         let Some(it) = self.delegations.executor(run).filter(|it| it.attempt == attempt) else { return };
-        state.tasks.handle_refusal(&it.task, &it.executor, why.clone(), state.time.now, state.time.wall);
+        state.tasks.handle_refusal(&it.task, &it.executor, why.clone(), state.time.moment());
         debug!(%run, refused = why, "the run is withdrawn; it may have begun even so");
         self.withdraw(run, why, runs, state);
     }
@@ -172,7 +172,7 @@ impl Delegator {
     }
 
     fn report_members(&self, state: &mut State) {
-        state.tasks.handle_executors(self.members(), state.time.now, state.time.wall);
+        state.tasks.handle_executors(self.members(), state.time.moment());
     }
 
     /// Says which of these runs may go on (D5). An undecided one is neither extended nor stopped.
@@ -219,14 +219,14 @@ impl Delegator {
         state: &mut State,
     ) {
         let (task, run, epoch) = (query.task.clone(), query.run, lease.epoch());
-        let (now, wall, grace) = (state.time.now, state.time.wall, query.grace);
+        let (at, grace) = (state.time.moment(), query.grace);
         let revision = former.run.revision;
         // The former leader's authority counts until this one gives its own.
-        let lasts = former.until.saturating_sub(now.mono + journal::wait(grace));
-        self.delegations.adopt(assignment(&task, run, query.attempt, from.clone(), grace), lasts, now.mono);
+        let lasts = former.until.saturating_sub(at.mono + journal::wait(grace));
+        self.delegations.adopt(assignment(&task, run, query.attempt, from.clone(), grace), lasts, at.mono);
         let trigger = Trigger::parse(&query.trigger).unwrap_or(Trigger::TakeOver);
         let (kind, executor) = (RunKind::of(trigger), Some(from.clone()));
-        let (since, success, basis) = (now.mono, None, None);
+        let (since, success, basis) = (at.mono, None, None);
         let attempt = Attempt {
             task: task.clone(),
             epoch,
@@ -248,13 +248,13 @@ impl Delegator {
             run,
             executor: from.id.clone(),
             trigger,
-            began: Local.timestamp_micros(query.began).single().unwrap_or(wall),
+            began: Local.timestamp_micros(query.began).single().unwrap_or(at.wall),
             attempt: query.attempt,
             tickets: query.tickets.clone(),
             inputs: stored.as_ref().map(|stored| stored.hash),
             instances: stored.and_then(|stored| stored.instances),
         };
-        let is_adopted = state.tasks.adopt(adopted, epoch, now, wall);
+        let is_adopted = state.tasks.adopt(adopted, epoch, at);
         super::revisions::adopt_run(&task, run, revision, state);
         runs.enter(run, state);
         debug_assert!(is_adopted, "the task exists and has no run");
@@ -382,7 +382,7 @@ impl Delegator {
 fn repeat_cancellation(task: &TaskName, run: RunId, runs: &mut Runs, state: &mut State) {
     let cancelled = state.tasks.kept(task).and_then(|kept| kept.cancelled.as_ref()).filter(|it| it.event.id == run);
     if let Some(by) = cancelled.and_then(|it| it.event.error.clone())
-        && state.tasks.cancel(task, &by, state.time.now, state.time.wall).is_ok()
+        && state.tasks.cancel(task, &by, state.time.moment()).is_ok()
     {
         state.events.note_cancel(task, run, &by, &state.tasks);
         runs.cancel(run, &by, None, state);

@@ -54,7 +54,7 @@ impl ManualRuns {
         }
         cx.check_triable(&spec)?;
         let (has_disabled, time) = (spec.enabled && matches!(run, ManualRun::Destroy { .. }), cx.state.time);
-        let id = match cx.state.tasks.begin_manual(spec, run.clone(), by.kept(), time.now, time.wall) {
+        let id = match cx.state.tasks.begin_manual(spec, run.clone(), by.kept(), time.moment()) {
             Err(TaskError::Active(_)) => {
                 return Err(ChangeError::Conflict(format!(
                     "task '{task}' is active: wait for the end of its run, or end it (quorate task cancel {task})"
@@ -113,7 +113,7 @@ impl Waiting {
     fn undo(&self, cx: &mut Context<'_>) -> Result<(), ChangeError> {
         if self.has_disabled && !self.is_outdated {
             cx.set_enabled(&self.task, true, &self.by)?;
-            cx.state.tasks.handle_reload([&self.task], cx.state.time.now, cx.state.time.wall);
+            cx.state.tasks.handle_reload([&self.task], cx.state.time.moment());
         }
         Ok(())
     }

@@ -36,6 +36,13 @@ pub struct Time {
     pub wall: DateTime<Local>,
 }
 
+impl Time {
+    /// The time as the scheduler takes it.
+    pub(super) fn moment(self) -> task::Moment {
+        task::Moment { mono: self.now.mono, wall: self.wall }
+    }
+}
+
 /// The settings of the coordinator. They never change.
 #[derive(Debug, Clone)]
 pub struct Settings {

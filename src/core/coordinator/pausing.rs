@@ -146,11 +146,7 @@ impl Pausing {
 
     fn set(pause: Option<Pause>, state: &mut State) {
         (state.term.pause.current, state.is_outdated) = (pause.map(Arc::new), true);
-        state.tasks.set_pause(
-            state.term.pause.current.as_deref().map(Pause::obstacle),
-            state.time.now,
-            state.time.wall,
-        );
+        state.tasks.set_pause(state.term.pause.current.as_deref().map(Pause::obstacle), state.time.moment());
         Self::schedule(true, state);
     }
 }

@@ -143,7 +143,7 @@ impl Recovery {
         state: &mut State,
     ) {
         let Stored { mut histories, journal, requests, cancellations, drained, .. } = stored;
-        let (now, wall) = (state.time.now, state.time.wall);
+        let at = state.time.moment();
         (state.is_recovered, state.is_outdated, state.term) = (true, true, stored.term);
         state.term.note_last_agents(&histories, &journal);
         let reads_holds = state.settings.rules.keep(Rule::HoldOutlivesLeader);
@@ -177,7 +177,7 @@ impl Recovery {
         let members = state.view.members.iter();
         let alive = members.filter(|it| it.state == MemberState::Alive && it.role == AgentRole::Agent);
         let alive = alive.filter(|it| state.view.version.may_execute(&it.id));
-        state.tasks.begin_delegation(homes, drained, alive.map(|it| it.id.clone()).collect(), executors, now);
+        state.tasks.begin_delegation(homes, drained, alive.map(|it| it.id.clone()).collect(), executors, at);
 
         // These tasks run even if nothing has changed: their run was interrupted and not cancelled, or is requested.
         let interrupted = journal.0.iter().filter(|(_, run)| run.is_interrupted() && !run.only_looks());
@@ -207,7 +207,7 @@ impl Recovery {
         state.emit(Output::TookOver { epoch, since, tasks, unfinished: unfinished.len() });
         renames::read_states(state);
         state.stop_undecodable();
-        state.tasks.handle_lease(epoch, unfinished, now, wall);
+        state.tasks.handle_lease(epoch, unfinished, at);
         Pausing::continue_forced(state);
         state.watch();
         state.prepare_disabled();
@@ -299,7 +299,7 @@ impl Recovery {
                     state.note_lost_apply(task, it.run.run, by);
                 }
                 info!(task = task.as_str(), %epoch, member = %by, agent = %by, "the interrupted run has ended, as its agent reports");
-                state.tasks.handle_unfinished_over(task, now, state.time.wall);
+                state.tasks.handle_unfinished_over(task, state.time.moment());
             }
         }
     }
@@ -310,7 +310,7 @@ impl Recovery {
         for (task, it) in self.former.extract_if(.., has_succeeded).collect::<Vec<_>>() {
             close(&task, &it.run, state);
             state.recorder.end_decision();
-            state.tasks.handle_unfinished_over(&task, state.time.now, state.time.wall);
+            state.tasks.handle_unfinished_over(&task, state.time.moment());
         }
     }
 
@@ -414,7 +414,7 @@ fn close(task: &TaskName, run: &JournalEntry, state: &mut State) {
             // The clock of this agent may be behind that of the former leader.
             let (end_time, exit_code) = (at.max(event.start_time), Some(0));
             let event = RunEvent { result: RunResult::Success, end_time, error: None, exit_code, ..event };
-            state.tasks.note_late_success(task, event, success.ticket, state.time.now, state.time.wall)
+            state.tasks.note_late_success(task, event, success.ticket, state.time.moment())
         }
         Some(Trigger::Terraform) => state.record_terraform_run(task, event),
         Some(Trigger::Destroy) => state.tasks.note_cut_off(task, event),

@@ -62,7 +62,7 @@ pub(super) fn outputs(task: &TaskSpec, state: &State) -> Result<Outputs, ChangeE
 
 /// Whether a closed window, and nothing else, would refuse the first run of a task that is created or enabled.
 pub(super) fn waits_for_window(spec: &TaskSpec, state: &State) -> bool {
-    let refusals = || state.tasks.refusals(spec, RunKind::FirstApply, false, state.time.now, state.time.wall);
+    let refusals = || state.tasks.refusals(spec, RunKind::FirstApply, false, state.time.moment());
     spec.run.rollout.windows().next().is_some() && refusals().iter().map(|it| it.kind).eq([ObstacleKind::Window])
 }
 

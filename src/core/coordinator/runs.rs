@@ -242,7 +242,7 @@ impl Runs {
         attempt.entry.placed = attempt.executor.as_ref().map(|process| Placed { boot: process.boot, outlives_ms });
         attempt.entry.revision = attempt.executor.as_ref().and(state.term.revisions.of_run(run)).map(|it| it.number);
         attempt.is_entered = true;
-        state.tasks.note_begun(run, state.time.now);
+        state.tasks.note_begun(run, state.time.moment());
         state.record_run(&attempt.task, &attempt.entry);
         state.events.note_start(&attempt.task, run, &state.tasks);
     }
@@ -308,7 +308,7 @@ impl Runs {
     pub(super) fn end(&mut self, run: RunId, end: RunEnd, state: &mut State) {
         self.cancels.remove(&run);
         let Some(attempt) = self.attempts.remove(&run) else { return };
-        let (now, wall) = (state.time.now, state.time.wall);
+        let at = state.time.moment();
         let (is_entered, is_ours) = (attempt.is_entered, state.recorder.epoch() == Some(attempt.epoch));
         let mut outcome = Outcome::from(end.outcome);
         let success = attempt.success.filter(|_| is_entered && outcome == Outcome::Success);
@@ -320,7 +320,7 @@ impl Runs {
             let review =
                 attempt.basis.as_ref().map(|basis| &basis.review).filter(|_| is_ours && attempt.kind.applies());
             let counts = review.is_none_or(|review| plans::handle_end(&attempt.task, review, &outcome, state));
-            state.tasks.note_end(run, attempt.agent(state), end.exit_code, end.fingerprint.filter(|_| counts), wall);
+            state.tasks.note_end(run, attempt.agent(state), end.exit_code, end.fingerprint.filter(|_| counts), at.wall);
         }
         if is_ours && !matches!(outcome, Outcome::Unchanged | Outcome::Interrupted(_)) {
             // It may have failed before it was in the journal.
@@ -328,7 +328,7 @@ impl Runs {
         }
         state.events.note_attempt(run, &outcome, end.exit_code);
         let is_first_run = state.tasks.is_provisional(&attempt.task);
-        state.tasks.handle_run_finished(run, outcome.clone(), now, wall);
+        state.tasks.handle_run_finished(run, outcome.clone(), at);
         if is_ours && state.tasks.pending_trigger(&attempt.task) == Some(Trigger::Reload) {
             state.end_cancellation(&attempt.task);
         }

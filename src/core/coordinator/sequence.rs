@@ -83,9 +83,9 @@ impl Sequence {
                     continue;
                 }
             };
-            let (now, wall) = (state.time.now, state.time.wall);
+            let at = state.time.moment();
             let begun =
-                state.check_decodable(&task).and_then(|()| Ok(state.tasks.begin_trial(spec, kind, None, now, wall)?));
+                state.check_decodable(&task).and_then(|()| Ok(state.tasks.begin_trial(spec, kind, None, at)?));
             return match begun {
                 Ok(run) => self.current = Some((run, task, kind)),
                 Err(error) => fail(&task, &error.to_string(), state),

@@ -92,7 +92,7 @@ impl State {
 
     pub(super) fn set_view(&mut self, view: Arc<View>) {
         self.view = view;
-        self.tasks.handle_version(&self.view.version, self.time.now, self.time.wall);
+        self.tasks.handle_version(&self.view.version, self.time.moment());
     }
 
     /// Drops what came with the leadership. Returns what waited for its writes.
@@ -220,7 +220,7 @@ impl State {
         for task in tasks {
             self.end_cancellation(task);
         }
-        self.tasks.handle_reload(tasks.iter().copied(), self.time.now, self.time.wall);
+        self.tasks.handle_reload(tasks.iter().copied(), self.time.moment());
     }
 
     /// A module is disabled so that a person can change its state. So the run that follows its enabling is not skipped.
@@ -386,7 +386,7 @@ impl State {
         if self.roster.has(task) {
             self.events.note_holds(task, self.tasks.holds(task), &holds);
         }
-        self.tasks.set_holds(task, holds, self.time.now, self.time.wall);
+        self.tasks.set_holds(task, holds, self.time.moment());
     }
 
     // Checks.
@@ -401,7 +401,7 @@ impl State {
 
     /// Refuses a request for a run that a lasting obstacle would stop.
     pub(super) fn admit(&self, spec: &TaskSpec, run: RunKind, force: bool) -> Result<(), ChangeError> {
-        let refusals = self.tasks.refusals(spec, run, force, self.time.now, self.time.wall);
+        let refusals = self.tasks.refusals(spec, run, force, self.time.moment());
         refusals.first().map_or(Ok(()), |obstacle| Err(ChangeError::stopped(&spec.name, obstacle)))
     }
 

@@ -41,9 +41,11 @@ const TICKETS_MAX: usize = 20;
 
 /// A time on both clocks: the monotonic one for timers, the wall clock for people.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Moment {
-    pub(super) mono: Duration,
-    pub(super) wall: DateTime<Local>,
+pub struct Moment {
+    /// By `Now::mono`.
+    pub mono: Duration,
+    /// By the wall clock.
+    pub wall: DateTime<Local>,
 }
 
 impl Moment {

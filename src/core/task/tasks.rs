@@ -62,7 +62,7 @@ use super::{
     Outcome, Output, Query, RunId, RunKind, SavedHistory, TaskName, TaskSpec, Trigger,
 };
 use crate::cluster::version::TooOld;
-use crate::cluster::{ClusterVersion, Feature, Now};
+use crate::cluster::{ClusterVersion, Feature};
 use crate::hold::Hold;
 use crate::revision::RevisionId;
 use crate::rollout::{Blocks, Targets};
@@ -222,8 +222,7 @@ impl Tasks {
 
     /// This agent leads from now on: every enabled task runs once, unless nothing it depends on has changed. A command
     /// with a schedule does not. A task that was due while there was no leader runs in any case.
-    pub fn handle_lease(&mut self, epoch: Epoch, unfinished: Vec<Unfinished>, now: Now, wall: DateTime<Local>) {
-        let at = Moment { mono: now.mono, wall };
+    pub fn handle_lease(&mut self, epoch: Epoch, unfinished: Vec<Unfinished>, at: Moment) {
         self.forget_lease();
         self.lease = Some(epoch);
         // Every leader gives different tickets.
@@ -310,20 +309,13 @@ impl Tasks {
 
     /// The same for a scheduled command that has succeeded, and has served the request with this ticket. Its task runs only
     /// for a later request or tick.
-    pub fn note_late_success(
-        &mut self,
-        task: &str,
-        mut event: RunEvent,
-        ticket: Option<u64>,
-        now: Now,
-        wall: DateTime<Local>,
-    ) -> bool {
+    pub fn note_late_success(&mut self, task: &str, mut event: RunEvent, ticket: Option<u64>, at: Moment) -> bool {
         let is_scheduled = |slot: &Slot| slot.definition.exists() && slot.definition.spec.runs_only_on_schedule();
         let Some(id) = self.slots.named_if(task, is_scheduled) else { return self.note_cut_off(task, event) };
         event.tickets.extend(ticket);
         event.asked_by = ticket.and_then(|ticket| self.slots[id].requests.serve_former(ticket));
         let is_news = self.note_cut_off(task, event);
-        self.slots[id].drop_repeat(Moment { mono: now.mono, wall });
+        self.slots[id].drop_repeat(at);
         is_news
     }
 
@@ -360,38 +352,38 @@ impl Tasks {
     /// Takes over a new configuration. A task with a known name keeps its events and its run. Its new settings apply
     /// from its next start, and `enabled` at once. A new task waits for its first
     /// trigger. A removed task starts nothing more and disappears when its process has ended.
-    pub fn replace(&mut self, specs: Vec<TaskSpec>, now: Now, wall: DateTime<Local>) {
-        self.redefine(now, wall, |tasks| tasks.define_all(specs));
+    pub fn replace(&mut self, specs: Vec<TaskSpec>, at: Moment) {
+        self.redefine(at, |tasks| tasks.define_all(specs));
     }
 
     /// Like [`Self::replace`], but nothing starts before the next input. The caller goes on with [`Self::handle_reload`].
-    pub fn begin_reload(&mut self, specs: Vec<TaskSpec>, now: Now, wall: DateTime<Local>) {
-        self.catch_up(now, wall);
+    pub fn begin_reload(&mut self, specs: Vec<TaskSpec>, at: Moment) {
+        self.catch_up(at);
         self.define_all(specs);
     }
 
     /// Like [`Self::replace`] with one more task at the end. It does not copy or compare the other tasks.
-    pub fn add(&mut self, spec: TaskSpec, now: Now, wall: DateTime<Local>) {
-        self.redefine(now, wall, |tasks| {
+    pub fn add(&mut self, spec: TaskSpec, at: Moment) {
+        self.redefine(at, |tasks| {
             tasks.define(spec);
         });
     }
 
     /// Like [`Self::replace`] without this task, which may be provisional.
-    pub fn remove(&mut self, task: &str, now: Now, wall: DateTime<Local>) {
-        self.redefine(now, wall, |tasks| tasks.undefine(task));
+    pub fn remove(&mut self, task: &str, at: Moment) {
+        self.redefine(at, |tasks| tasks.undefine(task));
     }
 
-    fn redefine(&mut self, now: Now, wall: DateTime<Local>, change: impl FnOnce(&mut Self)) {
-        let at = self.catch_up(now, wall);
+    fn redefine(&mut self, at: Moment, change: impl FnOnce(&mut Self)) {
+        let at = self.catch_up(at);
         change(self);
         self.settle(true, at);
     }
 
     /// A change is made at the present time: ticks up to now belong to the old schedules, later ones to the new.
-    fn catch_up(&mut self, now: Now, wall: DateTime<Local>) -> Moment {
+    fn catch_up(&mut self, at: Moment) -> Moment {
         let stale = self.last.filter(|_| !self.rules.keep(Rule::ScheduleFromNow));
-        let at = stale.unwrap_or(Moment { mono: now.mono, wall });
+        let at = stale.unwrap_or(at);
         self.pass_time(at);
         at
     }
@@ -499,8 +491,7 @@ impl Tasks {
 
     /// Sets the present members, at the latest before a lease begins. If they have changed, tasks with the condition
     /// `members` run. Other tasks that use the members get the newest ones at their next start.
-    pub fn handle_members(&mut self, members: &[MemberInput], now: Now, wall: DateTime<Local>) {
-        let at = Moment { mono: now.mono, wall };
+    pub fn handle_members(&mut self, members: &[MemberInput], at: Moment) {
         let before = self.sources.members.replace(members::render(members));
         if before == self.sources.members {
             return self.settle(false, at);
@@ -523,8 +514,7 @@ impl Tasks {
 
     /// Handles a complete new answer. If it differs from the one before, the tasks run whose condition it concerns.
     /// Other tasks that use it get it at their next start. A first answer only lets tasks start that wait for it.
-    pub fn handle_data(&mut self, query: &Query, data: &Arc<Data>, now: Now, wall: DateTime<Local>) {
-        let at = Moment { mono: now.mono, wall };
+    pub fn handle_data(&mut self, query: &Query, data: &Arc<Data>, at: Moment) {
         if self.sources.data.get(query).is_some_and(|known| known.data == *data) {
             return self.settle(false, at);
         }
@@ -570,17 +560,17 @@ impl Tasks {
     }
 
     /// Sets the cluster version, whether this agent leads or not. Tasks that waited for it keep their triggers.
-    pub fn handle_version(&mut self, version: &ClusterVersion, now: Now, wall: DateTime<Local>) {
+    pub fn handle_version(&mut self, version: &ClusterVersion, at: Moment) {
         if self.version != *version {
             self.version = version.clone();
             self.slots.touch_all();
-            self.settle(true, Moment { mono: now.mono, wall });
+            self.settle(true, at);
         }
     }
 
     /// Time has passed.
-    pub fn handle_timeout(&mut self, now: Now, wall: DateTime<Local>) {
-        self.settle(false, Moment { mono: now.mono, wall });
+    pub fn handle_timeout(&mut self, at: Moment) {
+        self.settle(false, at);
     }
 
     /// When `handle_timeout` is due, and why.
@@ -612,8 +602,7 @@ impl Tasks {
 
     /// Enables or disables a task. Disabling drops a pending trigger, but a current process goes on to its end.
     /// Enabling starts nothing until the next trigger.
-    pub fn set_enabled(&mut self, task: &str, enabled: bool, now: Now, wall: DateTime<Local>) -> Result<(), TaskError> {
-        let at = Moment { mono: now.mono, wall };
+    pub fn set_enabled(&mut self, task: &str, enabled: bool, at: Moment) -> Result<(), TaskError> {
         self.lease.ok_or(TaskError::NotLeading)?;
         let id = self.existing(task)?;
         let slot = &mut self.slots[id];
@@ -629,47 +618,24 @@ impl Tasks {
         Ok(())
     }
 
-    /// Like [`Tasks::trigger_by`], without the name of a person.
-    pub fn trigger(&mut self, task: &str, now: Now, wall: DateTime<Local>) -> Result<u64, TaskError> {
-        self.trigger_by(task, None, now, wall)
-    }
-
     /// Runs a task at once. If it has a process, it runs once more afterwards. Between two attempts, the next attempt
     /// begins now. Returns a ticket: [`Output::Served`](crate::task::Output::Served) says how the run ended. The ticket
     /// is forgotten when the lease ends. `by`: who requests the run, for people and for its event. During a hand-over
     /// the run does not start, so the caller must store the request for the next leader.
-    pub fn trigger_by(
-        &mut self,
-        task: &str,
-        by: Option<String>,
-        now: Now,
-        wall: DateTime<Local>,
-    ) -> Result<u64, TaskError> {
-        self.request(task, by, |_| true, Moment { mono: now.mono, wall })
+    pub fn trigger(&mut self, task: &str, by: Option<String>, at: Moment) -> Result<u64, TaskError> {
+        self.request(task, by, |_| true, at)
     }
 
     /// The same for a person who has said yes to a plan. The request accepts a loss only if that inspection has shown it.
-    pub fn trigger_confirmed(
-        &mut self,
-        task: &str,
-        by: Option<String>,
-        now: Now,
-        wall: DateTime<Local>,
-    ) -> Result<u64, TaskError> {
-        let inspected = self.confirm_plan(task, wall)?;
-        self.request(task, by, |left| inspected.is_none_or(|shown| shown == left), Moment { mono: now.mono, wall })
+    pub fn trigger_confirmed(&mut self, task: &str, by: Option<String>, at: Moment) -> Result<u64, TaskError> {
+        let inspected = self.confirm_plan(task, at.wall)?;
+        self.request(task, by, |left| inspected.is_none_or(|shown| shown == left), at)
     }
 
     /// The same for a request that accepts no loss, so the guards can stop its run.
-    pub fn trigger_guarded(
-        &mut self,
-        task: &str,
-        by: Option<String>,
-        now: Now,
-        wall: DateTime<Local>,
-    ) -> Result<u64, TaskError> {
-        self.confirm_plan(task, wall)?;
-        self.request(task, by, |_| false, Moment { mono: now.mono, wall })
+    pub fn trigger_guarded(&mut self, task: &str, by: Option<String>, at: Moment) -> Result<u64, TaskError> {
+        self.confirm_plan(task, at.wall)?;
+        self.request(task, by, |_| false, at)
     }
 
     /// Puts a task behind, because only the next run applies a confirmed plan. Returns the hash of that plan's instances.
@@ -712,20 +678,14 @@ impl Tasks {
 
     /// The configuration of these tasks is new or has changed. They run, so that their resources follow it, and do
     /// not wait because of the failures of the old one. A command with a schedule waits for its next time.
-    pub fn handle_reload<'a>(
-        &mut self,
-        tasks: impl IntoIterator<Item = &'a TaskName>,
-        now: Now,
-        wall: DateTime<Local>,
-    ) {
-        let at = Moment { mono: now.mono, wall };
+    pub fn handle_reload<'a>(&mut self, tasks: impl IntoIterator<Item = &'a TaskName>, at: Moment) {
         if self.lease.is_none() {
             return;
         }
         for task in tasks {
             let follows = |slot: &Slot| slot.definition.exists() && !slot.definition.spec.runs_only_on_schedule();
             let Some(slot) = self.slots.named_if(task, follows).map(|id| &mut self.slots[id]) else { continue };
-            slot.require_run(wall);
+            slot.require_run(at.wall);
             if slot.definition.enabled {
                 slot.parked = None;
                 slot.end_back_off(at);
@@ -772,8 +732,7 @@ impl Tasks {
 
     /// Ends the run of a task. `by`: who asks, for people. The caller stops the process, if there is one, and reports
     /// its end as usual. A second call changes nothing.
-    pub fn cancel(&mut self, task: &str, by: &str, now: Now, wall: DateTime<Local>) -> Result<Cancelling, TaskError> {
-        let at = Moment { mono: now.mono, wall };
+    pub fn cancel(&mut self, task: &str, by: &str, at: Moment) -> Result<Cancelling, TaskError> {
         self.lease.ok_or(TaskError::NotLeading)?;
         let id = self.slots.named(task).ok_or_else(|| TaskError::Unknown(task.into()))?;
         let watched = self.sources.watched(&self.slots[id].definition.spec);
@@ -818,22 +777,14 @@ impl Tasks {
         spec: TaskSpec,
         kind: RunKind,
         by: Option<String>,
-        now: Now,
-        wall: DateTime<Local>,
+        at: Moment,
     ) -> Result<RunId, TaskError> {
-        self.begin(spec, kind, None, by, Moment { mono: now.mono, wall })
+        self.begin(spec, kind, None, by, at)
     }
 
     /// Asks for a manual run, which is a trial run too.
-    pub fn begin_manual(
-        &mut self,
-        spec: TaskSpec,
-        run: ManualRun,
-        by: String,
-        now: Now,
-        wall: DateTime<Local>,
-    ) -> Result<RunId, TaskError> {
-        self.begin(spec, run.kind(), Some(run), Some(by), Moment { mono: now.mono, wall })
+    pub fn begin_manual(&mut self, spec: TaskSpec, run: ManualRun, by: String, at: Moment) -> Result<RunId, TaskError> {
+        self.begin(spec, run.kind(), Some(run), Some(by), at)
     }
 
     fn begin(
@@ -872,7 +823,7 @@ impl Tasks {
     }
 
     /// A provisional task is created. It keeps the event of its first run and the triggers that came meanwhile.
-    pub fn confirm(&mut self, task: &str, now: Now, wall: DateTime<Local>) {
+    pub fn confirm(&mut self, task: &str, at: Moment) {
         let Some(id) = self.slots.named_if(task, |slot| !slot.definition.removed) else { return };
         let mut slot = self.slots.remove(id);
         slot.definition.provisional = false;
@@ -881,7 +832,7 @@ impl Tasks {
             slot.pending = None;
         }
         self.slots.push(slot);
-        self.settle(true, Moment { mono: now.mono, wall });
+        self.settle(true, at);
     }
 
     /// Cancels the trial run of a task. Returns it, and whether the caller must stop its process.
@@ -949,8 +900,7 @@ impl Tasks {
     }
 
     /// A process that a [`Output::Start`] asked for has ended, or could not be started. Once per `Start`.
-    pub fn handle_run_finished(&mut self, run: RunId, outcome: Outcome, now: Now, wall: DateTime<Local>) {
-        let at = Moment { mono: now.mono, wall };
+    pub fn handle_run_finished(&mut self, run: RunId, outcome: Outcome, at: Moment) {
         self.release_capacity(run, &outcome);
         let Some(id) = self.started(run) else {
             let text = "the end of a run that is not active was reported".to_owned();
@@ -974,8 +924,7 @@ impl Tasks {
     // What keeps a task from starting.
 
     /// The unfinished run of this task is known to be over, so the task may start.
-    pub fn handle_unfinished_over(&mut self, task: &str, now: Now, wall: DateTime<Local>) {
-        let at = Moment { mono: now.mono, wall };
+    pub fn handle_unfinished_over(&mut self, task: &str, at: Moment) {
         let held = self.slots.named(task).and_then(|id| self.slots[id].former_run.take());
         self.settle(held.is_some(), at);
     }
@@ -987,8 +936,7 @@ impl Tasks {
     }
 
     /// Replaces the holds of a task. A released task keeps its triggers, and runs again if its last run had failed.
-    pub fn set_holds(&mut self, task: &str, holds: Vec<Hold>, now: Now, wall: DateTime<Local>) {
-        let at = Moment { mono: now.mono, wall };
+    pub fn set_holds(&mut self, task: &str, holds: Vec<Hold>, at: Moment) {
         let is_released = self.held(task).is_some() && !holds.iter().any(|hold| hold.blocks);
         if holds.is_empty() {
             self.holds.remove(task);
@@ -1021,37 +969,37 @@ impl Tasks {
         drained: BTreeSet<MemberId>,
         alive: BTreeSet<MemberId>,
         here: BTreeMap<MemberId, Executor>,
-        now: Now,
+        at: Moment,
     ) {
         let Some(assigner) = &mut self.assigner else { return };
         for slot in self.slots.iter_mut() {
             slot.last_run.home = homes.get(slot.name()).cloned();
         }
-        assigner.begin(homes, drained, alive, now.mono);
+        assigner.begin(homes, drained, alive, at.mono);
         assigner.handle_members(here);
     }
 
     /// Sets the list of other members that execute runs.
-    pub fn handle_executors(&mut self, here: BTreeMap<MemberId, Executor>, now: Now, wall: DateTime<Local>) {
+    pub fn handle_executors(&mut self, here: BTreeMap<MemberId, Executor>, at: Moment) {
         let Some(assigner) = &mut self.assigner else { return };
         if assigner.handle_members(here) {
-            self.settle(true, Moment { mono: now.mono, wall });
+            self.settle(true, at);
         }
     }
 
     /// A member refuses a run of this task; the reason is for people. Other members are asked, and this one again
     /// later.
-    pub fn handle_refusal(&mut self, task: &str, member: &MemberId, why: String, now: Now, wall: DateTime<Local>) {
+    pub fn handle_refusal(&mut self, task: &str, member: &MemberId, why: String, at: Moment) {
         let Some(assigner) = &mut self.assigner else { return };
-        assigner.refused(task, member, why, now.mono);
-        self.settle(true, Moment { mono: now.mono, wall });
+        assigner.refused(task, member, why, at.mono);
+        self.settle(true, at);
     }
 
     /// A member takes no new runs, or takes them again. Runs under way come to their end.
-    pub fn drain(&mut self, id: &MemberId, drained: bool, now: Now, wall: DateTime<Local>) {
+    pub fn drain(&mut self, id: &MemberId, drained: bool, at: Moment) {
         let Some(assigner) = &mut self.assigner else { return };
         assigner.drain(id, drained);
-        self.settle(true, Moment { mono: now.mono, wall });
+        self.settle(true, at);
     }
 
     /// A run is over: its member has free capacity again.
@@ -1065,8 +1013,7 @@ impl Tasks {
     }
 
     /// Takes over a run of a former leader, until its end is reported. False: the task is gone or has another run.
-    pub fn adopt(&mut self, adopted: AdoptedRun, epoch: Epoch, now: Now, wall: DateTime<Local>) -> bool {
-        let at = Moment { mono: now.mono, wall };
+    pub fn adopt(&mut self, adopted: AdoptedRun, epoch: Epoch, at: Moment) -> bool {
         let AdoptedRun { task, run, executor, trigger, began, attempt, tickets, inputs, instances } = adopted;
         let Some(id) = self.slots.named_if(&task, |slot| slot.run.is_none()) else { return false };
         let slot = &mut self.slots[id];
@@ -1103,8 +1050,7 @@ impl Tasks {
     }
 
     /// A run of a former leader may be alive until `until`, so its task waits.
-    pub fn hold_until(&mut self, task: &str, executor: &MemberId, until: Duration, now: Now, wall: DateTime<Local>) {
-        let at = Moment { mono: now.mono, wall };
+    pub fn hold_until(&mut self, task: &str, executor: &MemberId, until: Duration, at: Moment) {
         if let Some(id) = self.slots.named_if(task, |slot| slot.run.is_none()) {
             self.slots[id].former_run = Some(RunWait::new(until, format!("waiting for the run of {executor}"), at));
         }

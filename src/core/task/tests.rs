@@ -29,7 +29,6 @@ use quorate_proto::Epoch;
 use super::report::{Activity, RunEvent};
 use super::spec::*;
 use super::*;
-use crate::cluster::Now;
 
 /// A task that runs when a new leader begins, and on request.
 pub(super) fn command(name: &str) -> TaskSpec {
@@ -125,8 +124,8 @@ impl World {
         world
     }
 
-    fn now(&self) -> Now {
-        Now { mono: self.mono, boot: self.mono }
+    fn moment(&self) -> Moment {
+        Moment { mono: self.mono, wall: self.wall }
     }
 
     fn lead(&mut self, epoch: u64) {
@@ -134,12 +133,12 @@ impl World {
     }
 
     fn lead_after(&mut self, epoch: u64, unfinished: Vec<Unfinished>) {
-        self.tasks.handle_lease(Epoch(epoch), unfinished, self.now(), self.wall);
+        self.tasks.handle_lease(Epoch(epoch), unfinished, self.moment());
         self.drain();
     }
 
     fn replace(&mut self, specs: Vec<TaskSpec>) {
-        self.tasks.replace(specs, self.now(), self.wall);
+        self.tasks.replace(specs, self.moment());
     }
 
     /// The process of this attempt had begun, and has ended now.
@@ -154,12 +153,12 @@ impl World {
 
     fn members(&mut self, ids: &[&str]) {
         let members: Vec<_> = ids.iter().map(|id| member(id)).collect();
-        self.tasks.handle_members(&members, self.now(), self.wall);
+        self.tasks.handle_members(&members, self.moment());
         self.drain();
     }
 
     fn finish(&mut self, start: &Start, outcome: Outcome) {
-        self.tasks.handle_run_finished(start.run, outcome, self.now(), self.wall);
+        self.tasks.handle_run_finished(start.run, outcome, self.moment());
         self.drain();
     }
 
@@ -168,13 +167,13 @@ impl World {
     }
 
     fn request(&mut self, task: &str) -> Result<u64, TaskError> {
-        let answer = self.tasks.trigger(task, self.now(), self.wall);
+        let answer = self.tasks.trigger(task, None, self.moment());
         self.drain();
         answer
     }
 
     fn enable(&mut self, task: &str, enabled: bool) -> Result<(), TaskError> {
-        let answer = self.tasks.set_enabled(task, enabled, self.now(), self.wall);
+        let answer = self.tasks.set_enabled(task, enabled, self.moment());
         self.drain();
         answer
     }
@@ -184,7 +183,7 @@ impl World {
         let end = self.mono + Duration::from_secs_f64(seconds);
         while let Some((at, _)) = self.tasks.poll_timeout().filter(|(at, _)| *at <= end) {
             self.go_to(at.max(self.mono));
-            self.tasks.handle_timeout(self.now(), self.wall);
+            self.tasks.handle_timeout(self.moment());
             self.drain();
             let next = self.tasks.poll_timeout();
             assert!(next.is_none_or(|(next, _)| next > self.mono), "a timer that is over stays: {next:?}");
@@ -198,7 +197,7 @@ impl World {
     }
 
     fn drain(&mut self) {
-        self.tasks.settle_changes(self.now(), self.wall);
+        self.tasks.settle_changes(self.moment());
         while let Some(output) = self.tasks.poll_output() {
             match output {
                 Output::Start(start) => self.starts.push(start),

@@ -1,7 +1,6 @@
 use std::time::Duration;
 
 use super::*;
-use crate::cluster::Now;
 use crate::hold::Reason;
 use crate::records::plans;
 use crate::task::spec::Work;
@@ -9,7 +8,9 @@ use crate::task::{self, TaskSpec};
 
 const GOOD: RunResult = RunResult::Success;
 const BAD: RunResult = RunResult::Failure;
-const NOW: Now = Now { mono: Duration::ZERO, boot: Duration::ZERO };
+fn moment() -> crate::task::Moment {
+    crate::task::Moment { mono: Duration::ZERO, wall: wall() }
+}
 
 fn wall() -> DateTime<Local> {
     DateTime::UNIX_EPOCH.into()
@@ -95,18 +96,18 @@ fn a_hold_that_is_released_at_once_is_told_too() {
 fn the_run_of_a_deleted_task_has_one_start_one_cancellation_and_one_end() {
     let ((mut tasks, snapshot), web) = (found(&[]), TaskName::from("web"));
     let mut events = leading(&snapshot);
-    tasks.handle_lease(Epoch(9), Vec::new(), NOW, wall());
+    tasks.handle_lease(Epoch(9), Vec::new(), moment());
     let run = tasks.active_run(&web).unwrap().id;
     for _ in 0..2 {
         events.note_start(&web, run, &tasks);
         events.note_cancel(&web, run, "cancelled by a1", &tasks);
     }
-    tasks.remove(&web, NOW, wall());
+    tasks.remove(&web, moment());
     events.note_removed(&web);
     assert_eq!(words(&events.take(&tasks, wall())), ["started", "cancelled"]);
     let outcome = Outcome::Interrupted("stopped".to_owned());
     events.note_attempt(run, &outcome, None);
-    tasks.handle_run_finished(run, outcome, NOW, wall());
+    tasks.handle_run_finished(run, outcome, moment());
     assert_eq!(words(&events.take(&tasks, wall())), ["ended: cancelled"]);
 }
 

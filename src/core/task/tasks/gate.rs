@@ -4,7 +4,6 @@ use chrono::{DateTime, Local};
 
 use super::Tasks;
 use super::slots::SlotId;
-use crate::cluster::Now;
 use crate::task::obstacle::Waiver;
 use crate::task::slot::{Moment, PendingTrigger, Slot};
 use crate::task::{Obstacle, ObstacleKind, RunKind, TaskName, TaskSpec, Trigger};
@@ -65,15 +64,7 @@ impl Tasks {
     }
 
     /// The obstacles that refuse a request for a run of this task, which need not exist.
-    pub fn refusals(
-        &self,
-        spec: &TaskSpec,
-        run: RunKind,
-        force: bool,
-        now: Now,
-        wall: DateTime<Local>,
-    ) -> Vec<Obstacle> {
-        let at = Moment { mono: now.mono, wall };
+    pub fn refusals(&self, spec: &TaskSpec, run: RunKind, force: bool, at: Moment) -> Vec<Obstacle> {
         let mut found = match self.existing(&spec.name) {
             Ok(id) => self.find_obstacles(&self.slots[id], at),
             Err(_) => self.find_obstacles(&Slot::new(spec.clone(), None), at),
@@ -107,12 +98,12 @@ impl Tasks {
     }
 
     /// Begins, changes or ends the pause of the cluster. Triggers stay, and active processes go on.
-    pub fn set_pause(&mut self, pause: Option<Obstacle>, now: Now, wall: DateTime<Local>) {
+    pub fn set_pause(&mut self, pause: Option<Obstacle>, at: Moment) {
         if std::mem::replace(&mut self.pause, pause) == self.pause {
             return;
         }
         self.slots.touch_all();
-        self.settle(true, Moment { mono: now.mono, wall });
+        self.settle(true, at);
     }
 
     /// The present obstacles of a task that `-force` passes.

@@ -7,7 +7,7 @@ use chrono::{DateTime, Local};
 use super::Tasks;
 use super::slots::SlotId;
 use super::sources::{self, Sources};
-use crate::cluster::{Feature, Now};
+use crate::cluster::Feature;
 use crate::rollout::{Blocks, Changed, Closed, Effect, Order, Outputs, Progress, TargetWait, Targets, WaitingSince};
 use crate::task::report::RunResult;
 use crate::task::slot::{Moment, Slot};
@@ -34,8 +34,8 @@ impl Tasks {
     }
 
     /// The journal gets the present attempt of this run.
-    pub fn note_begun(&mut self, run: RunId, now: Now) {
-        self.is_unsettled |= self.targets.note_begun(run, now.mono);
+    pub fn note_begun(&mut self, run: RunId, at: Moment) {
+        self.is_unsettled |= self.targets.note_begun(run, at.mono);
     }
 
     /// The present attempt of a run has read these outputs. They count if it succeeds.

@@ -10,7 +10,7 @@ use rand::rngs::StdRng;
 
 use super::slots::SlotId;
 use super::{CLOCK_CHECK_INTERVAL, Tasks};
-use crate::cluster::{Feature, Now};
+use crate::cluster::Feature;
 use crate::rules::Rule;
 use crate::task::fingerprint::digest;
 use crate::task::input_changes::RunInputs;
@@ -65,9 +65,9 @@ impl Tasks {
     }
 
     /// Acts on the calls that had no time. Call it before [`Self::poll_output`].
-    pub fn settle_changes(&mut self, now: Now, wall: DateTime<Local>) {
+    pub fn settle_changes(&mut self, at: Moment) {
         if self.is_unsettled {
-            self.settle(true, Moment { mono: now.mono, wall });
+            self.settle(true, at);
         }
     }
 

@@ -29,7 +29,7 @@ pub(super) fn instances(ids: &[&str]) -> Data {
 
 impl World {
     pub(super) fn data(&mut self, query: &Query, data: Data) {
-        self.tasks.handle_data(query, &Arc::new(data), self.now(), self.wall);
+        self.tasks.handle_data(query, &Arc::new(data), self.moment());
         self.drain();
     }
 
@@ -104,7 +104,7 @@ fn a_change_runs_the_tasks_whose_condition_it_concerns_and_feeds_the_others() {
     assert_eq!((start.task.as_str(), start.trigger), ("a", Trigger::Services));
     assert_eq!(*start.inputs.data[&service("web")], instances(&["w1", "w2"]));
     assert!(world.starts.is_empty());
-    world.tasks.trigger("fed", world.now(), world.wall).unwrap();
+    world.tasks.trigger("fed", None, world.moment()).unwrap();
     world.drain();
     assert_eq!(*world.started().inputs.data[&service("web")], instances(&["w1", "w2"]), "the newest");
 }
@@ -243,7 +243,7 @@ fn too_few_instances_are_not_acted_on() {
     world.data(&service("web"), instances(&["w1", "w4"]));
     world.succeed();
     world.data(&service("web"), instances(&[]));
-    world.tasks.trigger("a", world.now(), world.wall).unwrap();
+    world.tasks.trigger("a", None, world.moment()).unwrap();
     world.drain();
     assert_eq!(world.succeed().trigger, Trigger::Services, "an operator overrules the guard");
 }
@@ -366,12 +366,12 @@ fn a_yes_accepts_only_the_loss_that_its_inspection_has_shown() {
         world.succeed();
         world.enable("a", false).unwrap();
         world.data(&service("web"), instances(shown));
-        world.tasks.begin_trial(guarded(), RunKind::Inspect, None, world.now(), world.wall).unwrap();
+        world.tasks.begin_trial(guarded(), RunKind::Inspect, None, world.moment()).unwrap();
         world.drain();
         world.succeed();
         world.data(&service("web"), instances(&["w1"]));
         world.enable("a", true).unwrap();
-        world.tasks.trigger_confirmed("a", None, world.now(), world.wall).unwrap();
+        world.tasks.trigger_confirmed("a", None, world.moment()).unwrap();
         world.drain();
         assert_eq!(world.starts.len(), runs, "{shown:?}");
     }
@@ -437,7 +437,7 @@ fn a_guard_compares_with_an_adopted_run() {
             tickets: Vec::new(),
             inputs: Some(start.inputs.hash(&start.spec)),
         };
-        assert!(next.tasks.adopt(adopted, Epoch(2), next.now(), next.wall));
+        assert!(next.tasks.adopt(adopted, Epoch(2), next.moment()));
         if ends_first {
             next.finish(&start, Outcome::Success);
         }
@@ -482,7 +482,7 @@ fn a_task_that_keeps_failing_is_parked_for_longer_each_time() {
 #[test]
 fn a_reload_runs_what_it_changed() {
     let mut world = World::calm(vec![command("a"), command("b")]);
-    world.tasks.handle_reload(&["a".into()], world.now(), world.wall);
+    world.tasks.handle_reload(&["a".into()], world.moment());
     world.drain();
     let start = world.succeed();
     assert_eq!((start.task.as_str(), start.trigger), ("a", Trigger::Reload));

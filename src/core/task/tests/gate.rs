@@ -34,7 +34,7 @@ fn starts(obstacle: ObstacleKind, run: RunKind, force: Option<bool>) -> bool {
     // The obstacle comes after a trial run was admitted.
     world.tasks.place_obstacle(&task, ObstacleKind::RenameCheck.by_itself("not yet"));
     if run.is_trial() {
-        world.tasks.begin_trial(spec, run, None, world.now(), world.wall).unwrap();
+        world.tasks.begin_trial(spec, run, None, world.moment()).unwrap();
     }
     world.tasks.lift_obstacle(&task, ObstacleKind::RenameCheck);
     world.tasks.place_obstacle(&task, obstacle.by_itself("it is in the way"));
@@ -68,8 +68,8 @@ fn a_held_name_refuses_a_creation_and_a_destruction_also_with_force() {
     let mut world = World::calm(vec![module(command("old"))]);
     for (task, run) in [("old", RunKind::Destroy), ("new", RunKind::FirstApply)] {
         let hold = Hold::new(task, Reason::UnsavedState, "not saved".to_owned());
-        world.tasks.set_holds(task, vec![hold], world.now(), world.wall);
-        let refusals = |run| world.tasks.refusals(&module(command(task)), run, true, world.now(), world.wall);
+        world.tasks.set_holds(task, vec![hold], world.moment());
+        let refusals = |run| world.tasks.refusals(&module(command(task)), run, true, world.moment());
         assert_eq!(refusals(run)[0].command(), Some(&*format!("quorate state dismiss {task}")));
         assert_eq!(refusals(RunKind::Terraform), []);
     }
@@ -81,8 +81,8 @@ fn a_cancellation_names_what_the_task_waits_for() {
     let mut world = World::calm(vec![TaskSpec { guards, ..on_services("a", &["web"]) }]);
     world.data(&service("web"), instances(&["w1"]));
     for (is_paused, command) in [(false, "quorate task run a"), (true, "quorate resume")] {
-        world.tasks.set_pause(is_paused.then(pause), world.now(), world.wall);
-        let said = world.tasks.cancel("a", "me", world.now(), world.wall).unwrap_err().to_string();
+        world.tasks.set_pause(is_paused.then(pause), world.moment());
+        let said = world.tasks.cancel("a", "me", world.moment()).unwrap_err().to_string();
         assert!(said.contains(command), "{said}");
     }
 }

@@ -37,51 +37,51 @@ fn executor() -> Executor {
 
 /// Gives one input to the tasks. `a` and `b` choose its arguments.
 fn apply(world: &mut World, (input, a, b): (u8, usize, usize), epoch: u64) {
-    let (now, wall, mut specs) = (world.now(), world.wall, specs());
+    let (at, mut specs) = (world.moment(), specs());
     let spec = specs[a % specs.len()].clone();
     let (task, query, yes) = (spec.name.clone(), service(["web", "db"][a % 2]), b.is_multiple_of(2));
     let (other, why, tasks) = (MemberId::new("a2").unwrap(), || "why".to_owned(), &mut world.tasks);
-    let until = now.mono + Duration::from_secs(4);
+    let until = at.mono + Duration::from_secs(4);
     match input {
-        0 | 1 => tasks.handle_lease(Epoch(epoch), vec![Unfinished { task, until, text: why() }], now, wall),
+        0 | 1 => tasks.handle_lease(Epoch(epoch), vec![Unfinished { task, until, text: why() }], at),
         2 if yes => tasks.handle_lease_lost(),
         2 => tasks.stop_starting(),
-        3 => tasks.handle_members(&[member(&(b % 3).to_string())], now, wall),
-        4..=7 => tasks.handle_data(&query, &Arc::new(instances(&["x", "y", "z"][..b % 4])), now, wall),
+        3 => tasks.handle_members(&[member(&(b % 3).to_string())], at),
+        4..=7 => tasks.handle_data(&query, &Arc::new(instances(&["x", "y", "z"][..b % 4])), at),
         8 => tasks.handle_faults(yes.then(|| (query, crate::task::Fault::new(why()))).into_iter().collect()),
         9 => tasks.forget_data(),
-        10 | 11 => drop(tasks.trigger(&task, now, wall)),
-        12 => drop(tasks.set_enabled(&task, !b.is_multiple_of(4), now, wall)),
-        13 => drop(tasks.cancel(&task, "me", now, wall)),
-        14 => tasks.set_pause(b.is_multiple_of(4).then(pause), now, wall),
+        10 | 11 => drop(tasks.trigger(&task, None, at)),
+        12 => drop(tasks.set_enabled(&task, !b.is_multiple_of(4), at)),
+        13 => drop(tasks.cancel(&task, "me", at)),
+        14 => tasks.set_pause(b.is_multiple_of(4).then(pause), at),
         15 if b.is_multiple_of(4) => tasks.place_obstacle(&task, ObstacleKind::RenameCheck.by_itself(why())),
         15 => tasks.lift_obstacle(&task, ObstacleKind::RenameCheck),
         16 => {
             let hold = b.is_multiple_of(3).then(|| Hold::new(&task, Reason::Renamed, why()));
-            tasks.set_holds(&task, hold.into_iter().collect(), now, wall);
+            tasks.set_holds(&task, hold.into_iter().collect(), at);
         }
-        17 => tasks.remove(&task, now, wall),
+        17 => tasks.remove(&task, at),
         18 => {
             specs.rotate_left(b % 3);
-            tasks.replace(specs, now, wall);
+            tasks.replace(specs, at);
         }
-        19 => drop(tasks.begin_trial(spec, if yes { RunKind::FirstApply } else { RunKind::Inspect }, None, now, wall)),
-        20 if yes => tasks.confirm(&task, now, wall),
+        19 => drop(tasks.begin_trial(spec, if yes { RunKind::FirstApply } else { RunKind::Inspect }, None, at)),
+        20 if yes => tasks.confirm(&task, at),
         20 => drop(tasks.cancel_trial(&task, "me")),
-        21 => tasks.handle_executors(yes.then(|| (other, executor())).into_iter().collect(), now, wall),
-        22 => tasks.handle_refusal(&task, &other, why(), now, wall),
+        21 => tasks.handle_executors(yes.then(|| (other, executor())).into_iter().collect(), at),
+        22 => tasks.handle_refusal(&task, &other, why(), at),
         23 => {
-            tasks.handle_version(&ClusterVersion { number: if yes { 6 } else { 4 }, ..Default::default() }, now, wall);
+            tasks.handle_version(&ClusterVersion { number: if yes { 6 } else { 4 }, ..Default::default() }, at);
         }
         24..=31 if !world.starts.is_empty() => {
             let outcomes =
                 [Outcome::Failure(why()), Outcome::Interrupted(why()), Outcome::Drifted(why()), Outcome::Success];
             let start = world.starts.remove(a % world.starts.len());
-            tasks.handle_run_finished(start.run, outcomes[b % 4].clone(), now, wall);
+            tasks.handle_run_finished(start.run, outcomes[b % 4].clone(), at);
         }
         _ => {
-            world.go_to(now.mono + Duration::from_millis(500 * (b % 12) as u64));
-            world.tasks.handle_timeout(world.now(), world.wall);
+            world.go_to(at.mono + Duration::from_millis(500 * (b % 12) as u64));
+            world.tasks.handle_timeout(world.moment());
         }
     }
     world.drain();

@@ -90,7 +90,7 @@ impl Model {
             Step::Members(n) => {
                 let id = n.to_string();
                 let before = self.world.tasks.sources.members.clone();
-                self.world.tasks.handle_members(&[member(&id)], self.world.now(), self.world.wall);
+                self.world.tasks.handle_members(&[member(&id)], self.world.moment());
                 if self.leads && before != self.world.tasks.sources.members {
                     let watchers = ["watch", "buffered"].map(TaskName::from);
                     self.owed.extend(watchers.into_iter().filter(|task| self.enabled.contains(task)));
@@ -98,7 +98,7 @@ impl Model {
                 self.world.drain();
             }
             Step::Request(task) => {
-                if self.world.tasks.trigger(NAMES[task], self.world.now(), self.world.wall).is_ok() {
+                if self.world.tasks.trigger(NAMES[task], None, self.world.moment()).is_ok() {
                     self.owed.insert(TaskName::from(NAMES[task]));
                 }
                 self.world.drain();
@@ -216,7 +216,7 @@ fn another_seed_gives_other_run_ids() {
     let first_run = |seed| {
         let mut tasks = Tasks::new(vec![command("a")], Settings::default(), seed);
         let wall = DateTime::UNIX_EPOCH.with_timezone(&Local);
-        tasks.handle_lease(Epoch(1), Vec::new(), Now::default(), wall);
+        tasks.handle_lease(Epoch(1), Vec::new(), Moment { mono: Duration::ZERO, wall });
         std::iter::from_fn(|| tasks.poll_output()).find_map(|output| match output {
             Output::Start(start) => Some(start.run),
             _ => None,

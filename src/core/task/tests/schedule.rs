@@ -170,7 +170,7 @@ fn a_command_runs_at_its_times_and_not_because_the_leader_changes() {
     let added = world.wall;
     world.lead(1);
     assert_eq!(world.take_starts(), ["other take-over 0"], "not when it is new");
-    world.tasks.handle_reload(&["a".into()], world.now(), world.wall);
+    world.tasks.handle_reload(&["a".into()], world.moment());
     world.drain();
     assert_eq!(world.take_starts(), [""; 0], "not when its configuration has changed");
     let due = world.report("a").next_run.unwrap();

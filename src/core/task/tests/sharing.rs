@@ -26,7 +26,7 @@ fn shared(specs: Vec<TaskSpec>, here: &[&str]) -> World {
     let mut world = World::new(specs);
     world.tasks.delegate_with(Assigner::new(id("a1"), executor(2)));
     let (here, alive) = (here.iter().map(|name| (id(name), executor(2))).collect(), ["a1", "a2", "a3"].map(id));
-    world.tasks.begin_delegation(BTreeMap::new(), BTreeSet::new(), alive.into(), here, world.now());
+    world.tasks.begin_delegation(BTreeMap::new(), BTreeSet::new(), alive.into(), here, world.moment());
     world
 }
 
@@ -58,7 +58,7 @@ fn a_refused_run_goes_to_another_member_and_is_offered_again_later() {
     let refuse = |world: &mut World, start: &Start| {
         let member = start.executor.clone().unwrap_or_else(|| id("a1"));
         let why = format!("{member} refuses the run: no provider");
-        world.tasks.handle_refusal(&start.task, &member, why.clone(), world.now(), world.wall);
+        world.tasks.handle_refusal(&start.task, &member, why.clone(), world.moment());
         world.finish(start, Outcome::Interrupted(why));
         member
     };
@@ -92,11 +92,11 @@ fn a_run_that_is_taken_over_keeps_the_promise_that_it_was_made_for() {
         world.tasks.note_promise("t", 41, Some("token b".to_owned()), Accepted::Everything);
         let until = world.mono + Duration::from_secs(30);
         world.lead_after(2, vec![Unfinished { task: "t".into(), until, text: String::new() }]);
-        assert!(world.tasks.adopt(adopted("t", &of_run), Epoch(2), world.now(), world.wall));
+        assert!(world.tasks.adopt(adopted("t", &of_run), Epoch(2), world.moment()));
         world.drain();
         assert_eq!(world.starts, []);
         world.tasks.note_end(RunId::from_u128(7), MemberId::new("a2").unwrap(), None, Some([7; 32]), world.wall);
-        world.tasks.handle_run_finished(RunId::from_u128(7), Outcome::Success, world.now(), world.wall);
+        world.tasks.handle_run_finished(RunId::from_u128(7), Outcome::Success, world.moment());
         world.drain();
         assert_eq!(world.served == [(41, None)], served);
         let start = world.started();
@@ -113,7 +113,7 @@ fn a_task_whose_run_was_not_taken_over_waits_until_that_is_over() {
     let until = world.mono + Duration::from_secs(1);
     world.lead_after(2, vec![Unfinished { task: "t".into(), until, text: String::new() }]);
     let until = world.mono + Duration::from_secs(5);
-    world.tasks.hold_until("t", &id("a2"), until, world.now(), world.wall);
+    world.tasks.hold_until("t", &id("a2"), until, world.moment());
     world.pass(4.9);
     assert_eq!(world.starts, []);
     world.pass(0.2);
@@ -127,8 +127,8 @@ fn after_a_run_that_was_taken_over_the_guard_compares_with_the_run_before() {
     world.tasks.restore(BTreeMap::from([("t".into(), kept)]), &BTreeSet::new());
     let until = world.mono + Duration::from_secs(30);
     world.lead_after(2, vec![Unfinished { task: "t".into(), until, text: String::new() }]);
-    assert!(world.tasks.adopt(adopted("t", &[]), Epoch(2), world.now(), world.wall));
-    world.tasks.handle_run_finished(RunId::from_u128(7), Outcome::Success, world.now(), world.wall);
+    assert!(world.tasks.adopt(adopted("t", &[]), Epoch(2), world.moment()));
+    world.tasks.handle_run_finished(RunId::from_u128(7), Outcome::Success, world.moment());
     assert_eq!(world.tasks.kept("t").unwrap().applied, Some(BTreeSet::from([7])));
 }
 
@@ -153,12 +153,12 @@ fn adopting(spec: TaskSpec, members: &[&str]) -> World {
     world.tasks.restore(kept, &BTreeSet::from(["t".into()]));
     let until = world.mono + Duration::from_secs(30);
     world.lead_after(2, vec![Unfinished { task: "t".into(), until, text: String::new() }]);
-    assert!(world.tasks.adopt(AdoptedRun { inputs, ..adopted("t", &[]) }, Epoch(2), world.now(), world.wall));
+    assert!(world.tasks.adopt(AdoptedRun { inputs, ..adopted("t", &[]) }, Epoch(2), world.moment()));
     world
 }
 
 fn end_adopted(world: &mut World, outcome: Outcome) {
-    world.tasks.handle_run_finished(ADOPTED, outcome, world.now(), world.wall);
+    world.tasks.handle_run_finished(ADOPTED, outcome, world.moment());
     world.drain();
 }
 
@@ -211,6 +211,6 @@ fn a_trigger_before_or_after_an_adoption_is_not_lost() {
 fn a_cancel_of_an_adopted_run_reports_a_queued_run_only_after_a_change() {
     for (members, queued) in [(&["a1"][..], None), (&["a1", "a4"], Some(Trigger::TakeOver))] {
         let mut world = adopting(on_members("t", None), members);
-        assert_eq!(world.tasks.cancel("t", "a test", world.now(), world.wall).unwrap().queued, queued);
+        assert_eq!(world.tasks.cancel("t", "a test", world.moment()).unwrap().queued, queued);
     }
 }

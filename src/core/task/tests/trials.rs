@@ -6,13 +6,13 @@ use crate::task::report::Status;
 
 fn manual(world: &mut World, run: ManualRun) -> Start {
     let spec = module(on_members("a", None));
-    world.tasks.begin_manual(spec, run, "a token".to_owned(), world.now(), world.wall).unwrap();
+    world.tasks.begin_manual(spec, run, "a token".to_owned(), world.moment()).unwrap();
     world.drain();
     world.started()
 }
 
 fn try_out(world: &mut World, spec: TaskSpec, kind: RunKind) -> Start {
-    world.tasks.begin_trial(spec, kind, None, world.now(), world.wall).unwrap();
+    world.tasks.begin_trial(spec, kind, None, world.moment()).unwrap();
     world.drain();
     world.started()
 }
@@ -24,7 +24,7 @@ fn a_provisional_task_is_hidden_and_keeps_its_first_run_and_its_triggers() {
     world.members(&["a", "b"]);
     world.finish(&first, Outcome::Success);
     assert_eq!((world.take_starts(), world.tasks.reports().len()), (vec![], 0));
-    world.tasks.confirm("new", world.now(), world.wall);
+    world.tasks.confirm("new", world.moment());
     world.drain();
     assert_eq!(world.events("new")[0].id, first.run);
     assert_eq!(world.take_starts(), ["new members 0"]);
@@ -47,7 +47,7 @@ fn a_provisional_task_ends_with_the_lease_and_keeps_its_name_while_its_process_l
     let first = try_out(&mut world, command("new"), RunKind::FirstApply);
     world.lose();
     world.lead(2);
-    let again = world.tasks.begin_trial(command("new"), RunKind::FirstApply, None, world.now(), world.wall);
+    let again = world.tasks.begin_trial(command("new"), RunKind::FirstApply, None, world.moment());
     assert_eq!(again, Err(TaskError::Active("new".into())));
     world.finish(&first, Outcome::Success);
     assert_eq!(world.tasks.all_specs().count(), 0);
@@ -57,7 +57,7 @@ fn a_provisional_task_ends_with_the_lease_and_keeps_its_name_while_its_process_l
 fn a_new_schedule_starts_now_and_not_at_the_last_input() {
     let mut world = World::calm(vec![command("quiet")]);
     world.pass(90.0);
-    world.tasks.add(on_schedule("new", "* * * * *"), world.now(), world.wall);
+    world.tasks.add(on_schedule("new", "* * * * *"), world.moment());
     world.pass(29.0);
     assert_eq!(world.take_starts(), [""; 0]);
     world.pass(2.0);
