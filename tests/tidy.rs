@@ -40,11 +40,13 @@ const CORE: &[(&str, &[&str])] = &[
         ],
     ),
     ("restore", &["cluster", "hold", "ids", "journal", "records", "state"]),
+    ("attempt", &["delegation", "records", "revision", "task"]),
     ("commit", &["cluster", "records", "rules"]),
     (
         "coordinator",
         &[
             "access",
+            "attempt",
             "cluster",
             "commit",
             "delegation",

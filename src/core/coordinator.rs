@@ -5,8 +5,10 @@
 //! | [`tenure`] | when this agent acts as the leader, hands over, leaves and stops |
 //! | [`ability`] | which voters are able to do the work, and when a leader that is not hands over |
 //! | [`recovery`] | what a new leader takes over, and how long it waits for runs of former leaders |
-//! | [`changes`] | requests of operators that wait for a run; [`context`] has those that are decided at once |
-//! | [`manual`] | the callers that wait for a command of Terraform, or for the destruction of resources |
+//! | [`changes`] | the requests of operators; [`context`] has the changes that they make at once |
+//! | [`callers`] | the answers to those who wait for a run |
+//! | [`deployments`] | whether a planned revision is stored, and which run applies its plan |
+//! | [`manual`] | what goes with a command of Terraform, or with the destruction of resources |
 //! | [`after_restore`] | what the data of a snapshot does not prove |
 //! | [`workspaces`] | where the state of each task lives |
 //! | [`renames`] | whether a new task of the files must wait for the state of a removed one |
@@ -16,7 +18,7 @@
 //! | [`removals`] | requests to remove a member that is down |
 //! | [`runs`] | the journal entries and the event of each run |
 //! | [`successes`] | which scheduled commands have succeeded although their agent could not store that |
-//! | [`revisions`] | the revision of each run, and those that wait for a confirmation |
+//! | [`revisions`] | the revision of each run |
 //! | [`definitions`] | what follows when files count, or a task gets another revision |
 //! | [`rollout`] | what is stored about chains and targets, and which names a task may have |
 //! | [`delegator`] | the answers to members that execute runs |
@@ -35,10 +37,12 @@
 mod ability;
 mod after_restore;
 mod baselines;
+mod callers;
 mod changes;
 mod context;
 mod definitions;
 mod delegator;
+mod deployments;
 mod events;
 mod last_apply;
 mod last_seen;
@@ -69,10 +73,10 @@ use quorate_proto::{Epoch, MemberId};
 use tracing::{debug, error, info, warn};
 
 pub use self::ability::Ability;
-use self::changes::Changes;
 use self::context::Context;
 pub use self::definitions::own_process;
 use self::delegator::Delegator;
+pub use self::deployments::Deployment;
 pub use self::events::{Happened, Recap, TaskEvent};
 pub use self::last_seen::{LastSeen, NewQueries};
 pub use self::messages::{
@@ -86,7 +90,7 @@ use self::recovery::Recovery;
 pub use self::recovery::Stored;
 use self::removals::Removals;
 pub use self::renames::StatesRead;
-pub use self::revisions::{Deployment, RunReads};
+pub use self::revisions::RunReads;
 use self::runs::Runs;
 use self::sequence::Sequence;
 pub use self::snapshot::{ExecutorView, Snapshot};
@@ -109,7 +113,6 @@ pub struct Coordinator {
     state: State,
     tenure: Tenure,
     recovery: Recovery,
-    changes: Changes,
     removals: Removals,
     runs: Runs,
     delegator: Delegator,
@@ -128,7 +131,6 @@ impl Coordinator {
             state,
             tenure: Tenure::default(),
             recovery: Recovery::default(),
-            changes: Changes::default(),
             removals: Removals::default(),
             runs: Runs::default(),
             delegator: Delegator::default(),
@@ -159,7 +161,6 @@ impl Coordinator {
             Ok(_) if std::mem::take(&mut self.state.is_reloaded) => self.state.emit(Output::Recover(epoch)),
             Ok(mut stored) => {
                 self.tenure.note_stepped_down(stored.stepped_down.take(), &mut self.state);
-                self.changes.begin(&stored.requests);
                 self.recovery.take_over(epoch, stored, self.delegator.members(), &mut self.runs, &mut self.state);
                 self.state.begin_events(epoch);
                 self.sequence.begin(&mut self.state);
@@ -206,6 +207,7 @@ impl Coordinator {
     pub fn handle_lease_lost(&mut self, why: &str, time: Time) {
         self.state.time = time;
         self.shown = None;
+        let callers = std::mem::take(&mut self.state.term.callers);
         let held = self.state.end_leadership();
         self.tenure.end(why, &mut self.state);
         for held in held {
@@ -213,7 +215,7 @@ impl Coordinator {
         }
         self.recovery.end();
         self.delegator.end(&mut self.runs, &mut self.state);
-        self.changes.end(&mut self.state);
+        callers.end(&mut self.state);
         self.removals.end(&mut self.state);
         self.sequence.end(why, &mut self.state);
     }
@@ -290,14 +292,9 @@ impl Coordinator {
                 self.removals.begin(id, member.clone(), by, state);
             }
             request if self.tenure.may_answer(&request, state) => {
-                let context = Context {
-                    tenure: &self.tenure,
-                    recovery: &self.recovery,
-                    runs: &mut self.runs,
-                    state,
-                    force: false,
-                };
-                self.changes.handle(id, request, context);
+                let progress =
+                    changes::serve(request, &mut Context::new(&self.tenure, &self.recovery, &mut self.runs, state));
+                callers::proceed(id, progress, state);
             }
             _ => state.emit(Output::Answer(id, Err(ChangeError::NotLeading))),
         }
@@ -346,7 +343,8 @@ impl Coordinator {
     pub fn handle_run_ended(&mut self, run: RunId, end: RunEnd, found: Option<TrialResult>, time: Time) {
         let state = &mut self.state;
         state.time = time;
-        self.changes.note_result(run, found);
+        let is_trial = self.runs.get(run).is_some_and(|attempt| attempt.kind.is_trial());
+        state.term.callers.found.extend(found.filter(|_| is_trial).map(|found| (run, found)));
         if let Some(success) = self.runs.late_success(run, &end, state) {
             state.successes.note(success, true, time.wall);
             self.recovery.close_succeeded(state);
@@ -505,9 +503,6 @@ impl Coordinator {
             if state.is_recovered && state.roster.has_changes() {
                 definitions::follow(None, &mut self.runs, &self.recovery, state);
             }
-            for task in std::mem::take(&mut state.term.definitions.switched) {
-                self.changes.outdate(&task);
-            }
             state.tasks.settle_changes(state.time.moment());
             rollout::record(state);
             let Some(output) = state.tasks.poll_output() else { break };
@@ -525,23 +520,19 @@ impl Coordinator {
                     self.delegator.start(start, &mut self.runs, state);
                 }
                 task::Output::Changed => state.is_outdated = true,
-                task::Output::Served { ticket, task, error } => self.changes.handle_served(ticket, &task, error, state),
+                task::Output::Served { ticket, task, error } => callers::handle_served(ticket, &task, error, state),
                 task::Output::SyncChanged(task) => state.record_sync(&task),
                 task::Output::Behind(task, behind) => state.events.note(&task, Happened::Behind(behind)),
                 task::Output::InSync(task) => state.events.note(&task, Happened::InSync),
                 task::Output::Recorded(task) => state.record_history(&task),
-                task::Output::Tried { run, outcome } if self.sequence.has(run) => {
-                    self.sequence.handle_tried(outcome, &self.changes.take_plan(run), state);
-                }
                 task::Output::Tried { run, outcome } => {
-                    let context = Context {
-                        tenure: &self.tenure,
-                        recovery: &self.recovery,
-                        runs: &mut self.runs,
-                        state,
-                        force: false,
-                    };
-                    self.changes.handle_tried(run, outcome, context);
+                    let found = state.term.callers.found.remove(&run);
+                    if self.sequence.has(run) {
+                        self.sequence.handle_tried(outcome, &found.into(), state);
+                    } else {
+                        let mut cx = Context::new(&self.tenure, &self.recovery, &mut self.runs, state);
+                        callers::handle_tried(run, outcome, found, &mut cx);
+                    }
                 }
                 task::Output::TerraformEnded(task, event) => {
                     state.record_terraform_run(&task, event);
@@ -549,7 +540,7 @@ impl Coordinator {
                 task::Output::Log(line) => log(&line),
             }
         }
-        self.changes.answer_stuck(state);
+        callers::answer_stuck(state);
     }
 
     /// The writes before this are committed.

@@ -6,6 +6,7 @@
 //! another member may run it.
 
 pub mod access;
+pub mod attempt;
 pub mod cluster;
 pub mod commit;
 pub mod coordinator;

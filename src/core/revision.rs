@@ -268,6 +268,61 @@ pub struct Order {
     pub draft: Option<Revision>,
     /// The run sends the draft back when it is valid. An inspection of edited files does not.
     pub is_kept: bool,
+    /// The part of the run in a deployment.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deploying: Option<Deploying>,
+}
+
+impl Order {
+    /// The module of the run.
+    pub fn module(&self) -> Option<&Revision> {
+        self.draft.as_ref().or(self.stored.as_ref())
+    }
+
+    /// Its name. `None`: it is a draft, which `init` may still change.
+    pub fn id(&self) -> Option<RevisionId> {
+        self.stored.as_ref().filter(|_| self.draft.is_none()).map(Revision::id)
+    }
+
+    /// What stands for it in the fingerprint of the run. `None`: that is unknown.
+    pub fn module_hash(&self) -> Option<[u8; 32]> {
+        let hash = match &self.draft {
+            Some(draft) => draft.clone().after(self.stored.as_ref()).module_hash,
+            None => self.stored.as_ref()?.module_hash,
+        };
+        hash.map(Digest::whole)
+    }
+
+    /// The module to store, when the draft has got what `init` has fetched and is valid.
+    pub fn validated(&self, draft: Revision) -> Revision {
+        Revision { is_validated: true, ..draft.after(self.stored.as_ref()) }
+    }
+
+    /// The leader has that module.
+    pub fn complete(&mut self, module: Revision) {
+        (self.stored, self.draft) = (Some(module), None);
+    }
+}
+
+/// The runs of a deployment or a roll-back, in their order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Deploying {
+    /// It makes the plan that is shown, and its agent keeps the file.
+    Plan,
+    /// It plans again after a person has confirmed.
+    Check,
+    /// It applies this plan. The leader knows that revision and inputs are the same.
+    Apply(ShownPlan),
+}
+
+/// The plan that a deployment has shown.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ShownPlan {
+    /// The run that made it.
+    pub run: crate::ids::RunId,
+    /// A hash of what it does to each resource.
+    pub actions: Digest,
 }
 
 /// Local packages with their files, as an agent or a client has read them.

@@ -67,6 +67,10 @@ pub enum Rule {
     OneDeploymentWins,
     /// V9: after a restore, a task whose files differ from the snapshot waits for a person.
     RestoreComparesFiles,
+    /// V10: the run of a deployment applies the plan that was shown.
+    DeploymentAppliesPlan,
+    /// V11: an edit from before a deployment or a roll-back does not undo it.
+    RevisionEndsOffers,
     /// A plan is applied only with the inputs that it was made for, also if its fingerprint is unknown.
     PlanNamesInputs,
     /// A task is behind when its condition sees other data than at its last success.

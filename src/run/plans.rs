@@ -2,7 +2,7 @@
 
 use crate::peer::at_rest::Unreadable;
 use crate::peer::replica::Replica;
-pub use crate::records::plans::{Decision, OUTDATED, PlanDetail, PlanView, Record};
+pub use crate::records::plans::{Decision, PlanDetail, PlanView, Record};
 use crate::records::{APPROVAL, PLAN};
 
 /// The plan of a task with the decision about it. A plan in an unknown format counts as missing.

@@ -5,7 +5,7 @@
 //! version, and the contents of local modules and of the local modules that they use. Modules from a registry or
 //! repository are included by address and version. A task with a revision has the hash of its module from there.
 //!
-//! It begins with the hash of the module's own files ([`MODULE_HASH`]), so that a change of these files is recognised.
+//! It begins with the hash of the module's own files ([`crate::task::MODULE_HASH`]), so that a change of these files is recognised.
 //!
 //! It includes secrets, so it must stay in the cluster's own storage.
 //!
@@ -22,7 +22,6 @@ use std::sync::LazyLock;
 
 use regex::Regex;
 
-use crate::task::MODULE_HASH;
 use crate::task::spec::{TaskSpec, TerraformWork};
 
 use super::directory::read_regular;
@@ -56,11 +55,7 @@ pub fn with_module(
     state: &Chosen,
 ) -> Result<[u8; 32], String> {
     let files = workspace::files(task, work, inputs, binary, settings, state).map_err(|error| error.to_string())?;
-    let mut sum = Sum::of_run(files, work, binary, settings, state);
-    sum.add("module", module);
-    let mut whole = *sum.hash.finalize().as_bytes();
-    whole[..MODULE_HASH].copy_from_slice(&module[..MODULE_HASH]);
-    Ok(whole)
+    Ok(crate::attempt::fingerprint::of_module(module, &given(files, work, binary, settings, state)))
 }
 
 /// The hash of this agent's files of a local module. Reads the disk.
@@ -89,9 +84,27 @@ pub fn of_first_release(
     if let Some((_, Some(text))) = files.iter_mut().find(|(name, _)| *name == "variables.tf") {
         *text = text.replacen("Services that are inputs of the task", "Services that the task is fed with", 1);
     }
-    let mut sum = Sum::of_run(files, work, binary, &settings, state);
+    let mut sum = Sum::default();
+    for (name, text) in given(files, work, binary, &settings, state) {
+        sum.add(name, text.as_bytes());
+    }
     sum.local_modules(work)?;
     Ok(*sum.hash.finalize().as_bytes())
+}
+
+/// Everything but the files of the module, by name.
+fn given<'a>(
+    files: Vec<(&'a str, Option<String>)>,
+    work: &TerraformWork,
+    binary: &Binary,
+    settings: &'a Settings,
+    state: &'a Chosen,
+) -> Vec<(&'a str, String)> {
+    let mut all = vec![("program", format!("{} {}", binary.kind, binary.version))];
+    all.extend(files.into_iter().map(|(name, text)| (name, text.unwrap_or_default())));
+    let of_providers = work.providers.iter().filter_map(|id| settings.provider(id)).flat_map(|it| &it.task_env);
+    all.extend(state.env.iter().chain(of_providers).map(|(name, value)| (name.as_str(), value.clone())));
+    all
 }
 
 /// The call of a module by a relative path. Any other `../` is for a file that the hash does not include.
@@ -105,30 +118,6 @@ struct Sum {
 }
 
 impl Sum {
-    /// The sum of everything but the files of the module.
-    fn of_run(
-        files: Vec<(&str, Option<String>)>,
-        work: &TerraformWork,
-        binary: &Binary,
-        settings: &Settings,
-        state: &Chosen,
-    ) -> Self {
-        let mut sum = Self::default();
-        sum.add("program", format!("{} {}", binary.kind, binary.version).as_bytes());
-        for (name, text) in files {
-            sum.add(name, text.unwrap_or_default().as_bytes());
-        }
-        for (name, value) in &state.env {
-            sum.add(name, value.as_bytes());
-        }
-        for provider in work.providers.iter().filter_map(|id| settings.provider(id)) {
-            for (name, value) in &provider.task_env {
-                sum.add(name, value.as_bytes());
-            }
-        }
-        sum
-    }
-
     /// Adds the module, if it is local, and the local modules that it calls.
     fn local_modules(&mut self, work: &TerraformWork) -> Result<(), String> {
         if !work.module.starts_with(['/', '.']) {

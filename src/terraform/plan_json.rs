@@ -47,27 +47,6 @@ pub fn read(printed: &[u8]) -> Result<ParsedPlan, String> {
     Ok(ParsedPlan { summary, resources, changes: Value::Object(changes) })
 }
 
-/// Whether two plans, as [`ParsedPlan::changes`] in JSON, make the same changes. Attributes that a plan leaves alone
-/// do not count, except for the id.
-pub fn make_same_changes(one: &str, other: &str) -> bool {
-    let essence = |text: &str| {
-        let mut plan: Value = serde_json::from_str(text).ok()?;
-        for resource in plan.get_mut("resource_changes")?.as_array_mut()? {
-            let change = resource.get_mut("change")?;
-            let before = change["before"].as_object().into_iter().flatten();
-            let kept = before.filter(|(name, value)| *name != "id" && change["after"].get(name) == Some(*value));
-            let kept: Vec<String> = kept.map(|(name, _)| name.clone()).collect();
-            for side in ["before", "after"] {
-                if let Some(Value::Object(attributes)) = change.get_mut(side) {
-                    attributes.retain(|name, _| !kept.contains(name));
-                }
-            }
-        }
-        Some(plan)
-    };
-    one == other || essence(one).is_some_and(|one| Some(one) == essence(other))
-}
-
 /// Whether a plan changes this resource or its place in the state.
 fn is_changed(resource: &Value) -> bool {
     let mut actions = resource["change"]["actions"].as_array().into_iter().flatten();
@@ -142,6 +121,7 @@ fn hide(value: &Value, marks: &Value) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::attempt::make_same_changes;
 
     #[test]
     fn moves_and_imports_stay_in_a_plan_that_is_too_large_for_its_values() {

@@ -89,7 +89,9 @@ enum RunPurpose {
     Apply,
     Plan,
     Prepare,
+    Save,
     Review,
+    Saved,
     Approved,
     Drift(PlanInputs),
 }
@@ -193,6 +195,20 @@ impl Run {
         self.with_purpose(RunPurpose::Plan)
     }
 
+    /// The same, and it leaves the plan in [`super::steps::PLAN_FILE`].
+    #[must_use]
+    pub fn saving(self) -> Self {
+        self.with_purpose(RunPurpose::Save)
+    }
+
+    /// Like [`Self::reviewed`], with the plan that is in [`super::steps::PLAN_FILE`] and has this text. It makes a new one
+    /// if Terraform refuses that file.
+    #[must_use]
+    pub fn with_saved_plan(mut self, text: String) -> Self {
+        self.findings.plan = Some(Plan { text, changes: true });
+        self.with_purpose(RunPurpose::Saved)
+    }
+
     /// The same, but it stops at its plan, which is then applied or left.
     #[must_use]
     pub fn reviewed(self) -> Self {
@@ -288,7 +304,8 @@ impl Run {
         match self.purpose {
             RunPurpose::Apply => Stage::At(StepKind::Apply),
             RunPurpose::Prepare => Stage::Over(Ok(())),
-            RunPurpose::Review | RunPurpose::Drift(_) => Stage::At(StepKind::SavePlan),
+            RunPurpose::Saved => Stage::At(StepKind::ShowPlan),
+            RunPurpose::Save | RunPurpose::Review | RunPurpose::Drift(_) => Stage::At(StepKind::SavePlan),
             RunPurpose::Approved => Stage::At(StepKind::ApplyPlan),
             RunPurpose::Plan => Stage::At(StepKind::Plan),
         }
@@ -385,9 +402,14 @@ impl Run {
             StepKind::SavePlan if ok => {
                 let changes = exit == Exit::Code(2);
                 self.findings.plan = Some(Plan { text: self.shown(&printed), changes });
-                if changes { Stage::At(StepKind::ShowPlan) } else { Stage::Over(Ok(())) }
+                if changes && self.purpose != RunPurpose::Save {
+                    Stage::At(StepKind::ShowPlan)
+                } else {
+                    Stage::Over(Ok(()))
+                }
             }
             StepKind::ShowPlan if ok => Stage::Review,
+            StepKind::ShowPlan if ended_by_itself && self.purpose == RunPurpose::Saved => self.replace_plan(&output),
             StepKind::Apply | StepKind::ApplyPlan if ok => Stage::Over(Ok(())),
             StepKind::Apply | StepKind::ApplyPlan | StepKind::Plan | StepKind::SavePlan
                 if ended_by_itself && !self.setup.initialises && output.wants_init() =>
@@ -397,16 +419,21 @@ impl Run {
             }
             StepKind::ApplyPlan
                 if ended_by_itself
-                    && self.purpose == RunPurpose::Approved
+                    && matches!(self.purpose, RunPurpose::Approved | RunPurpose::Saved)
                     && output.finds_plan_stale()
                     && !events::applies(output.stdout) =>
             {
-                self.findings.stale = Some(tail(&self.shown(output.stderr)));
-                self.purpose = RunPurpose::Review;
-                Stage::At(StepKind::SavePlan)
+                self.replace_plan(&output)
             }
             _ => Stage::Over(Err(self.failure(kind, exit, &output))),
         };
+    }
+
+    /// Terraform refuses the plan of an earlier run.
+    fn replace_plan(&mut self, output: &StepOutput<'_>) -> Stage {
+        self.findings.stale = Some(tail(&self.shown(output.stderr)));
+        self.purpose = RunPurpose::Review;
+        Stage::At(StepKind::SavePlan)
     }
 
     fn validated(&mut self, exit: Exit, output: &StepOutput<'_>) -> Stage {

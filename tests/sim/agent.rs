@@ -1,4 +1,4 @@
-//! The whole agent under simulated faults: the real coordinator, commit queue, state decisions and cluster core.
+//! The whole agent under simulated faults: the real coordinator, commit queue, cluster core, and decisions about states and attempts.
 //!
 //! Only the world is simulated. `host` drives the pure parts as `peer::gossip` and `agent::driver` do, `runs` is the runner
 //! with its guardian, `successes` what that guardian tells, `executor` the messages of a member that executes runs, and
@@ -9,7 +9,7 @@
 //! Two agents have a `witness` in Consul, `replacements` changes the voters, and `restores` takes the data back to a snapshot.
 //! `files` gives each run its revision, `revisions` changes and checks those, and `stories` rolls files out step by step.
 //! `events` and `sync` check what the leaders tell. The environment is that of `cluster`.
-//! `devices` has tasks with an order, a target and a window.
+//! `devices` has tasks with an order, a target and a window. `deployments` compares what is applied with the plan that was shown.
 //!
 //! # Not here
 //!
@@ -18,6 +18,7 @@
 mod backends;
 mod checks;
 mod clients;
+mod deployments;
 mod devices;
 mod editions;
 mod events;
@@ -160,6 +161,7 @@ fn removing_any_rule_of_the_agent_breaks_a_promise() {
         (Rule::StoreBeforeWrite, &Scenario::REVISIONS, &["stored revision"]),
         (Rule::NewTaskIsNew, &Scenario::REVISIONS, &["new task"]),
         (Rule::OneDeploymentWins, &Scenario::REVISIONS, &["new revision"]),
+        (Rule::DeploymentAppliesPlan, &Scenario::REVISIONS, &["deployed plan"]),
         (Rule::PinsFollowState, &Scenario::RENAMES, &["pins"]),
         (Rule::DecideOnce, &Scenario::OPERATED, &["approval"]),
         (Rule::PlanKeepsBasis, &Scenario::EDITS, &["outdated plan"]),
@@ -239,6 +241,7 @@ fn each_way_to_roll_files_out_ends_with_the_revision_that_its_operator_expects()
 fn a_story_ends_with_another_revision_when_its_rule_is_removed() {
     for (rule, story) in [
         (Rule::FilesMayGoBack, "back"),
+        (Rule::RevisionEndsOffers, "an edit before a deployment"),
         (Rule::RestoreComparesFiles, "files that are newer than the snapshot"),
         (Rule::FilesCountByChanging, "the leader removes the task and dies"),
     ] {

@@ -30,7 +30,11 @@ pub(super) struct Context<'a> {
     pub(super) force: bool,
 }
 
-impl Context<'_> {
+impl<'a> Context<'a> {
+    pub(super) fn new(tenure: &'a Tenure, recovery: &'a Recovery, runs: &'a mut Runs, state: &'a mut State) -> Self {
+        Self { tenure, recovery, runs, state, force: false }
+    }
+
     /// The definition of a task that may be changed.
     pub(super) fn task(&self, task: &TaskName) -> Result<TaskSpec, ChangeError> {
         self.state.check_decodable(task)?;
@@ -112,6 +116,7 @@ impl Context<'_> {
             Err(error) => return Err(error.into()),
         }
         info!(task = task.as_str(), by = by.kept(), "task deleted through the API");
+        self.state.term.callers.outdate(task);
         forget(task, self.runs, self.recovery, self.state);
         definitions::store(task, self.state);
         Ok(())
@@ -123,6 +128,7 @@ impl Context<'_> {
         state.tasks.set_enabled(task, enabled, state.time.moment())?;
         state.roster.set_enabled(task, enabled, by.kept(), state.time.wall.timestamp());
         definitions::store(task, state);
+        state.term.callers.outdate(task);
         if is_new {
             self.catch_up_later(task);
         }

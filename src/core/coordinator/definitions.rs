@@ -36,8 +36,6 @@ pub(super) struct Definitions {
     is_whole: bool,
     /// The tasks that are still stored as before cluster version 7.
     partial: BTreeMap<TaskName, PartialTask>,
-    /// The tasks that were added, removed, enabled or disabled since the requests that wait for a run were last told.
-    pub(super) switched: Vec<TaskName>,
 }
 
 /// The name of this agent's data directory in a revision, and the number of its process start.
@@ -271,7 +269,9 @@ pub(super) fn follow(served: Option<&TaskName>, runs: &mut Runs, recovery: &Reco
     for change @ Change { name, before } in &changes {
         let now = state.roster.entry(name);
         let [was, is] = [before, &now].map(|task| task.wanted().map(|_| task.record.is_enabled()));
-        state.term.definitions.switched.extend((was != is).then(|| name.clone()));
+        if was != is {
+            state.term.callers.outdate(name);
+        }
         match (was, is) {
             (Some(_), None) => forget(name, runs, recovery, state),
             (None, Some(_)) => wait_for_former_run(name, recovery, state),

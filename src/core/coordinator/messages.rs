@@ -210,6 +210,12 @@ pub struct Plan {
     pub text: String,
 }
 
+impl From<Option<TrialResult>> for Plan {
+    fn from(found: Option<TrialResult>) -> Self {
+        if let Some(TrialResult::Plan(plan)) = found { plan } else { Self::default() }
+    }
+}
+
 /// The current inputs of a task.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct InputsView {

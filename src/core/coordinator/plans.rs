@@ -30,7 +30,7 @@ pub struct ApprovedPlan {
 }
 
 impl ApprovedPlan {
-    /// The stored plan in the form for the run, which then asks [`Record::fits`].
+    /// The stored plan in the form for the run, which then asks [`crate::attempt::check_approved`].
     pub fn for_run(&self, record: Record) -> Record {
         match (self.comparison, record.fingerprint) {
             (Comparison::Same, _) | (Comparison::Unknown, Some(_)) => record,
@@ -153,6 +153,7 @@ pub(super) fn check_guards(spec: &TaskSpec, state: &State) -> Result<(), ChangeE
 /// A person is about to change or delete the state of a task. Neither its last success nor its plan is for the new one.
 pub(super) fn note_state_replaced(task: &TaskName, state: &mut State) {
     state.tasks.note_state_edited(task);
+    super::deployments::note_state_replaced(task, state);
     let Some(plan) = state.term.plan(task).filter(|_| !state.term.is_undecodable(task)) else { return };
     let known = basis(task, state).cloned().unwrap_or_else(|| unknown_basis(plan.id, present_review(task, state)));
     record_basis(task, Basis { is_state_replaced: true, ..known }, state);

@@ -55,7 +55,7 @@ pub struct Stored {
     pub copies: ModuleCopies,
     /// Their holds and marks.
     pub holds: BTreeMap<TaskName, Vec<Hold>>,
-    pub(super) requests: BTreeMap<TaskName, RunRequest>,
+    requests: BTreeMap<TaskName, RunRequest>,
     baselines: BTreeMap<TaskName, BTreeSet<u64>>,
     accepted: BTreeMap<TaskName, (u64, Accepted)>,
     pub(super) stepped_down: Option<SteppedDown>,

@@ -1,49 +1,25 @@
-//! The revision of each run, and the revisions that people have planned and not confirmed yet.
+//! The revision of each run.
 //!
 //! A run asks for its module before it enters the journal. If that is a draft, the run validates it and sends it back, and
 //! goes on only when a majority has it.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_proto::MemberId;
 use tracing::warn;
 
 use super::definitions::{self, leader};
+use super::deployments;
 use super::state::State;
-use super::{ChangeError, Plan};
 use crate::records::REVISION_CONTENT;
-use crate::revision::{Digest, Order, Revision, RevisionId};
-use crate::roster::{ModuleCopy, Standing, Submission, TaskId, TaskRevision, ToRead};
+use crate::revision::{Deploying, Order, Revision, RevisionId};
+use crate::roster::{ModuleCopy, Standing, TaskId, TaskRevision, ToRead};
 use crate::rules::Rule;
 use crate::task::{Outcome, RunId, RunKind, Start, TaskName, TaskSpec};
 
-/// The most revisions that wait for their confirmation. The next leader knows none of them.
-const PLANNED_MAX: usize = 32;
 /// A candidate gets so many retries at most, because the current revision does not serve meanwhile.
 const CANDIDATE_RETRIES: u32 = 2;
-
-/// A revision that a person has planned or confirmed.
-#[derive(Debug, Clone, PartialEq)]
-pub struct Deployment {
-    /// The name with which it is confirmed.
-    pub id: RevisionId,
-    /// The revision before.
-    pub from: Option<Arc<TaskRevision>>,
-    /// The new one.
-    pub to: Arc<TaskRevision>,
-    /// The plan with the new one, if this request has made it.
-    pub plan: Option<Plan>,
-    /// A run with the new one has succeeded.
-    pub has_run: bool,
-}
-
-impl Deployment {
-    /// Whether the two revisions differ.
-    pub fn is_new(&self) -> bool {
-        self.from.as_ref().is_none_or(|from| from.digest() != self.to.digest())
-    }
-}
 
 /// What the driver reads before the leader tells a run its revision.
 #[derive(Debug, Clone, Default)]
@@ -61,16 +37,13 @@ struct Used {
     /// The task that has this revision. `None`: it is not stored.
     of: Option<TaskId>,
     attempt: u32,
+    deploying: Option<Deploying>,
 }
 
 /// See the module.
 #[derive(Debug, Default)]
 pub(super) struct Revisions {
     used: BTreeMap<RunId, Used>,
-    /// The submissions whose trial run is not over.
-    pub(super) tried: BTreeMap<RunId, Submission>,
-    /// Each with the hash of its planned actions.
-    planned: VecDeque<(Submission, Digest)>,
 }
 
 impl Revisions {
@@ -78,58 +51,22 @@ impl Revisions {
     pub(super) fn of_run(&self, run: RunId) -> Option<&Arc<TaskRevision>> {
         self.used.get(&run).map(|used| &used.revision)
     }
-
-    /// The planned revision with this name.
-    pub(super) fn planned(&self, task: &TaskName, id: RevisionId) -> Result<&(Submission, Digest), ChangeError> {
-        self.planned.iter().rfind(|(it, _)| it.spec.name == *task && it.has_id(id)).ok_or_else(|| {
-            ChangeError::Conflict(format!(
-                "no revision {id} of task '{task}' is planned under this leader: plan it again"
-            ))
-        })
-    }
-}
-
-/// Keeps a submission whose plan a person gets now.
-pub(super) fn note_planned(submission: Submission, plan: Plan, state: &mut State) -> Deployment {
-    let (id, from) = (submission.id(), submission.planned_on(&state.roster));
-    let (to, planned) = (submission.revision.clone(), &mut state.term.revisions.planned);
-    planned.drain(..planned.len().saturating_sub(PLANNED_MAX - 1));
-    planned.push_back((submission, actions(&plan)));
-    Deployment { id, from, to, plan: Some(plan), has_run: false }
-}
-
-/// Checks that a second plan of a revision is the one that a person has read.
-pub(super) fn check_plan(id: RevisionId, again: &Submission, plan: &Plan, state: &State) -> Result<(), ChangeError> {
-    let task = &again.spec.name;
-    let (first, planned) = state.term.revisions.planned(task, id)?;
-    let what = match (first.inputs == again.inputs, *planned == actions(plan)) {
-        (true, true) => return Ok(()),
-        (false, _) => "inputs",
-        (true, false) => "resources",
-    };
-    Err(ChangeError::Conflict(format!(
-        "nothing was deployed, because the {what} of task '{task}' have changed since the plan: plan it again"
-    )))
-}
-
-/// The hash of the lines of a plan that say what happens to each resource. Values may differ with each refresh.
-fn actions(plan: &Plan) -> Digest {
-    Digest::of(&plan.text.lines().filter(|line| line.starts_with("  # ")).collect::<Vec<_>>())
 }
 
 /// An attempt starts. Its task may have got another revision since the scheduler took the definition.
 pub(super) fn begin(start: &Start, state: &mut State) {
-    if let Some(submission) = state.term.revisions.tried.get_mut(&start.run) {
-        submission.inputs = Some(start.inputs.hash(&start.spec));
-    }
     let (task, roster) = (state.roster.entry(&start.task), &state.roster);
     let is_it = |it: &&Arc<TaskRevision>| TaskSpec { enabled: start.spec.enabled, ..roster.spec_of(it) } == *start.spec;
-    let (revision, of) = match state.term.revisions.tried.get(&start.run) {
-        Some(submission) => (Some(&submission.revision), None),
+    let (revision, of) = match state.term.callers.submission(start.run) {
+        Some(submission) => {
+            submission.inputs = Some(start.inputs.data_hash(&start.spec));
+            (Some(&submission.revision), None)
+        }
         None => (task.wanted().into_iter().chain(task.revisions.iter().rev()).find(is_it), roster.id(&start.task)),
     };
-    let used = revision.map(|revision| (start.run, Used { revision: revision.clone(), of, attempt: start.attempt }));
-    state.term.revisions.used.extend(used);
+    let Some(revision) = revision.cloned() else { return };
+    let deploying = deployments::part_of(start, &revision, state);
+    state.term.revisions.used.insert(start.run, Used { revision, of, attempt: start.attempt, deploying });
 }
 
 /// A run of a former leader goes on. `number`: that of its revision, if the journal has it.
@@ -137,7 +74,11 @@ pub(super) fn adopt_run(task: &TaskName, run: RunId, number: Option<u64>, state:
     let stored = state.roster.entry(task);
     if let Some(revision) = number.map_or_else(|| stored.wanted(), |number| stored.numbered(number)).cloned() {
         state.tasks.note_revision(run, revision.id().filter(|_| !revision.is_draft()));
-        state.term.revisions.used.insert(run, Used { revision, of: state.roster.id(task), attempt: 0 });
+        state
+            .term
+            .revisions
+            .used
+            .insert(run, Used { revision, of: state.roster.id(task), attempt: 0, deploying: None });
     }
 }
 
@@ -150,7 +91,7 @@ pub(super) fn last_used(task: &TaskName, state: &State) -> Option<(TaskSpec, Mem
 
 pub(super) fn reads(task: &TaskName, run: RunId, takes_edits: bool, state: &State) -> RunReads {
     let lacks_module = state.term.revisions.of_run(run).is_some_and(|revision| revision.module.is_none());
-    let module = match state.term.revisions.tried.get(&run) {
+    let module = match state.term.callers.trial(run).and_then(|trial| trial.submission.as_ref()) {
         _ if !leader(state).stores_modules => None,
         Some(submission) => submission.to_read(&state.roster),
         None => state.roster.own().to_read(task, &state.roster.entry(task)).filter(|_| takes_edits || lacks_module),
@@ -169,7 +110,11 @@ pub(super) fn take_copy(
 ) -> bool {
     let leader = leader(state);
     let Some(used) = state.term.revisions.used.get_mut(&run).filter(|_| leader.stores_modules) else { return false };
-    if let Some(submission) = state.term.revisions.tried.get_mut(&run) {
+    // An edit since the plan of a deployment waits for the next run.
+    if matches!(used.deploying, Some(Deploying::Check | Deploying::Apply(_))) {
+        return false;
+    }
+    if let Some(submission) = state.term.callers.submission(run) {
         copy.inspect(|copy| submission.take_copy(copy, &state.roster));
         used.revision = submission.revision.clone();
         return false;
@@ -203,14 +148,14 @@ pub(super) fn take_copy(
 
 /// What a run is told about its module. `None`: it uses the files of its agent.
 pub(super) fn order(task: &TaskName, run: RunId, state: &mut State) -> Option<(Order, Arc<TaskRevision>)> {
-    let Used { revision, of, .. } = state.term.revisions.used.get(&run)?;
+    let Used { revision, of, deploying, .. } = state.term.revisions.used.get(&run)?;
     let module = Revision::clone(revision.module.as_ref()?);
-    let is_kept = of.is_some() || state.term.revisions.tried.contains_key(&run);
+    let is_kept = of.is_some() || state.term.callers.submission(run).is_some();
     state.tasks.note_revision(run, module.is_validated.then(|| module.id()));
     let current = state.roster.entry(task).current().and_then(|current| current.module.as_deref().cloned());
     let (stored, draft) =
         if module.is_validated { (Some(module), None) } else { (current.filter(|it| it.is_validated), Some(module)) };
-    Some((Order { stored, draft, is_kept }, revision.clone()))
+    Some((Order { stored, draft, is_kept, deploying: *deploying }, revision.clone()))
 }
 
 /// Why the leader does not take the module that a run has validated.
@@ -244,7 +189,7 @@ pub(super) fn keep(
         Some(known) if known.is_validated || known.variables != module.variables => return Err(NotKept::Changed),
         _ => used.revision = used.revision.completed(module, content).into(),
     }
-    if let Some(submission) = state.term.revisions.tried.get_mut(&run) {
+    if let Some(submission) = state.term.callers.submission(run) {
         submission.revision = used.revision.clone();
         if kind.applies() {
             state.roster.keep_uncreated(&used.revision);
@@ -258,7 +203,7 @@ pub(super) fn keep(
 
 /// An attempt is over. If it has failed with a candidate that it could not validate, the current revision serves again.
 pub(super) fn end(task: &TaskName, run: RunId, outcome: &Outcome, state: &mut State) {
-    if let Some(Used { revision, of, attempt }) = state.term.revisions.used.remove(&run)
+    if let Some(Used { revision, of, attempt, .. }) = state.term.revisions.used.remove(&run)
         && matches!(outcome, Outcome::Failure(_) | Outcome::TimedOut(_))
         && of.is_some_and(|id| state.roster.id(task) == Some(id))
         && (!state.tasks.is_open(run) || attempt >= CANDIDATE_RETRIES)

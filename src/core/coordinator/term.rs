@@ -2,12 +2,14 @@
 //!
 //! The roster and the scheduler outlive it: a follower has files too, and a process may outlast the lease.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use quorate_proto::MemberId;
 
+use super::callers::Callers;
 use super::definitions::Definitions;
+use super::deployments::Planned;
 use super::last_seen::LastSeen;
 use super::pausing::Pausing;
 use super::revisions::Revisions;
@@ -27,6 +29,9 @@ pub(super) struct Term {
     pub(super) workspaces: BTreeMap<TaskName, Arc<Workspace>>,
     pub(super) definitions: Definitions,
     pub(super) revisions: Revisions,
+    pub(super) callers: Callers,
+    /// The revisions that wait for their confirmation, oldest first.
+    pub(super) planned: VecDeque<Planned>,
     pub(super) pause: Pausing,
     pub(super) last_seen: LastSeen,
 }
@@ -41,6 +46,10 @@ pub(super) struct TaskMemory {
     /// Its parts, if it is large.
     pub(super) plan_parts: Option<PartSet>,
     pub(super) plan_basis: Option<Basis>,
+    /// The deployment whose plan the next apply gets.
+    pub(super) confirmed: Option<Box<Planned>>,
+    /// The tickets of the stored requests whose run is not over.
+    pub(super) requests: BTreeSet<u64>,
     /// What the registers have of the task's history.
     pub(super) written: Written,
     /// That history waits for the end of a former leader's run.
@@ -63,6 +72,7 @@ impl Term {
         term.fill(records::PLAN_BASIS.decode_all(values, &mut undecodable), |task, it| task.plan_basis = Some(it));
         term.fill(records::TERRAFORM_RUNS.decode_all(values, &mut undecodable), |task, it| task.terraform_runs = it);
         term.fill(records::RENAME.decode_all(values, &mut undecodable), |task, it| task.rename = Some(it));
+        term.fill(records::RUN_REQUEST.all(values), |task, it| task.requests = [it.ticket].into());
         term.fill(written, |task, it| task.written = it);
         term.fill(undecodable, |task, key| task.undecodable = Some(key));
         term
@@ -88,6 +98,10 @@ impl Term {
 
     pub(super) fn get(&self, task: &str) -> Option<&TaskMemory> {
         self.tasks.get(task)
+    }
+
+    pub(super) fn get_mut(&mut self, task: &str) -> Option<&mut TaskMemory> {
+        self.tasks.get_mut(task)
     }
 
     pub(super) fn entry(&mut self, task: &TaskName) -> &mut TaskMemory {

@@ -55,12 +55,6 @@ impl Record {
         Summary { add, change, destroy, outputs, ..Summary::of(&ResourceChange::of_plan(&self.changes)) }
     }
 
-    /// Whether a run with this fingerprint may apply the approved plan. An unknown one counts as changed. The leader gives
-    /// out a plan without a fingerprint only if it knows that revision and inputs are the same.
-    pub fn fits(&self, now: Option<Fingerprint>) -> bool {
-        self.fingerprint.is_none() || self.fingerprint == now
-    }
-
     /// The parts of its file, if that is large.
     pub fn parts(&self) -> Option<PartSet> {
         Manifest::decode(&self.file).map(|manifest| manifest.parts)

@@ -153,6 +153,20 @@ impl Roster {
         self.settle(name, leader);
     }
 
+    /// A person has submitted a revision while the leader had this module. An edit that no run had noticed is older than
+    /// that revision, so it has counted and is replaced.
+    pub(super) fn supersede_own(&mut self, name: &TaskName, copy: Option<&ModuleCopy>, leader: &Leader) {
+        let (task, agents, key) = (self.entry(name), &leader.agents, name.as_str());
+        let is_own = |copy: &&ModuleCopy| {
+            self.own.to_read(name, &task).is_some_and(|it| it.paths.get(key) == copy.paths.get(key))
+        };
+        if let Some(copy) = copy.filter(is_own) {
+            self.own.set_copy(name, copy.clone());
+        }
+        let files = self.own.files(name, &task);
+        self.edit(name, leader.origin.at, |task| task.record.offers.supersede(files, agents));
+    }
+
     /// The cluster does not know the files of any agent, so a task that only this leader's files have is created.
     pub fn note_first(&mut self, name: &TaskName, leader: &Leader) {
         if self.entry(name).record.offers.counted().definition.is_none() && self.own.spec(name).is_some() {

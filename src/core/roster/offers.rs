@@ -165,6 +165,16 @@ impl Offers {
         self.end();
     }
 
+    /// The leader has had these files since before the newest revision, so they make no other one.
+    pub(super) fn supersede(&mut self, files: Files, agents: &Agents) {
+        self.note(&agents.leader, files.clone(), Standing::Leader, false, agents);
+        if self.is_due(agents) {
+            self.counted.parts.extend(files.parts);
+        }
+        self.end();
+        self.settle(agents);
+    }
+
     /// The task has a new revision.
     pub(super) fn end(&mut self) {
         self.open.clear();

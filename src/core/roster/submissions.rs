@@ -9,7 +9,7 @@ use super::{
     Changed, Files, Leader, ModuleCopy, Offers, Origin, Record, Rejection, Roster, RosterError, Secrets, Standing,
     Task, TaskId, TaskRevision, ToRead, hash,
 };
-use crate::revision::{Cause, Content, Digest, Packed, Revision, RevisionId};
+use crate::revision::{Cause, Content, Digest, Packed, Revision};
 use crate::rules::Rule;
 use crate::task::{Fingerprint, TaskName, TaskSpec};
 
@@ -48,23 +48,13 @@ pub struct Submission {
     source: Source,
     /// The files of the leader, if it is made of them.
     files: Option<Files>,
-    /// The local module that the leader has read for it, if it has taken that.
+    /// The local module that the leader has read for it, unless an upgrade has found it outdated.
     copy: Option<ModuleCopy>,
     /// The task and the number of its newest revision when this one was planned.
     base: Option<(TaskId, u64)>,
 }
 
 impl Submission {
-    /// Its name, with which a person confirms it.
-    pub fn id(&self) -> RevisionId {
-        Digest::of(&(self.base, self.revision.digest(), self.revision.cause, &self.revision.by)).short()
-    }
-
-    /// Whether a person confirms it with this name. An upgrade is also known by the name of its module.
-    pub fn has_id(&self, id: RevisionId) -> bool {
-        self.id() == id || matches!(self.source, Source::Upgrade) && self.revision.id() == Some(id)
-    }
-
     /// The revision that was the newest when its plan began. The task may have got another one during the plan.
     pub fn planned_on(&self, roster: &Roster) -> Option<Arc<TaskRevision>> {
         let task = roster.entry(&self.spec.name);
@@ -72,10 +62,20 @@ impl Submission {
         task.numbered(number).cloned()
     }
 
-    /// The local module that the leader must read for it.
+    /// Whether its local module comes from the leader's disk.
+    fn takes_own_module(&self) -> bool {
+        self.files.is_some() || matches!(self.source, Source::Sent { module: None, .. })
+    }
+
+    /// The local module that the leader must read: to take it, or to tell earlier edits from later ones.
     pub fn to_read(&self, roster: &Roster) -> Option<ToRead> {
-        let is_own = self.files.is_some() || matches!(self.source, Source::Sent { module: None, .. });
-        ToRead::new(&self.spec, roster.entry(&self.spec.name)).filter(|_| is_own)
+        let task = roster.entry(&self.spec.name);
+        match &self.source {
+            _ if self.files.is_some() => ToRead::new(&self.spec, task),
+            Source::Sent { spec, module: None } => ToRead::new(spec, task),
+            _ if task.is_of_files() => roster.own.to_read(&self.spec.name, &task),
+            _ => ToRead::new(&self.spec, task).filter(|_| !self.revision.has_sent_module()),
+        }
     }
 
     /// Takes what the leader has read.
@@ -85,7 +85,8 @@ impl Submission {
         let is_replaced = copy.digests.values().any(|own| task.has_replaced(*own));
         let is_outdated = matches!(self.source, Source::Upgrade) && (is_replaced || task.revisions.iter().any(had));
         self.copy = (!is_outdated).then(|| copy.clone());
-        if let Some(packed) = copy.packed.as_deref().filter(|_| !is_outdated && self.revision.module.is_some()) {
+        let is_taken = self.takes_own_module() && !is_outdated && self.revision.module.is_some();
+        if let Some(packed) = copy.packed.as_deref().filter(|_| is_taken) {
             self.revision = TaskRevision::clone(&self.revision).with_module(Some(&self.revision), Some(packed)).into();
         }
     }
@@ -251,17 +252,23 @@ impl Roster {
         }
     }
 
+    /// Checks that the task has got no other revision since this one was planned.
+    pub fn check_base(&self, Submission { spec, base, .. }: &Submission) -> Result<(), RosterError> {
+        let is_overtaken = self.base(&spec.name) != *base && self.rules.keep(Rule::OneDeploymentWins);
+        if is_overtaken { Err(RosterError::Overtaken(spec.name.clone())) } else { Ok(()) }
+    }
+
     /// Stores a planned revision, unless its task has got another one since.
     pub fn submit(&mut self, submission: &Submission, leader: &Leader) -> Result<(), RosterError> {
         let (Submission { revision, source, files, base, .. }, name) = (submission, &submission.spec.name);
-        if self.base(name) != *base && self.rules.keep(Rule::OneDeploymentWins) {
-            return Err(RosterError::Overtaken(name.clone()));
-        }
+        self.check_base(submission)?;
         if base.is_none() {
             self.check_free(name)?;
         }
         let moves_only_pins =
             matches!(source, Source::Upgrade) && self.revision(name).is_some_and(|it| it.files() == revision.files());
+        let directory = |it: &TaskRevision| super::module_directory(&it.spec).filter(|_| !it.has_sent_module());
+        let is_moved = self.entry(name).newest().is_none_or(|newest| directory(newest) != directory(revision));
         self.add(TaskRevision::clone(revision), leader);
         let (task, at) = (self.entry(name), leader.origin.at);
         if let Some(files) = files.as_ref().filter(|_| !moves_only_pins) {
@@ -275,14 +282,17 @@ impl Roster {
         let mut record = task.record.clone();
         if let Source::Sent { spec, .. } = source {
             self.note_sent(spec, base.is_none(), &mut record);
-            if matches!(record.origin, Origin::Api { .. }) {
-                record.offers.reset_parts(&revision.files().parts);
-            }
+        }
+        if matches!(record.origin, Origin::Api { .. }) && (is_moved || matches!(source, Source::Sent { .. })) {
+            record.offers.reset_parts(&revision.files().parts);
         }
         if base.is_none() {
             record.changed = Some(Changed { what: "created".to_owned(), by: revision.by.clone(), at });
         }
         self.edit(name, at, |task| task.record = record);
+        if base.is_some() && !moves_only_pins && self.rules.keep(Rule::RevisionEndsOffers) {
+            self.supersede_own(name, submission.copy.as_ref(), leader);
+        }
         Ok(())
     }
 

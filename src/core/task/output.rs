@@ -144,17 +144,6 @@ impl Start {
     pub fn tells_success(&self, rules: Rules) -> bool {
         self.kind.applies() && self.spec.runs_only_on_schedule() && rules.keep(Rule::LateSuccess)
     }
-
-    /// Whether the task must run again after this outcome, even if nothing has changed.
-    pub fn must_be_repeated(&self, outcome: &Outcome) -> bool {
-        let is_cut_short = match outcome {
-            Outcome::Interrupted(_) | Outcome::Cancelled(_) => true,
-            // A backup that took too long waits for its next time.
-            Outcome::TimedOut(_) => !self.spec.runs_only_on_schedule(),
-            _ => false,
-        };
-        self.kind.applies() && is_cut_short
-    }
 }
 
 /// The newest inputs of a task.

@@ -172,6 +172,8 @@ pub struct Tasks {
     only_trials: bool,
     /// See [`Self::unsettle`].
     is_unsettled: bool,
+    /// See [`Self::defer_starts`].
+    defers_starts: bool,
     pause: Option<Obstacle>,
     /// The obstacles that the coordinator has found.
     placed: BTreeMap<TaskName, BTreeMap<ObstacleKind, Obstacle>>,
@@ -202,6 +204,7 @@ impl Tasks {
             stopping: false,
             only_trials: false,
             is_unsettled: false,
+            defers_starts: false,
             pause: None,
             placed: BTreeMap::new(),
             version: ClusterVersion::default(),

@@ -17,12 +17,11 @@ use super::run_context::RunContext;
 use super::stopped::Stopped;
 use super::workspace::Workspace;
 use super::{RunOutcome, Runner};
-use crate::clock;
 use crate::coordinator::{Plan, TrialResult};
-use crate::delegation::calls::RunEnd;
 use crate::guardian::Spawn;
 use crate::task::spec::Work;
 use crate::task::{Fingerprint, Outcome, RunKind, Start};
+use crate::{attempt, clock};
 
 /// See the module.
 pub(super) struct Attempt<'a> {
@@ -30,7 +29,7 @@ pub(super) struct Attempt<'a> {
     start: &'a Start,
     /// By `Now::mono`.
     begun: Duration,
-    /// See [`RunEnd::counts`]. An inspection is for its caller alone: it has no log and does not count as a run.
+    /// See `RunEnd::counts`. An inspection is for its caller alone: it has no log and does not count as a run.
     counts: bool,
 }
 
@@ -49,9 +48,7 @@ impl<'a> Attempt<'a> {
         if !counts {
             runner.traces.over(start.run, &outcome);
         }
-        let interrupted = start.must_be_repeated(&outcome);
-        let exit_code = exit_code.filter(|_| !interrupted);
-        let end = RunEnd { outcome: outcome.into(), fingerprint, counts, interrupted, exit_code };
+        let end = attempt::end(start, outcome, fingerprint, counts, exit_code);
         RunOutcome { end: Some(end).filter(|_| !is_lost), found }
     }
 
@@ -131,18 +128,14 @@ impl<'a> Attempt<'a> {
         let hasher = self.hasher(run);
         // The fingerprint is needed before the start only if the run is skipped when nothing has changed.
         let applies = start.kind.applies();
-        // A fingerprint leaves out dynamic secrets, which are new in each run.
-        let has_new_secrets = start.trigger.is_of_condition() && run.secrets.is_dynamic();
-        let known = match start.unless.filter(|_| applies && !has_new_secrets) {
-            Some(_) => match run.wait_for(hasher.fingerprint()).await {
-                Ok(fingerprint) => Some(fingerprint),
+        let mut known = None;
+        if attempt::may_skip(start, run.secrets.is_dynamic()) {
+            match run.wait_for(hasher.fingerprint()).await {
+                Ok(fingerprint) => known = Some(fingerprint),
                 Err(stopped) => return Outcome::from(stopped).into(),
-            },
-            None => None,
-        };
-        if let Some(fingerprint @ Some(_)) = known
-            && fingerprint == start.unless
-        {
+            }
+        }
+        if let Some(fingerprint) = known.filter(|fingerprint| attempt::is_as_applied(start, *fingerprint)) {
             info!(task = task.as_str(), "not run: nothing has changed since its last successful run");
             return Attempted { fingerprint, ..Outcome::Unchanged.into() };
         }
@@ -247,7 +240,7 @@ struct Attempted {
     outcome: Outcome,
     found: Option<TrialResult>,
     fingerprint: Option<Fingerprint>,
-    /// See [`RunEnd::counts`].
+    /// See `RunEnd::counts`.
     counts: bool,
     is_lost: bool,
     exit_code: Option<i32>,

@@ -8,15 +8,15 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use serde_json::Value;
 use tracing::debug;
 
 use super::run_context::RunContext;
 use super::secrets::Environment;
 use super::state_access::StateAccess;
 use super::terraform_tools::TerraformTools;
+use crate::attempt::fingerprint::{of_command, with_watched};
+use crate::task::Fingerprint;
 use crate::task::spec::{TerraformWork, Work};
-use crate::task::{Fingerprint, MODULE_HASH};
 use crate::terraform::directory::open_regular;
 use crate::terraform::fingerprint::{fingerprint, of_first_release, with_module};
 use crate::terraform::{Inputs, workspace};
@@ -42,7 +42,7 @@ impl InputHasher<'_> {
             Work::Command { argv } => self.of_command(argv).await,
             Work::Terraform(work) => self.of_module(work, start.unless.filter(|_| watched.is_none())).await,
         };
-        let found = found.map(|found| with_watched(found, watched.as_ref()));
+        let found = found.map(|found| with_watched(start, found));
         found
             .inspect_err(|why| {
                 debug!(task = start.task.as_str(), reason = why, why, "the inputs of the run cannot be hashed");
@@ -50,26 +50,10 @@ impl InputHasher<'_> {
             .ok()
     }
 
-    /// The fingerprint of a command includes the agent, because the effect of a command may be only on its machine. So
-    /// another agent runs it again.
     async fn of_command(&self, argv: &[String]) -> Result<Fingerprint, String> {
-        let start = self.run.start;
-        let mut hasher = blake3::Hasher::new();
-        let mut add = |bytes: &[u8]| {
-            hasher.update(&(bytes.len() as u64).to_le_bytes());
-            hasher.update(bytes);
-        };
-        add(self.run.me.as_str().as_bytes());
-        for word in argv {
-            add(word.as_bytes());
-        }
-        let document = start.inputs.document(&start.spec);
-        add(serde_json::to_string(&document).map_err(|error| error.to_string())?.as_bytes());
         let secrets = self.run.secrets.clone().stable();
-        for (name, value) in &secrets.set {
-            add(name.as_bytes());
-            add(value.as_bytes());
-        }
+        let env = secrets.set.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+        let hasher = of_command(self.run.start, self.run.me.as_str(), argv, env);
         let program = argv.first().map(PathBuf::from).filter(|program| program.components().count() > 1);
         let Some(program) = program else { return Ok(*hasher.finalize().as_bytes()) };
         let hash = move || with_program(hasher, &program).map_err(|error| format!("{}: {error}", program.display()));
@@ -120,15 +104,4 @@ fn with_program(mut hasher: blake3::Hasher, program: &Path) -> io::Result<Finger
     // BLAKE3 is fastest with large pieces.
     io::copy(&mut io::BufReader::with_capacity(1 << 18, file), &mut hasher)?;
     Ok(*hasher.finalize().as_bytes())
-}
-
-/// Adds the data that only triggers the task. A change of it needs a run, even if no input of the task has changed.
-fn with_watched(found: Fingerprint, watched: Option<&Value>) -> Fingerprint {
-    let Some(watched) = watched else { return found };
-    let mut hasher = blake3::Hasher::new();
-    hasher.update(&found);
-    hasher.update(watched.to_string().as_bytes());
-    let mut whole = *hasher.finalize().as_bytes();
-    whole[..MODULE_HASH].copy_from_slice(&found[..MODULE_HASH]);
-    whole
 }

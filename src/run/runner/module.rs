@@ -120,19 +120,21 @@ impl<'a> ModuleRun<'a> {
     }
 
     async fn with_state(&self, steps: Steps<'_>) -> Result<(Outcome, Option<TrialResult>), Stopped> {
-        let start = self.run.start;
+        let (start, deploying) = (self.run.start, self.run.deploying());
+        let module = self.run.revision.as_ref().and_then(|revision| revision.id());
+        let saved = self.terraform.saved_plans.lock().await.begin(start, module, deploying);
         let migration = Box::pin(steps.states.find_state()).await?;
         if let Some(wanted) = &start.manual {
             let (outcome, result) = Box::pin(Manual { steps, migration }.run(wanted)).await?;
             return Ok((outcome, Some(TrialResult::Manual(result))));
         }
-        let is_reviewed = start.kind.applies() && start.spec.run.review.is_on() || steps.first_run.is_some();
+        let is_reviewed = crate::attempt::is_reviewed(start, deploying) || steps.first_run.is_some();
         let outcome = if is_reviewed {
-            Box::pin(steps.run_reviewed(migration)).await
+            Box::pin(steps.run_reviewed(migration, saved)).await
         } else {
             steps.run(migration, start.kind, None).await
         };
-        if is_reviewed || start.kind == RunKind::DriftCheck {
+        if is_reviewed || deploying.is_some() || start.kind == RunKind::DriftCheck {
             steps.review.remove_plan().await;
         }
         if start.kind.applies() && matches!(outcome, Ok((Outcome::Success, _))) {

@@ -10,10 +10,11 @@ use super::run_context::RunContext;
 use super::stopped::{Stopped, blocking};
 use super::unsaved_state::StateGuard;
 use super::workspace::{JSON_FILE, os_env};
+use crate::attempt::{self, Outdated, Review, SAVED_BYTES_MAX, SavedPlan, Verdict};
 use crate::clock;
 use crate::guardian::Exit;
 use crate::hold::{Hold, Reason};
-use crate::run::plans::{OUTDATED, Record};
+use crate::run::plans::Record;
 use crate::run::state::service::ClusterState;
 use crate::state::holds::mebibytes;
 use crate::state::parts::{Manifest, PLAIN_MAX};
@@ -36,21 +37,6 @@ pub(super) enum ReviewDecision {
     Waits(String),
 }
 
-/// The plan of a run whose task has reviews.
-#[derive(Clone, Copy)]
-pub(super) enum Review<'a> {
-    /// The run makes a plan.
-    New,
-    /// The run applies the approved plan.
-    Stored,
-    /// The approved plan contains dynamic secrets that were revoked when its run ended. So this run makes a plan with its
-    /// own, and applies it if it makes the same changes.
-    SameAs(&'a Record),
-    /// Like [`Self::Stored`], for a task without a state in the cluster. Release 0.1 made up a lineage for such a plan, which
-    /// Terraform refuses now. Then the run goes on as with [`Self::SameAs`].
-    First(&'a Record),
-}
-
 /// The review of the plans of one run.
 #[derive(Clone, Copy)]
 pub(super) struct PlanReview<'a> {
@@ -69,17 +55,15 @@ impl PlanReview<'_> {
     pub(super) async fn approved_plan(&self) -> Result<Option<Record>, Stopped> {
         let found = self.run.authority.delegated.approved_plan(self.run.start.run).await;
         let Some((record, by)) = found.map_err(Stopped::Failed)? else { return Ok(None) };
-        if record.fingerprint == Some(OUTDATED) {
-            self.note_outdated(
-                "a person has replaced the state, or the revision, the inputs or the review may have changed",
-            );
-            return Ok(None);
-        }
-        let now = self.run.wait_for(self.hasher.fingerprint()).await?;
-        if !record.fits(now) {
-            self.run.note(
-                "the approved plan is not applied: the inputs of the task have changed since. Creating a new plan",
-            );
+        if let Err(outdated) = attempt::check_approved(&record, self.run.wait_for(self.hasher.fingerprint()).await?) {
+            match outdated {
+                Outdated::Basis => self.note_outdated(
+                    "a person has replaced the state, or the revision, the inputs or the review may have changed",
+                ),
+                Outdated::Fingerprint => self.run.note(
+                    "the approved plan is not applied: the inputs of the task have changed since. Creating a new plan",
+                ),
+            }
             return Ok(None);
         }
         let (id, changes) = (record.run, ResourceChange::of_plan(&record.changes));
@@ -98,18 +82,41 @@ impl PlanReview<'_> {
         self.run.note(&format!("{text} ({why})"));
     }
 
-    /// Writes an approved plan to the place where Terraform reads it.
-    pub(super) async fn put_plan(&self, record: &Record) -> Result<(), Stopped> {
+    /// Keeps the plan in the task's directory for the run of its deployment. Without it that run plans again.
+    pub(super) async fn save_plan(&self, plan: &terraform::Plan) -> Result<(), Stopped> {
+        let (run, dir) = (self.run, self.run.dir().to_owned());
+        let (task, fingerprint) = (run.start.task.clone(), run.wait_for(self.hasher.fingerprint()).await?);
+        let module = run.revision.as_ref().and_then(|revision| revision.id());
+        match blocking(move || Directory::existing(&dir)?.read(PLAN_FILE, SAVED_BYTES_MAX as u64)).await {
+            Ok(file) => {
+                let plan = SavedPlan { task, run: run.start.run, module, fingerprint, text: plan.text.clone(), file };
+                self.hasher.terraform.saved_plans.lock().await.keep(plan);
+            }
+            Err(why) => warn!(task = task.as_str(), reason = why.text(), "the file of the plan is not kept"),
+        }
+        Ok(())
+    }
+
+    /// Writes the file of an earlier plan to the place where Terraform reads it.
+    pub(super) async fn put_plan(&self, review: Review<'_>) -> Result<(), Stopped> {
         let secrets = self.run.secrets.clone();
-        let file = match Manifest::decode(&record.file) {
-            None => record.file.clone(),
-            Some(manifest) => {
+        let file = match review {
+            Review::New | Review::SameAs(_) => return Ok(()),
+            Review::Saved(plan) => {
+                self.run.note("using the plan that the deployment has shown");
+                if let Some(live) = self.run.log() {
+                    live.push(&format!("{}\n", plan.text));
+                }
+                plan.file.clone()
+            }
+            Review::Stored(plan) | Review::First(plan) if let Some(manifest) = Manifest::decode(&plan.file) => {
                 let file = self.run.wait_for(self.service.download(manifest)).await?;
                 file.map_err(|answer| match answer {
                     StateAnswer::Broken(why) => Stopped::Failed(why),
                     answer => Stopped::Interrupted(format!("the approved plan cannot be read: {answer:?}")),
                 })?
             }
+            Review::Stored(plan) | Review::First(plan) => plan.file.clone(),
         };
         let dir = self.run.dir().to_owned();
         let put = move || {
@@ -158,14 +165,23 @@ impl PlanReview<'_> {
         reviewed: Option<Review<'_>>,
         doubt: Option<String>,
     ) -> Result<ReviewDecision, Stopped> {
-        let review = &self.run.start.spec.run.review;
+        let (task, mut text) = (&self.run.start.task, plan.map(|plan| plan.text.clone()).unwrap_or_default());
         let shown = plan_json::read(&json).map_err(Stopped::Failed)?;
         self.ask_policy(json).await?;
         let summary = shown.summary;
         self.run.resources.with(|it| it.handle_plan(shown.resources));
-        if doubt.is_none() && !review.approval.holds(summary.destroy) {
-            self.run.note(&format!("the plan ({summary}) is applied"));
-            return Ok(ReviewDecision::Apply);
+        match Verdict::of(self.run.start, self.run.deploying(), &text, summary.destroy, doubt.is_some()) {
+            Verdict::Apply => {
+                self.run.note(&format!("the plan ({summary}) is applied"));
+                return Ok(ReviewDecision::Apply);
+            }
+            Verdict::NotAsShown => {
+                return Err(Stopped::Cancelled(format!(
+                    "cancelled before the apply: its plan ({summary}) has other actions than the one that was shown. \
+                     `quorate task logs {task}` has it; `quorate task run {task}` and the next trigger apply the revision"
+                )));
+            }
+            Verdict::NeedsApproval => {}
         }
         let hidden = self.run.mask().hide_changes(&shown.changes);
         let mut changes = hidden.to_string();
@@ -176,8 +192,8 @@ impl PlanReview<'_> {
             changes = serde_json::json!({"left_out": why, "blake3": hash.as_str(), "resource_changes": resources})
                 .to_string();
         }
-        if let Some(Review::SameAs(approved) | Review::First(approved)) = reviewed {
-            if plan_json::make_same_changes(&approved.changes, &changes) {
+        if let Some(is_covered) = reviewed.and_then(|review| review.covers(&changes)) {
+            if is_covered {
                 self.run.note("made again, the plan makes the approved changes");
                 return Ok(ReviewDecision::Apply);
             }
@@ -185,7 +201,6 @@ impl PlanReview<'_> {
             warn!(task = self.run.start.task.as_str(), "{text}");
             self.run.note(text);
         }
-        let mut text = plan.map(|plan| plan.text.clone()).unwrap_or_default();
         text.extend(doubt.map(|why| format!("\n\nWarning: {why}.")));
         let file = self.stage_plan(text.len() + changes.len() + OVERHEAD).await?;
         let record = Record {
@@ -206,7 +221,6 @@ impl PlanReview<'_> {
             .keep_plan(self.run.start.run, &record)
             .await
             .map_err(|why| Stopped::Interrupted(format!("the plan could not be stored: {why}")))?;
-        let task = &self.run.start.task;
         info!(task = task.as_str(), run = %self.run.start.run, %summary, "the plan waits for approval: quorate task plan {task}");
         let text = format!("plan {summary} waits for approval");
         self.run.note(&format!("{text}: quorate task approve {task}"));

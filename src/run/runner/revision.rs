@@ -10,13 +10,12 @@ use super::stopped::{Stopped, blocking};
 use crate::delegation::calls::{Call, Reply};
 use crate::peer::replica::Replica;
 use crate::records::REVISION_CONTENT;
-use crate::revision::{Content, Definition, Digest, Order, Revision, RevisionId};
+use crate::revision::{Content, Definition, Deploying, Digest, Order, Revision, RevisionId};
 use crate::roster::plain_variables;
 use crate::run::delegation::DelegatedLeases;
 use crate::run::revisions::Copies;
-use crate::task::manual::ManualRun;
 use crate::task::spec::TaskSpec;
-use crate::task::{RunId, RunKind, Start};
+use crate::task::{RunId, Start};
 use crate::terraform::revision::{InstallError, Installation, Placement, Program, Providers, Writing};
 use crate::terraform::{self, RequiredProvider};
 
@@ -75,12 +74,10 @@ impl RunRevisions {
         if start.spec.module().is_none() {
             return Ok(None);
         }
-        // A check for drift, a destruction and most commands of Terraform are about what is applied.
-        let takes_edits = start.manual.as_ref().is_none_or(ManualRun::takes_edits) && start.kind != RunKind::DriftCheck;
-        let (order, content) = answer(self.leader.ask_revision(start.run, takes_edits).await)?;
+        let (order, content) = answer(self.leader.ask_revision(start.run, crate::attempt::takes_edits(start)).await)?;
         let Some(order) = order else { return Ok(None) };
         let order: Order = serde_json::from_slice(&order).map_err(|_| unreadable())?;
-        let revision = order.draft.as_ref().or(order.stored.as_ref()).ok_or_else(unreadable)?;
+        let revision = order.module().ok_or_else(unreadable)?;
         let mut content = content.map(|bytes| REVISION_CONTENT.decode(&bytes).ok_or_else(unreadable)).transpose()?;
         if content.is_none() && Digest::of(&plain_variables(&start.spec)) != revision.variables {
             content = Some(fetch(&self.leader, start.run, revision.id()).await?);
@@ -104,18 +101,17 @@ impl RunRevision {
 
     /// The name of the revision; `None`: it is a draft, which `init` may still change.
     pub(super) fn id(&self) -> Option<RevisionId> {
-        let order = &lock(&self.progress).order;
-        order.stored.as_ref().filter(|_| order.draft.is_none()).map(Revision::id)
+        lock(&self.progress).order.id()
+    }
+
+    /// The part of the run in a deployment.
+    pub(super) fn deploying(&self) -> Option<Deploying> {
+        lock(&self.progress).order.deploying
     }
 
     /// What stands for the module in the fingerprint of the run. `None`: that is unknown.
     pub(super) fn module_hash(&self) -> Option<[u8; 32]> {
-        let Order { stored, draft, .. } = &lock(&self.progress).order;
-        let hash = match draft {
-            Some(draft) => draft.clone().after(stored.as_ref()).module_hash,
-            None => stored.as_ref()?.module_hash,
-        };
-        hash.map(Digest::whole)
+        lock(&self.progress).order.module_hash()
     }
 
     /// Puts the revision into the task's directory, and returns lines for the log of the run. `None`: call
@@ -255,7 +251,7 @@ impl RunRevision {
         }
         let (id, cause) = (revision.id(), revision.origin.cause.as_str());
         let line = if base == Some(id) { format!("revision {id}") } else { format!("revision {id} (new: {cause})") };
-        lock(&self.progress).order = Order { stored: Some(revision), draft: None, is_kept };
+        lock(&self.progress).order.complete(revision);
         for warning in &mut warnings {
             warn!(task = self.spec.name.as_str(), "{warning}");
             warning.insert_str(0, "warning: ");
@@ -267,11 +263,11 @@ impl RunRevision {
     fn read_back(
         &self,
         program: &Program,
-        order: Order,
+        mut order: Order,
         content: Option<&Content>,
     ) -> Result<Option<Captured>, InstallError> {
         let installation = self.installation(program);
-        let Some(mut draft) = order.draft else {
+        let Some(mut draft) = order.draft.take() else {
             return order
                 .stored
                 .map_or(Ok(()), |it| installation.verify(&it).and_then(|()| installation.mark(&it)))
@@ -287,7 +283,7 @@ impl RunRevision {
         if let Some((key, _)) = pinned.into_iter().find(is_replaced) {
             return Err(InstallError::NotStored(key));
         }
-        let revision = Revision { is_validated: true, ..draft.after(order.stored.as_ref()) };
+        let revision = order.validated(draft);
         installation.mark(&revision)?;
         Ok(Some(Captured { revision, content: codec::encode(&content).map_err(std::io::Error::other)?, warnings }))
     }

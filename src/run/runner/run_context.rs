@@ -46,6 +46,11 @@ pub(super) struct RunContext<'a> {
 }
 
 impl RunContext<'_> {
+    /// The part of the run in a deployment.
+    pub(super) fn deploying(&self) -> Option<crate::revision::Deploying> {
+        self.revision.as_ref()?.deploying()
+    }
+
     /// The directory of the task.
     pub(super) fn dir(&self) -> &Path {
         &self.start.spec.working_dir

@@ -4,12 +4,14 @@ use tracing::{debug, warn};
 
 use super::fingerprint::InputHasher;
 use super::first_run::{FirstRun, Verdict};
-use super::review::{PlanReview, Review, ReviewDecision};
+use super::review::{PlanReview, ReviewDecision};
 use super::state_location::StateLocation;
 use super::state_migration::{Migration, StateMigration};
 use super::stopped::Stopped;
 use super::workspace::{Workspace, exit_of};
+use crate::attempt::{self, Review, SavedPlan};
 use crate::coordinator::{Plan, TrialResult};
+use crate::revision::Deploying;
 use crate::task::{Outcome, RunKind};
 use crate::terraform::drift::PlanInputs;
 use crate::terraform::{self, Action, StepKind, initialised};
@@ -26,25 +28,30 @@ pub(super) struct Steps<'a> {
 
 impl Steps<'_> {
     /// Applies the plan of a task with reviews, or leaves it for an approval.
-    pub(super) async fn run_reviewed(&self, migration: Migration) -> Result<(Outcome, Option<TrialResult>), Stopped> {
-        // The plan names the earlier backend, and Terraform would write the state there.
-        let approved = if migration.origin.is_some() { None } else { self.review.approved_plan().await? };
-        let review = match &approved {
-            None => Review::New,
-            Some(record) if self.workspace.run.secrets.is_dynamic() => Review::SameAs(record),
-            Some(record) => {
-                self.review.put_plan(record).await?;
-                let is_first = self.workspace.is_kept() && self.states.stored_state().await?.current.is_none();
-                if is_first { Review::First(record) } else { Review::Stored }
-            }
-        };
-        let outcome = self.run(migration, RunKind::Apply, Some(review)).await;
-        // An older waiting plan is out of date now, unless the effect of this run is unknown.
-        match &outcome {
-            Ok((Outcome::Planned(_), _)) | Err(Stopped::Interrupted(_) | Stopped::Lost(_)) => {}
-            Ok(_) | Err(_) => self.review.forget_plan().await,
+    pub(super) async fn run_reviewed(
+        &self,
+        migration: Migration,
+        saved: Option<SavedPlan>,
+    ) -> Result<(Outcome, Option<TrialResult>), Stopped> {
+        let run = self.workspace.run;
+        // A plan names the earlier backend, and Terraform would write the state there.
+        let (approved, mut saved) =
+            if migration.origin.is_some() { (None, None) } else { (self.review.approved_plan().await?, saved) };
+        if let Some(plan) = &saved
+            && !plan.fits(run.wait_for(self.hasher.fingerprint()).await?)
+        {
+            saved = None;
         }
-        outcome
+        let lacks_state =
+            approved.is_some() && self.workspace.is_kept() && self.states.stored_state().await?.current.is_none();
+        let review = Review::of(approved.as_ref(), saved.as_ref(), run.secrets.is_dynamic(), lacks_state);
+        self.review.put_plan(review).await?;
+        let ended = self.run(migration, RunKind::Apply, Some(review)).await;
+        if attempt::ends_waiting_plan(&ended.as_ref().map_or_else(|stopped| stopped.clone().into(), |it| it.0.clone()))
+        {
+            self.review.forget_plan().await;
+        }
+        ended
     }
 
     /// Returns the outcome, and the plan if one was made. `reviewed`: the run stops at its plan for the review.
@@ -85,6 +92,11 @@ impl Steps<'_> {
         Box::pin(location.keep(migration)).await?;
         if steps.plan().is_some_and(|plan| !plan.changes) {
             run.resources.with(|it| it.handle_plan(Vec::new()));
+        }
+        if let Some(plan) =
+            steps.plan().filter(|plan| plan.changes && run.deploying() == Some(Deploying::Plan) && !migration.is_copy)
+        {
+            Box::pin(self.review.save_plan(plan)).await?;
         }
         if kind.applies() && waits.is_none() {
             workspace.call_handlers().await?;
@@ -155,12 +167,14 @@ impl Steps<'_> {
             RunKind::Apply | RunKind::FirstApply => match reviewed {
                 None => steps,
                 Some(Review::New | Review::SameAs(_)) => steps.reviewed(),
-                Some(Review::Stored | Review::First(_)) => steps.approved(),
+                Some(Review::Saved(plan)) => steps.with_saved_plan(plan.text.clone()),
+                Some(Review::Stored(_) | Review::First(_)) => steps.approved(),
             },
+            RunKind::Inspect if run.deploying() == Some(Deploying::Plan) => steps.saving(),
             RunKind::Inspect => steps.inspecting(),
             RunKind::DriftCheck => {
                 let now = run.wait_for(self.hasher.fingerprint()).await?;
-                let is_same = now.is_some() && now == run.start.unless && !run.secrets.is_dynamic();
+                let is_same = attempt::is_as_applied(run.start, now) && !run.secrets.is_dynamic();
                 steps.looking_for_drift(if is_same { PlanInputs::AsApplied } else { PlanInputs::Changed })
             }
             RunKind::Prepare | RunKind::Terraform | RunKind::Destroy => steps.preparing(),

@@ -5,7 +5,7 @@ use std::fmt::Display;
 use crate::task::Outcome;
 
 /// Why a process did not end by itself.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) enum Stopped {
     /// Its authority ended, or somebody stopped it. This is no failure of the task.
     Interrupted(String),

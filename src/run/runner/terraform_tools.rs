@@ -3,11 +3,12 @@
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-use tokio::sync::OnceCell;
+use tokio::sync::{Mutex, OnceCell};
 use tracing::{info, warn};
 
 use super::directory_locks::DirectoryLocks;
 use super::revision::RunRevisions;
+use crate::attempt::SavedPlans;
 use crate::terraform;
 use crate::terraform::binary::{self, BinaryError};
 
@@ -22,6 +23,7 @@ pub(crate) struct TerraformTools {
     /// Whoever uses the directory of a module holds its lock.
     pub(super) directories: DirectoryLocks,
     pub(super) revisions: RunRevisions,
+    pub(super) saved_plans: Mutex<SavedPlans>,
 }
 
 impl TerraformTools {
@@ -34,6 +36,7 @@ impl TerraformTools {
             called: terraform::handler::Called::default(),
             directories: DirectoryLocks::default(),
             revisions,
+            saved_plans: Mutex::default(),
         }
     }
 

@@ -102,6 +102,7 @@ impl World {
         self.check_pause(start, is_current);
         self.check_holds(start, is_current);
         self.check_window(life, start);
+        self.deployments.note_start(start);
         if is_current {
             self.check_guards(start);
             self.check_restore_pause(start);

@@ -8,11 +8,11 @@ use quorate_core::coordinator::{Answer, ChangeError, Request, own_process};
 use quorate_core::delegation::calls::{Call, Reply};
 use quorate_core::records::tasks::{self, StoredTasks};
 use quorate_core::records::{REVISION_CONTENT, Register, Values};
-use quorate_core::revision::{Content, Digest, Layer, Order, Package, Packed, Revision};
+use quorate_core::revision::{Content, Digest, Layer, Order, Package, Packed};
 use quorate_core::roster::{self, ModuleCopies, ModuleCopy, Report, TaskRevision, ToRead};
-use quorate_core::task::manual::ManualRun;
-use quorate_core::task::{Outcome, RunId, RunKind, Start};
+use quorate_core::task::{Outcome, RunId, Start};
 
+use super::runs::Setup;
 use super::scenario::{self, MS, SECOND};
 use super::world::{Life, World};
 
@@ -21,12 +21,6 @@ use super::world::{Life, World};
 pub(super) struct Pinned {
     pub(super) order: Order,
     pub(super) revision: Arc<TaskRevision>,
-}
-
-impl Pinned {
-    pub(super) fn module(&self) -> &Revision {
-        self.order.draft.as_ref().or(self.order.stored.as_ref()).unwrap()
-    }
 }
 
 /// Whether `terraform validate` accepts the local module with this number.
@@ -54,7 +48,8 @@ impl World {
     pub(super) fn read_modules(&self, host: usize, wanted: Vec<ToRead>) -> ModuleCopies {
         let copy = |ToRead { spec, paths, task, .. }| {
             let module = if spec.name == scenario::SITE { self.hosts[host].site.module } else { 0 };
-            let packed = pack(&spec.name, paths.get(spec.name.as_str()).cloned(), module);
+            let mut packed = pack(&spec.name, paths.get(spec.name.as_str()).cloned(), module);
+            packed.module_hash.take_if(|_| self.setup == Setup::ReadsOutside && spec.name == scenario::REVIEWED);
             let copy =
                 ModuleCopy { paths, digests: [(spec.name.to_string(), Digest::of(&module))].into(), packed: None };
             (spec.name, ModuleCopy { packed: copy.differs_from(&task).then(|| packed.into()), ..copy })
@@ -123,7 +118,7 @@ impl World {
         let (from, run, silence) = (self.me(life), start.run, || Outcome::Interrupted("no leader answers".to_owned()));
         let leader =
             self.leader_of(life, run).filter(|it| self.is_connected(life.host, it.host)).ok_or_else(silence)?;
-        let takes_edits = start.manual.as_ref().is_none_or(ManualRun::takes_edits) && start.kind != RunKind::DriftCheck;
+        let takes_edits = quorate_core::attempt::takes_edits(start);
         let process = self.process(leader).filter(|process| process.stopped.is_none());
         let reads = process.and_then(|it| it.coordinator.reads_for(&from, run, takes_edits)).ok_or_else(silence)?;
         let copy = self.read_modules(leader.host, reads.module.into_iter().collect()).into_values().next();
@@ -136,7 +131,7 @@ impl World {
         };
         let (attempt, pinned) =
             (self.process(life).unwrap().attempts.get_mut(&run).unwrap(), Pinned { order, revision });
-        attempt.start.spec = roster::pin(&start.spec, pinned.module(), None).0.into();
+        attempt.start.spec = roster::pin(&start.spec, pinned.order.module().unwrap(), None).0.into();
         attempt.pinned = Some(pinned);
         Ok(())
     }
@@ -151,7 +146,7 @@ impl World {
             return self.fail("whole revision", format!("{run} has no module: {revision:?}"));
         };
         let pin = number_in(&content, &remote).unwrap_or(self.now / SECOND);
-        let Some(mut draft) = order.draft else {
+        let Some(mut draft) = order.draft.clone() else {
             self.check_revision(&start, &revision, (local, pin), true);
             return self.spawn_settled(life, run);
         };
@@ -163,7 +158,7 @@ impl World {
             .packages
             .insert(remote.clone(), Package { digest: Digest::of(&pin), is_stored: true, ..Package::default() });
         content.packages.insert(remote, pin.to_le_bytes().into());
-        let module = Revision { is_validated: true, ..draft.after(order.stored.as_ref()) };
+        let module = order.validated(draft);
         let call = Call::KeepRevision {
             from: self.me(life),
             run,
@@ -177,7 +172,7 @@ impl World {
             }
             world.check_revision(&start, &revision, (local, pin), order.is_kept);
             let pinned = world.process(life).unwrap().attempts.get_mut(&run).unwrap().pinned.as_mut().unwrap();
-            (pinned.order.stored, pinned.order.draft) = (Some(module), None);
+            pinned.order.complete(module);
             world.spawn_settled(life, run);
         };
         if order.is_kept { self.call_for_run(life, run, call, Box::new(then)) } else { then(self, Some(Reply::Done)) }

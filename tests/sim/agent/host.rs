@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chrono::TimeDelta;
+use quorate_core::attempt::SavedPlans;
 use quorate_core::cluster::member::MemberState;
 use quorate_core::cluster::settings::{LeadershipMode, Profile};
 use quorate_core::cluster::{self, Cluster, Durable, Event, Lease, Now, leadership, version};
@@ -73,6 +74,7 @@ pub(super) struct Process {
     pub(super) guardian: Guardian,
     pub(super) attempts: BTreeMap<RunId, Attempt>,
     pub(super) executor: Executor,
+    pub(super) saved_plans: SavedPlans,
     /// The tasks with a request about their state, and the number of that request.
     pub(super) state_locks: BTreeMap<String, u64>,
     watches: bool,
@@ -217,6 +219,7 @@ impl World {
             guardian: Guardian::default(),
             attempts: BTreeMap::new(),
             executor: Executor::new(delegation),
+            saved_plans: SavedPlans::default(),
             state_locks: BTreeMap::new(),
             watches: false,
             answers: BTreeMap::new(),

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_core::attempt::{self, Verdict};
 use quorate_core::coordinator::{Answer, ChangeError, Request};
 use quorate_core::delegation::calls::{Call, Reply};
 use quorate_core::records::{PLAN, plans};
@@ -110,7 +111,10 @@ impl World {
         self.reviews.given.remove(&start.run);
         self.reviews.taken.extend(approved.as_ref().map(|it| it.plan.id));
         let record = approved.map(|it| it.for_run(self.reviews.records[&it.plan.id].clone()));
-        if let Some(plan) = record.filter(|it| it.fits(Some(self.fingerprint_of(life, start.run)))).map(|it| it.run) {
+        if let Some(plan) = record
+            .filter(|it| attempt::check_approved(it, self.fingerprint_of(life, start.run)).is_ok())
+            .map(|it| it.run)
+        {
             if Some(self.reviews.plans[&plan].1) != consul_value(start) || self.reviews.specs[&plan] != start.spec {
                 self.fail(
                     "outdated plan",
@@ -130,12 +134,24 @@ impl World {
 
     /// A process of the task has done its work: it applies its plan if that still fits, or makes a new one.
     pub(super) fn finish_reviewed(&mut self, start: &Start) -> Outcome {
-        let reviews = &mut self.reviews;
+        let (is_dynamic, reviews) = (self.has_dynamic_secrets(), &mut self.reviews);
         if start.kind == RunKind::DriftCheck {
             return reviews.real.map_or_else(|| Outcome::Drifted("changed".to_owned()), |_| Outcome::Success);
         }
         let wanted = (reviews.serial, consul_value(start).unwrap());
-        if reviews.given.get(&start.run).is_some_and(|plan| reviews.plans[plan] == wanted) {
+        let approved = reviews.given.get(&start.run).map(|plan| &reviews.records[plan]);
+        let applies = match attempt::Review::of(approved, None, is_dynamic, wanted.0 == 0) {
+            attempt::Review::Stored(plan) | attempt::Review::First(plan) if reviews.plans[&plan.run] == wanted => true,
+            review => {
+                Verdict::of(start, None, "", 0, false) == Verdict::Apply
+                    || review.covers(&format!("{wanted:?}")) == Some(true)
+            }
+        };
+        if applies || !attempt::is_reviewed(start, None) {
+            if approved.is_none_or(|plan| reviews.plans[&plan.run] != wanted) {
+                self.fail("approval", format!("{} applies changes that nobody has approved", start.run));
+                return Outcome::Success;
+            }
             (reviews.serial, reviews.real) = (wanted.0 + 1, Some(wanted.1));
             self.stats.count("plans applied");
         }
@@ -152,15 +168,15 @@ impl World {
         let (from, run, given) = (self.me(life), start.run, self.reviews.given.get(&start.run).copied());
         let call = match outcome {
             Outcome::Planned(_) => {
-                // The runner cannot hash every module.
-                let fingerprint = run.into_bytes()[0].is_multiple_of(2).then(|| self.fingerprint_of(life, start.run));
-                let record = plans::Record { run, fingerprint, ..plans::sample(0) };
+                let (fingerprint, changes) =
+                    (self.fingerprint_of(life, run), format!("{:?}", self.reviews.plans[&run]));
+                let record = plans::Record { run, fingerprint, changes, ..plans::sample(0) };
                 let plan = PLAN.put(REVIEWED, &record).value.unwrap();
                 self.reviews.specs.insert(run, start.spec.clone());
                 self.reviews.records.insert(run, record);
                 Call::KeepPlan { from, run, plan }
             }
-            Outcome::Success | Outcome::Failure(_) if start.kind.applies() => {
+            _ if attempt::is_reviewed(start, None) && attempt::ends_waiting_plan(&outcome) => {
                 self.reviews.has_plan = false;
                 self.reviews.deletions += 1;
                 Call::ForgetPlan { from, run }

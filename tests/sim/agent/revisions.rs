@@ -15,7 +15,7 @@ use quorate_core::coordinator::{Answer, ChangeError, Deployment, Request};
 use quorate_core::revision::{Cause, Digest};
 use quorate_core::roster::{Difference, Source, TaskRevision, plain_variables};
 use quorate_core::task::manual::{ManualRun, TerraformCommand};
-use quorate_core::task::spec::Work;
+use quorate_core::task::spec::{ModuleInput, Work};
 use quorate_core::task::{RunKind, Start, TaskSpec};
 
 use super::checks::Broken;
@@ -74,7 +74,7 @@ pub(super) fn task(edition: u64) -> TaskSpec {
     let mut spec = scenario::module(SITE, scenario::on_schedule(&format!("{} 0 1 1 * 2090", edition % 60)));
     let Work::Terraform(work) = &mut spec.work else { unreachable!() };
     work.variables.insert("edition".to_owned(), edition.to_string());
-    TaskSpec { description: edition.to_string(), ..spec }
+    TaskSpec { description: edition.to_string(), inputs: vec![ModuleInput::ConsulKv(scenario::key())], ..spec }
 }
 
 fn is_of(revision: &TaskRevision, files: SiteFiles) -> bool {
@@ -119,10 +119,13 @@ impl World {
                 self.give_files(life.host, SiteFiles { module: 10 + files.module, ..self.hosts[life.host].site });
                 let run =
                     ManualRun::Terraform(TerraformCommand::parse(&["import", "a.b", "c"].map(str::to_owned)).unwrap());
-                self.send_request(
-                    life,
-                    if n == 6 { Request::Run { by, task } } else { Request::Manual { by, task, run } },
-                );
+                // Some edits are noticed only later.
+                if self.rng.percent(80) {
+                    self.send_request(
+                        life,
+                        if n == 6 { Request::Run { by, task } } else { Request::Manual { by, task, run } },
+                    );
+                }
             }
             8..=9 => {
                 let edition = SENT + self.number();
@@ -149,13 +152,26 @@ impl World {
                 world.fail("new task", format!("the plan is for other variables than those sent: {:?}", planned.to));
             }
             let delay = world.rng.range(0, 900 * MS);
-            world.later(life, delay, move |world| world.confirm(life, planned));
+            // A pipeline confirms without a second plan.
+            let next = if world.is_calm() || world.rng.percent(50) { Self::confirm } else { Self::check_plan };
+            world.later(life, delay, move |world| next(world, life, planned));
         };
         let request = Request::PlanRevision { by: self.caller(life), task: SITE.into(), source };
         self.later(life, 0, move |world| world.request(life, request, Box::new(then)));
     }
 
+    fn check_plan(&mut self, life: Life, planned: Deployment) {
+        let request = Request::CheckPlan { task: SITE.into(), planned: planned.id };
+        let then = move |world: &mut Self, result: Result<Answer, ChangeError>| {
+            if result.is_ok() {
+                world.later(life, 0, move |world| world.confirm(life, planned));
+            }
+        };
+        self.request(life, request, Box::new(then));
+    }
+
     fn confirm(&mut self, life: Life, planned: Deployment) {
+        self.deployments.confirming = Some(planned.clone());
         let (request, asked) =
             (Request::SubmitRevision { by: self.caller(life), task: SITE.into(), planned: planned.id }, self.now);
         let then = move |world: &mut Self, result: Result<Answer, ChangeError>| {
@@ -168,6 +184,7 @@ impl World {
             world.acknowledge(done.to.number, asked);
         };
         self.request(life, request, Box::new(then));
+        self.deployments.confirming = None;
     }
 
     pub(super) fn note_reloaded(&mut self, difference: &Difference, asked: Real) {

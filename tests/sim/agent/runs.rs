@@ -3,12 +3,13 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use quorate_core::attempt::{self, fingerprint};
 use quorate_core::cluster::settings::Profile;
 use quorate_core::cluster::{DeathNotice, Lease};
 use quorate_core::coordinator::TrialResult;
 use quorate_core::delegation::calls::{Call, ExecutorProcess, Reply, RunEnd};
-use quorate_core::revision::Digest;
-use quorate_core::task::{Fingerprint, Outcome, RunId, Start};
+use quorate_core::task::spec::Work;
+use quorate_core::task::{Fingerprint, Outcome, RunId, RunKind, Start};
 use quorate_proto::Epoch;
 
 use super::backends::EXTERNAL;
@@ -20,6 +21,29 @@ use crate::leadership::clock::Real;
 
 /// How often a guardian looks at a process.
 const LOOK: Real = 25 * MS;
+
+/// What the modules of one seed use besides their revisions.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Setup {
+    Plain,
+    /// A module may read files outside of its directory, so its fingerprint is unknown.
+    ReadsOutside,
+    /// Each agent has other credentials.
+    OwnCredentials,
+    /// Each run gets new secrets, which end with it.
+    DynamicSecrets,
+}
+
+impl Setup {
+    pub(super) fn of(seed: u64) -> Self {
+        match seed % 5 {
+            0 => Self::OwnCredentials,
+            1 => Self::ReadsOutside,
+            2 => Self::DynamicSecrets,
+            _ => Self::Plain,
+        }
+    }
+}
 
 /// What a guardian knows. It outlives its agent.
 #[derive(Debug, Clone, Default)]
@@ -63,17 +87,23 @@ impl World {
         ExecutorProcess { id: self.hosts[life.host].id.clone(), boot: self.process(life).unwrap().boot }
     }
 
-    /// As for the real runner, that of a command depends on its machine.
-    fn fingerprint(life: Life, start: &Start, pinned: Option<&Pinned>) -> Fingerprint {
-        let module = Digest::of(&pinned.map(|pinned| pinned.module().code()));
-        let mut fingerprint = Digest::whole((module, Digest::of(&(start.inputs.hash(&start.spec), &start.spec.work))));
-        fingerprint[31] ^= if start.spec.module().is_some() { 0 } else { u8::try_from(life.host).unwrap() };
-        fingerprint
+    /// The simulated Terraform gets its inputs and variables as JSON.
+    pub(super) fn fingerprint_of(&self, life: Life, run: RunId) -> Option<Fingerprint> {
+        let host = &self.hosts[life.host];
+        let Attempt { start, pinned, .. } = &host.process.as_ref().unwrap().attempts[&run];
+        let found = match &start.spec.work {
+            Work::Command { argv } => fingerprint::of_command(start, host.id.as_str(), argv, []).finalize().into(),
+            Work::Terraform(work) => {
+                let values = serde_json::to_string(&(start.inputs.document(&start.spec), &work.variables)).unwrap();
+                let token = if self.setup == Setup::OwnCredentials { host.id.to_string() } else { String::new() };
+                fingerprint::of_module(&pinned.as_ref()?.order.module_hash()?, &[("values", values), ("token", token)])
+            }
+        };
+        Some(fingerprint::with_watched(start, found))
     }
 
-    pub(super) fn fingerprint_of(&mut self, life: Life, run: RunId) -> Fingerprint {
-        let attempt = &self.process(life).unwrap().attempts[&run];
-        Self::fingerprint(life, &attempt.start, attempt.pinned.as_ref())
+    pub(super) fn has_dynamic_secrets(&self) -> bool {
+        self.setup == Setup::DynamicSecrets
     }
 
     /// Executes an attempt under this agent's own lease.
@@ -103,8 +133,9 @@ impl World {
             self.end(life, run, outcome);
             return None;
         }
-        let Attempt { start, pinned, .. } = &self.process(life)?.attempts[&run];
-        if start.kind.applies() && start.unless == Some(Self::fingerprint(life, start, pinned.as_ref())) {
+        if attempt::may_skip(start, self.has_dynamic_secrets())
+            && attempt::is_as_applied(start, self.fingerprint_of(life, run))
+        {
             self.stats.count("runs not needed");
             self.end(life, run, Outcome::Unchanged);
             return None;
@@ -156,6 +187,9 @@ impl World {
         let start = start.clone();
         if start.task == REVIEWED && !self.begin_reviewed(life, &start) {
             return self.end(life, run, Outcome::Failure("the leader does not answer".to_owned()));
+        }
+        if start.task == SITE && !self.choose_site_plan(life, &start) {
+            return self.end(life, run, Outcome::Cancelled("its plan is not the one that was shown".to_owned()));
         }
         if start.task == LAB {
             self.check_lab(&start);
@@ -252,6 +286,7 @@ impl World {
             _ if status != Some(0) => (Outcome::Failure("exit status 1".to_owned()), None),
             REVIEWED => (self.finish_reviewed(&start), None),
             GUARDED => (self.guarded.finish(&start), None),
+            SITE if start.kind == RunKind::Inspect => (Outcome::Success, self.plan_site(life, &start)),
             LAB | SITE => self.finish_lab(&start),
             task if super::devices::has_task(task) => (self.finish_device(&start), None),
             _ => (Outcome::Success, None),
@@ -293,17 +328,9 @@ impl World {
 
     /// Reports the end of an attempt to its leader.
     pub(super) fn end(&mut self, life: Life, run: RunId, outcome: Outcome) {
-        let Attempt { start, is_delegated, found, pinned, .. } =
-            self.process(life).unwrap().attempts.remove(&run).unwrap();
-        let (fingerprint, interrupted) =
-            (Some(Self::fingerprint(life, &start, pinned.as_ref())), start.must_be_repeated(&outcome));
-        let end = RunEnd {
-            counts: outcome != Outcome::Unchanged,
-            outcome: outcome.into(),
-            fingerprint,
-            interrupted,
-            exit_code: None,
-        };
+        let (fingerprint, counts) = (self.fingerprint_of(life, run), outcome != Outcome::Unchanged);
+        let Attempt { start, is_delegated, found, .. } = self.process(life).unwrap().attempts.remove(&run).unwrap();
+        let end = attempt::end(&start, outcome, fingerprint, counts, None);
         if is_delegated {
             self.report_end(life, run, start.attempt, end, None);
         } else {

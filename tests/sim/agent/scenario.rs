@@ -270,7 +270,7 @@ impl Scenario {
         } else if self.name == Self::DISASTER.name {
             &["clusters lost", "restores"]
         } else if self.has_site() {
-            &["deployments", "revisions of files", "invalid modules"]
+            &["deployments", "saved plans applied", "plans not as shown", "revisions of files", "invalid modules"]
         } else if self.faults.contains(&Fault::LoseMachine) {
             &["machines lost", "leaders without the key"]
         } else if self.name == Self::BACKENDS.name {

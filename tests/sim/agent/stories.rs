@@ -13,7 +13,8 @@ use crate::leadership::clock::Real;
 use crate::leadership::facts::Violation;
 
 use self::Step::{
-    Deploys, Dies, Gets, IsRemoved, LosesAll, Restores, Resumes, RollsBack, Saves, Stops, TakesFiles, TakesSnapshot,
+    Deploys, Dies, Edits, Gets, IsRemoved, LosesAll, Restores, Resumes, RollsBack, Runs, Saves, Stops, TakesFiles,
+    TakesSnapshot,
 };
 
 /// The orders in which an operator goes through three agents.
@@ -25,6 +26,9 @@ const NEVER: Real = 1_000_000 * SECOND;
 pub(super) enum Step {
     /// An agent gets files, and is reloaded or started.
     Gets(usize, u64),
+    /// Its local module is edited, and nothing tells it.
+    Edits(usize, u64),
+    Runs,
     Stops(usize),
     Dies(usize),
     /// Its machine is gone, and it loses its vote.
@@ -73,6 +77,9 @@ pub(super) fn all(order: [usize; 3]) -> Vec<(&'static str, Vec<Step>, u64)> {
         ("the files after a restore", [newer.clone(), vec![Gets(1, 2), TakesFiles, TakesSnapshot]].concat(), 2),
         ("the snapshot after a restore", [newer, vec![TakesSnapshot, Dies(1)]].concat(), 1),
         ("a deployment in the snapshot", [vec![Deploys, Saves, RollsBack], restore].concat(), SENT),
+        ("an edit before a deployment", vec![Edits(1, 11), Deploys, Runs], SENT),
+        ("an edit before a roll-back", vec![Gets(1, 2), Edits(1, 11), RollsBack, Runs], 1),
+        ("new files after that", vec![Edits(1, 11), Deploys, Gets(1, 2)], 2),
         ("an invalid module", vec![Gets(1, 2), Gets(1, 9), Dies(1)], 2),
     ]
 }
@@ -112,6 +119,13 @@ impl World {
                 self.reload(agent - 1);
                 self.hosts[agent - 1].away_until = 0;
                 self.start(agent - 1);
+            }
+            Edits(agent, module) => self.give_files(agent - 1, SiteFiles { module, ..self.hosts[agent - 1].site }),
+            Runs => {
+                self.send_request(
+                    leader.unwrap(),
+                    Request::Run { by: self.caller(leader.unwrap()), task: SITE.into() },
+                );
             }
             Stops(agent) => {
                 self.with_coordinator(self.life_of(agent - 1).unwrap(), quorate_core::coordinator::Coordinator::stop);

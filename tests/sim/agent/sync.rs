@@ -65,9 +65,7 @@ impl World {
                     let follows = task.name != REVIEWED
                         && shown.specs.iter().any(|it| it.name == task.name && it.condition == on_consul());
                     let real = self.resources.values.get(&task.name).copied().flatten();
-                    // The agents of a scenario may end with different files. `stories` has the ways on from there.
-                    let needs_files = task.obstacles.iter().any(|it| it.kind == ObstacleKind::FilesWait);
-                    if needs_files || task.behind.is_none() && (!follows || real == Some(self.consul)) {
+                    if task.behind.is_none() && (!follows || real == Some(self.consul)) {
                         done.insert(task.name.clone());
                     } else if !done.contains(&task.name) {
                         left = format!(
@@ -84,6 +82,16 @@ impl World {
             self.run_until(self.now + 700 * MS)?;
         }
         Err(Violation { invariant: "in sync", text: left, at: self.now })
+    }
+
+    /// The obstacle says whose files the leader shall get.
+    fn copy_files(&mut self, leader: Life, advice: &str) {
+        let from = self.hosts.iter().find(|host| advice.contains(&format!("files of {} ", host.id))).unwrap();
+        let (files, site, to) = ((from.has_extra_task, from.edition), from.site, &mut self.hosts[leader.host]);
+        (to.has_extra_task, to.edition) = files;
+        self.give_files(leader.host, site);
+        self.stats.count("files copied");
+        self.reload(leader.host);
     }
 
     fn deploy_files(&mut self, life: Life, task: TaskName) {
@@ -116,6 +124,7 @@ impl World {
             ["task", "deploy", name] => return self.deploy_files(life, name.into()),
             ["task", "delete", name] => Request::Delete { by, task: name.into() },
             ["state", "dismiss", name] => Request::ChangeHolds { task: name.into(), changes: vec![Change::Dismiss] },
+            [] if behind.reason.kind == ObstacleKind::FilesWait => return self.copy_files(life, &behind.reason.text),
             // Nobody waits for a tick in the year 2090.
             [] if behind.reason.until().is_some_and(|end| (end - self.wall()).num_days() > 0) => {
                 Request::Run { by, task }

@@ -11,6 +11,7 @@ use quorate_proto::BlobHash;
 use super::backends::Backends;
 use super::checks::Checks;
 use super::clients::Clients;
+use super::deployments::Deployments;
 use super::devices::Devices;
 use super::guards::Guarded;
 use super::holds::Holds;
@@ -21,7 +22,7 @@ use super::pause::Operator;
 use super::restores::Restores;
 use super::reviews::Reviews;
 use super::revisions::{Site, SiteFiles};
-use super::runs::{Child, Guardian};
+use super::runs::{Child, Guardian, Setup};
 use super::scenario::{CALM_FROM, MODULE, MS, SECOND, Scenario};
 use super::successes::Success;
 use super::sync::Resources;
@@ -82,6 +83,8 @@ pub(super) struct World {
     pub(super) devices: Devices,
     pub(super) lab: Lab,
     pub(super) site: Site,
+    pub(super) deployments: Deployments,
+    pub(super) setup: Setup,
     pub(super) unsaved: Unsaved,
     /// The name of the module in the files.
     pub(super) module: &'static str,
@@ -135,6 +138,8 @@ impl World {
             devices: Devices::default(),
             lab: Lab::default(),
             site: Site::default(),
+            deployments: Deployments::default(),
+            setup: Setup::of(seed),
             unsaved: Unsaved::default(),
             module: MODULE,
             checks: Checks::default(),
@@ -172,6 +177,7 @@ impl World {
                 self.give_files(host, files);
             }
             self.after(SECOND, Self::operate_site);
+            self.after(SECOND, Self::change_outside);
         }
         if self.scenario.renames() {
             self.soon(CALM_FROM, Self::rename);

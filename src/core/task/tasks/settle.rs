@@ -31,7 +31,7 @@ impl Tasks {
             changed |= self.end_guarded_run(id, at);
             self.compare(id, at);
         }
-        if self.lease.is_some() {
+        if self.lease.is_some() && !self.defers_starts {
             self.follow_rollout(at);
             while let Some((id, place)) = self.next_to_start(at) {
                 // An earlier start of this round may be in its way.
@@ -64,9 +64,14 @@ impl Tasks {
         }
     }
 
+    /// Nothing starts before [`Self::settle_changes`], so that several calls make one change.
+    pub fn defer_starts(&mut self) {
+        self.defers_starts = true;
+    }
+
     /// Acts on the calls that had no time. Call it before [`Self::poll_output`].
     pub fn settle_changes(&mut self, at: Moment) {
-        if self.is_unsettled {
+        if std::mem::take(&mut self.defers_starts) || self.is_unsettled {
             self.settle(true, at);
         }
     }
