@@ -117,3 +117,83 @@ fn only_a_current_plan_is_deployed_and_the_files_bring_their_task_back() {
     }
     site.end();
 }
+
+impl Net {
+    /// Replaces the module on the agents' disk. It notes this edition and the text of the file `value`.
+    fn edit_module(&self, edition: &str) {
+        let module = r#"
+variable "services" {}
+variable "password" { default = "" }
+data "terraform_remote_state" "outside" {
+  backend = "local"
+  config  = { path = "DIR/value" }
+}
+resource "terraform_data" "note" {
+  triggers_replace = "EDITION ${data.terraform_remote_state.outside.outputs.value}"
+  provisioner "local-exec" { command = "echo ${self.triggers_replace} >> DIR/made" }
+}
+"#;
+        let dir = self.site.path().display().to_string();
+        self.write("module/main.tf", &module.replace("EDITION", edition).replace("DIR", &dir));
+    }
+
+    fn set_value(&self, value: &str) {
+        let outputs = json!({"value": {"type": "string", "value": value}});
+        self.write("value", &json!({"version": 4, "serial": 1, "lineage": "l", "outputs": outputs}).to_string());
+    }
+
+    /// The id of a plan for the leader's files.
+    fn plan(&self) -> String {
+        serde_json::from_str::<Value>(&self.ok("task deploy -json net")).unwrap()["id"].as_str().unwrap().to_owned()
+    }
+
+    fn confirm(&self, id: &str) -> u16 {
+        self.site[2].ask("POST", &format!("/v1/tasks/net/deploy?plan={id}"), Duration::from_mins(2)).unwrap().status
+    }
+}
+
+#[test]
+fn a_deployment_applies_the_values_and_the_files_of_the_plan_that_was_confirmed() {
+    let net = Net::found("");
+    net.write("made", "");
+    net.edit_module("one");
+    net.set_value("shown");
+    let first = net.plan();
+    net.set_value("later");
+    net.edit_module("two");
+    assert_eq!(net.confirm(&first), 200);
+    assert_eq!(net.record(), "one shown\n");
+    net.ok("task run -wait net");
+    assert_eq!(net.record(), "one shown\ntwo later\n", "an edit since the plan counts with the next run");
+
+    net.set_value("first");
+    let first = net.plan();
+    net.set_value("second");
+    let second = net.plan();
+    assert_eq!(net.confirm(&first), 200);
+    assert!(net.record().ends_with("two first\n"), "each plan has its own id: {}", net.record());
+    net.ok("task terraform net -- state mv module.net.terraform_data.note module.net.terraform_data.other");
+    net.ok("task terraform net -- state mv module.net.terraform_data.other module.net.terraform_data.note");
+    assert_eq!(net.confirm(&second), 409, "a person has changed the state");
+    net.site.end();
+}
+
+#[test]
+fn an_edit_before_a_rollback_does_not_undo_it_and_a_later_one_counts() {
+    let net = Net::found("");
+    net.write("made", "");
+    net.set_value("x");
+    net.edit_module("one");
+    let dir = net.site.path().display();
+    net.write("task.hcl", &format!("task {{\n name = \"sent\"\n module = \"{dir}/module\"\n}}\n"));
+    net.ok(&format!("task create -auto-approve -task-file {dir}/task.hcl"));
+    net.edit_module("two");
+    net.ok(&format!("task deploy -auto-approve -task-file {dir}/task.hcl"));
+    net.ok("task rollback -auto-approve sent");
+    net.ok("task run -wait sent");
+    assert_eq!(net.record(), "one x\ntwo x\none x\n");
+    net.edit_module("three");
+    net.ok("task run -wait sent");
+    assert_eq!(net.record(), "one x\ntwo x\none x\nthree x\n");
+    net.site.end();
+}

@@ -96,9 +96,13 @@ pub(super) fn when_free(
             std::thread::sleep(POLL_INTERVAL);
         }
         let answer = during_run(name, &request);
-        if !matches!(&answer, Err(ClientError::Refusal { status: StatusCode::CONFLICT, .. })) || !is_busy() {
+        // The plan of another caller makes the task active too, and the list of tasks does not show it.
+        let active = crate::task::TaskError::Active(name.into()).to_string();
+        if !matches!(&answer, Err(ClientError::Refusal { status: StatusCode::CONFLICT, message, .. }) if message.contains(&active))
+        {
             return answer;
         }
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 

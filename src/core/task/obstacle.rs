@@ -48,7 +48,7 @@ obstacles! {
     /// The leader lacks a secret or a provider block that the revision names, or the revision is too large.
     RevisionUnusable = "revision-unusable", stops CHANGES, Waiver::None, Wait::Behind;
     /// The task has a [`Hold`](crate::hold::Hold).
-    Held = "held", stops CHANGES, Waiver::None, Wait::Delay;
+    Held = "held", stops CHANGES, Waiver::None, Wait::Behind;
     /// The task uses a feature that an agent of the cluster lacks.
     ClusterVersion = "cluster-version", stops OWN, Waiver::None, Wait::Delay;
     /// A person has paused the cluster.

@@ -144,6 +144,21 @@ fn an_approved_plan_that_does_not_fit_any_more_is_made_again() {
 }
 
 #[test]
+fn a_saved_plan_is_reviewed_and_applied_unless_terraform_refuses_it() {
+    let mut run = self::run(false).saving();
+    step(&mut run, StepKind::SavePlan, Exit::Code(2), "shown", "");
+    assert_eq!(run.next(), Action::Done(Ok(())));
+    let mut run = self::run(false).with_saved_plan("shown".to_owned());
+    step(&mut run, StepKind::ShowPlan, Exit::Code(0), "{}", "");
+    assert_eq!((run.next(), run.plan().unwrap().text.as_str()), (Action::Review, "shown"));
+    run.apply_plan();
+    step(&mut run, StepKind::ApplyPlan, Exit::Code(1), "", "Error: Saved plan is stale");
+    step(&mut run, StepKind::SavePlan, Exit::Code(2), "new", "");
+    step(&mut run, StepKind::ShowPlan, Exit::Code(0), "{}", "");
+    assert_eq!((run.next(), run.plan().unwrap().text.as_str()), (Action::Review, "new"));
+}
+
+#[test]
 fn a_step_that_finds_the_lock_for_new_workspaces_taken_is_repeated() {
     let taken = "Error: Error acquiring the state lock\n\nError message: Already locked for workspace\ncreation: edge";
     let mut run = run(true);

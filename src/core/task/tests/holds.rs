@@ -67,3 +67,13 @@ fn a_held_task_can_be_inspected_but_not_applied_on_trial() {
         assert_eq!(world.starts.len(), starts, "{kind:?}");
     }
 }
+
+#[test]
+fn a_held_task_is_not_in_sync_although_no_run_is_due() {
+    let mut world = World::calm(vec![command("net")]);
+    let reason = |world: &mut World| world.tasks.reports()[0].behind.as_ref().map(|behind| behind.reason.kind);
+    world.hold("net", vec![unsaved()]);
+    assert_eq!(reason(&mut world), Some(ObstacleKind::Held));
+    world.hold("net", Vec::new());
+    assert_eq!(reason(&mut world), None);
+}
