@@ -177,9 +177,9 @@ impl Workspace {
         self.is_destroyed
     }
 
-    /// Whether a run should read the version of the state, so that other agents can recognise the state.
-    pub fn lacks_version(&self) -> bool {
-        self.version.is_none() && matches!(self.location, Some(Location::Backend { .. }))
+    /// Whether a backend of Terraform has the state. Each apply then reads its version, so that no agent takes an older copy.
+    pub fn is_in_backend(&self) -> bool {
+        matches!(self.location, Some(Location::Backend { .. }))
     }
 
     /// The backend has this version. `None`: it is unknown.

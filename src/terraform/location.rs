@@ -25,8 +25,18 @@ fn arguments_of(kind: &str) -> (&'static [&'static str], &'static [&'static str]
     }
 }
 
-/// Where a backend has the state of the task with this directory.
-pub fn of(backend: &Backend, dir: &Path) -> Access {
+/// The variables of the environment that can lead a backend of this kind to another place.
+fn variables_of(kind: &str) -> &'static [&'static str] {
+    match kind {
+        "pg" => &["PG_CONN_STR", "PG_SCHEMA_NAME", "PGHOST", "PGPORT", "PGDATABASE"],
+        "s3" => &["AWS_ENDPOINT_URL", "AWS_ENDPOINT_URL_S3", "AWS_S3_ENDPOINT"],
+        "kubernetes" => &["KUBE_HOST", "KUBE_CONFIG_PATH", "KUBE_CTX", "KUBE_NAMESPACE"],
+        _ => &[],
+    }
+}
+
+/// Where a backend has the state of the task with this directory and this environment.
+pub fn of(backend: &Backend, dir: &Path, env: &[(String, String)]) -> Access {
     if last_backend::is_same(backend, &backend_http::backend()) {
         return Access { location: Location::Cluster, address: String::new() };
     }
@@ -37,7 +47,9 @@ pub fn of(backend: &Backend, dir: &Path) -> Access {
     let address = if backend.kind == "local" {
         Digest::of(&dir.join(all.get("workspace_dir").map_or("", String::as_str)))
     } else {
-        Digest::of(&select(address))
+        let mut address = select(address);
+        address.extend(env.iter().filter(|(name, _)| variables_of(&backend.kind).contains(&name.as_str())).cloned());
+        Digest::of(&address)
     };
     let location = Location::Backend { kind: backend.kind.clone(), key: select(key) };
     Access { location, address: address.short().to_string() }
@@ -65,14 +77,22 @@ mod tests {
     }
 
     #[test]
+    fn an_address_in_the_environment_counts_and_a_credential_does_not() {
+        let with = |name: &str| of(&s3(&json!({"bucket": "b"})), Path::new("/a"), &[(name.to_owned(), "x".to_owned())]);
+        assert_eq!(with("AWS_SECRET_ACCESS_KEY"), with("HOME"));
+        assert_ne!(with("AWS_ENDPOINT_URL_S3").address, with("HOME").address);
+    }
+
+    #[test]
     fn a_location_has_neither_address_nor_credentials() {
-        let old = of(&s3(&json!({"bucket": "b", "key": "old", "region": "one", "secret_key": "x"})), Path::new("/a"));
+        let old =
+            of(&s3(&json!({"bucket": "b", "key": "old", "region": "one", "secret_key": "x"})), Path::new("/a"), &[]);
         assert_eq!(old.location.to_string(), r#"backend "s3" (bucket = "b", key = "old")"#);
-        assert_eq!(of(&s3(&json!({"bucket": "b", "key": "old", "region": "one"})), Path::new("/b")), old);
+        assert_eq!(of(&s3(&json!({"bucket": "b", "key": "old", "region": "one"})), Path::new("/b"), &[]), old);
         let own =
             s3(&json!({"bucket": "b", "key": "new", "workspace_key_prefix": "p", "region": "two", "secret_key": "y"}));
         let reached = reached_like(&old.location, &own).unwrap();
         assert_eq!(reached, s3(&json!({"bucket": "b", "key": "old", "region": "two", "secret_key": "y"})));
-        assert_ne!(of(&reached, Path::new("/a")).address, old.address);
+        assert_ne!(of(&reached, Path::new("/a"), &[]).address, old.address);
     }
 }

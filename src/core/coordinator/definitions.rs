@@ -1,7 +1,7 @@
 //! Tells the roster about the files of the agents, and carries its changes to the registers and to the scheduler. The
 //! rules are in [`crate::roster`].
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use chrono::DateTime;
@@ -106,6 +106,13 @@ pub(super) fn take_over(mut stored: StoredTasks, copies: ModuleCopies, state: &m
         }
         if is_undecided && state.settings.rules.keep(Rule::RestoreComparesFiles) {
             hold_for_decision(&name, "differ from the restored revision, and either may be the newer one", state);
+        } else if is_restored
+            && before.entry(&name).is_empty()
+            && state.settings.keeps_states
+            && own.spec(&name).is_some_and(|spec| spec.module().is_some())
+        {
+            let why = "have this task and the snapshot does not, so a run may create its resources a second time";
+            hold_for_decision(&name, why, state);
         } else if is_doubtful == Some(true) && state.roster.revision(&name) == before.revision(&name) {
             hold_for_decision(&name, "have another `condition` or `module_input` than its last runs", state);
         } else if is_doubtful == Some(false) && state.roster.has(&name) {
@@ -143,10 +150,10 @@ fn allows_whole(state: &State) -> bool {
 }
 
 fn hold_for_decision(task: &TaskName, why: &str, state: &mut State) {
-    let verb = if state.roster.own().spec(task).is_some() || !state.roster.entry(task).is_of_files() {
-        "deploy"
-    } else {
-        "delete"
+    let command = match state.roster.own().spec(task) {
+        Some(_) => format!("quorate task deploy {task}"),
+        None if state.roster.entry(task).is_of_files() => format!("quorate task delete {task}"),
+        None => dismiss_command(task),
     };
     let text = format!(
         "the files of the leader, {}, {why}. `{}` runs the task as `quorate task show {task}` shows it. Otherwise make sure \
@@ -154,7 +161,7 @@ fn hold_for_decision(task: &TaskName, why: &str, state: &mut State) {
         state.settings.me,
         dismiss_command(task),
     );
-    let hold = Hold { command: format!("quorate task {verb} {task}"), ..Hold::new(task, Reason::OutdatedFiles, text) };
+    let hold = Hold { command, ..Hold::new(task, Reason::OutdatedFiles, text) };
     state.change_holds(task, &hold::Change::Place(hold));
 }
 
@@ -246,14 +253,19 @@ pub(super) fn reload(
 pub(super) fn follow(served: Option<&TaskName>, runs: &mut Runs, recovery: &Recovery, state: &mut State) -> Difference {
     let changes = state.roster.take_changes();
     let difference = compare(&changes, state);
-    renames::note_added(&difference.added, None, state);
+    // A task is still new while no run has got as far as a plan, as after a mistyped module.
+    let is_unused = |it: &&Change| it.before.current().is_some_and(|current| current.is_draft());
+    let unused =
+        changes.iter().filter(is_unused).map(|it| &it.name).filter(|it| difference.revisions.contains_key(*it));
+    let new: Vec<TaskName> = difference.added.iter().chain(unused).cloned().collect();
+    renames::note_added(&new, None, state);
     for task in &difference.removed {
         state.begin_removal(task);
     }
     if !difference.is_empty() {
         state.tasks.begin_reload(state.roster.tasks(), state.time.moment());
     }
-    let (added, mut decided): (BTreeSet<&TaskName>, _) = (difference.added.iter().collect(), Vec::new());
+    let mut decided = Vec::new();
     // These come first, because any later step may start a run.
     for task in &difference.added {
         state.events.note_holds(task, &[], state.tasks.holds(task));
@@ -262,7 +274,7 @@ pub(super) fn follow(served: Option<&TaskName>, runs: &mut Runs, recovery: &Reco
     for change in &changes {
         show_obstacles(&change.name, state);
     }
-    if !added.is_empty() {
+    if !new.is_empty() {
         state.stop_undecodable();
         renames::read_states(state);
     }
@@ -391,8 +403,7 @@ fn show_obstacles(name: &TaskName, state: &mut State) {
             if agent == me.as_str() {
                 ObstacleKind::FilesWait.by_person(format!("quorate task {verb} {name}"), text)
             } else {
-                ObstacleKind::FilesWait
-                    .by_itself(format!("{text}. Give the leader these files, and run `quorate reload` there"))
+                ObstacleKind::FilesWait.by_itself(format!("{text}. Put them there, and run `quorate reload` on each"))
             }
         });
     let by_person =

@@ -128,13 +128,17 @@ pub(super) fn decide(read: &StatesRead, may_run: impl Fn(&TaskName) -> bool, sta
             continue;
         }
         let stored = |task: &TaskName| read.with_resources.as_ref().map(|tasks| tasks.contains(task));
-        let has_resources = |it: &FormerTask| may_run(&it.name) || stored(&it.name).unwrap_or(it.has_applied);
+
         // A leader may have moved the state and died before the pins followed.
         let is_moved =
             |it: &&FormerTask| rename.is_held && (stored(&it.name), stored(&task)) == (Some(false), Some(true));
         if let Some(former) = rename.from.iter().find(is_moved) {
             state.roster.note_state_gone(&former.name, Some(&task), &definitions::leader(state));
         }
+        let has_resources = |it: &FormerTask| {
+            let is_elsewhere = state.term.workspaces.get(&it.name).is_some_and(|workspace| workspace.is_in_backend());
+            may_run(&it.name) || stored(&it.name).unwrap_or(it.has_applied) || is_elsewhere && it.has_applied
+        };
         rename.from.retain(|former| !state.roster.has(&former.name) && has_resources(former));
         let is_dismissed = rename.is_held && !state.tasks.holds(&task).iter().any(|it| it.reason == Reason::Renamed);
         if is_dismissed || !rename.is_held && stored(&task) == Some(true) {

@@ -197,6 +197,9 @@ pub(super) fn keep(
         }
     } else if used.of == state.roster.id(task) {
         state.roster.validate(TaskRevision::clone(&used.revision), state.time.wall.timestamp());
+    } else if used.of == Some(state.roster.entry(task).record.id) && kind.applies() {
+        // The task was removed during this run. Its pins stay with the state that the run writes.
+        state.roster.keep_uncreated(&used.revision);
     }
     Ok(id)
 }

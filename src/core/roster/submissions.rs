@@ -296,7 +296,7 @@ impl Roster {
         Ok(())
     }
 
-    /// The first run of a task that is not created yet is about to write a state. Its revision stays with that state.
+    /// The run of a task that is not created yet, or removed, is about to write a state. Its revision stays with that state.
     pub fn keep_uncreated(&mut self, revision: &Arc<TaskRevision>) {
         self.edit(&revision.spec.name, revision.at, |task| {
             if task.record.deleted {

@@ -66,7 +66,8 @@ impl Task {
     /// Whether a change from `before` settles the choice between the files of the leader and the revision.
     pub fn decides_after(&self, before: &Self, leader: &str) -> bool {
         let [was, is] = [before, self].map(|it| it.record.offers.is_counted(it.record.offers.files_of(leader)));
-        is && !was || self.newest().map(|it| it.number) > before.newest().map(|it| it.number)
+        let is_newer = self.newest().map(|it| it.number) > before.newest().map(|it| it.number);
+        !before.is_empty() && (is && !was || is_newer)
     }
 
     /// Adds the next revision. It is a candidate if it needs validation and the current one works.

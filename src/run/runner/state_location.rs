@@ -86,6 +86,13 @@ impl StateLocation<'_> {
         self.wait(true, format!("the task has run before, but {me} finds {what} in {location}")).await
     }
 
+    /// Whether the run's own backend shows the newest version of the state that the cluster knows.
+    pub(super) async fn has_recorded_state(&self) -> Result<bool, Stopped> {
+        let record = self.0.run.start.workspace.as_ref().filter(|it| it.location() == Some(&self.own().location));
+        let Some(known) = record.and_then(|record| record.version()) else { return Ok(false) };
+        Ok(self.own_state().await?.as_deref().and_then(StateVersion::of).is_some_and(|own| own.continues(known)))
+    }
+
     /// Reads the state at another location, with this agent's addresses and credentials.
     async fn fetch(
         &self,
@@ -175,7 +182,7 @@ impl StateLocation<'_> {
         self.store().await
     }
 
-    /// After an apply, which may have made the first state. If this fails, the next apply does it.
+    /// After an apply. If this fails, the next apply does it.
     pub(super) async fn keep_version(&self) {
         let run = self.0.run;
         let exit_code = *run.exit_code.lock().unwrap_or_else(PoisonError::into_inner);
@@ -188,9 +195,11 @@ impl StateLocation<'_> {
     }
 
     async fn read_version(&self) -> Result<(), Stopped> {
-        if self.0.record.lock().current.lacks_version() {
+        if self.0.record.lock().current.is_in_backend() {
             let content = self.0.old_step(StepKind::StatePull, &self.0.workspace.env).await?.unwrap_or_default();
-            self.0.record.lock().current.set_version(StateVersion::of(&content));
+            if let Some(version) = StateVersion::of(&content) {
+                self.0.record.lock().current.set_version(Some(version));
+            }
         }
         Ok(())
     }
@@ -215,6 +224,6 @@ impl StateLocation<'_> {
     }
 
     fn access(&self, backend: &Backend) -> Access {
-        location::of(backend, self.0.run.dir())
+        location::of(backend, self.0.run.dir(), &self.0.workspace.env)
     }
 }

@@ -275,6 +275,10 @@ impl StateMigration<'_> {
                         Err(Stopped::Failed(why))
                     };
                 }
+                // The address of a database may contain a password that has been changed.
+                Err(Stopped::Failed(_)) if Box::pin(StateLocation(*self).has_recorded_state()).await? => {
+                    return Ok(None);
+                }
                 Err(stopped) => return Err(stopped),
             }
         }

@@ -185,7 +185,7 @@ impl World {
             return self.end(life, run, Outcome::Interrupted("no lease".to_owned()));
         }
         let start = start.clone();
-        if start.task == REVIEWED && !self.begin_reviewed(life, &start) {
+        if start.task == REVIEWED && start.kind != RunKind::Inspect && !self.begin_reviewed(life, &start) {
             return self.end(life, run, Outcome::Failure("the leader does not answer".to_owned()));
         }
         if start.task == SITE && !self.choose_site_plan(life, &start) {
@@ -284,7 +284,7 @@ impl World {
         self.trace(|| format!("n{} the process of {} {} ends with {status:?}", life.host + 1, start.task, start.run));
         let (done, found) = match start.task.as_str() {
             _ if status != Some(0) => (Outcome::Failure("exit status 1".to_owned()), None),
-            REVIEWED => (self.finish_reviewed(&start), None),
+            REVIEWED if start.kind != RunKind::Inspect => (self.finish_reviewed(&start), None),
             GUARDED => (self.guarded.finish(&start), None),
             SITE if start.kind == RunKind::Inspect => (Outcome::Success, self.plan_site(life, &start)),
             LAB | SITE => self.finish_lab(&start),

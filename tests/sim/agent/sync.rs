@@ -84,18 +84,23 @@ impl World {
         Err(Violation { invariant: "in sync", text: left, at: self.now })
     }
 
-    /// The obstacle says whose files the leader shall get.
-    fn copy_files(&mut self, leader: Life, advice: &str) {
-        let from = self.hosts.iter().find(|host| advice.contains(&format!("files of {} ", host.id))).unwrap();
-        let (files, site, to) = ((from.has_extra_task, from.edition), from.site, &mut self.hosts[leader.host]);
-        (to.has_extra_task, to.edition) = files;
-        self.give_files(leader.host, site);
-        self.stats.count("files copied");
-        self.reload(leader.host);
+    /// The obstacle says whose files are missing on which agents.
+    fn copy_files(&mut self, advice: &str) {
+        let (offering, lacking) = advice.split_once("missing on").unwrap();
+        let from = self.hosts.iter().find(|host| offering.contains(host.id.as_str())).unwrap();
+        let (files, site) = ((from.has_extra_task, from.edition), from.site);
+        for host in 0..self.hosts.len() {
+            let to = &mut self.hosts[host];
+            if lacking.contains(to.id.as_str()) {
+                (to.has_extra_task, to.edition) = files;
+                self.give_files(host, site);
+                self.reload(host);
+            }
+        }
     }
 
-    fn deploy_files(&mut self, life: Life, task: TaskName) {
-        let request = Request::PlanRevision { by: self.caller(life), task: task.clone(), source: Source::Files };
+    fn deploy_from(&mut self, life: Life, task: TaskName, source: Source) {
+        let request = Request::PlanRevision { by: self.caller(life), task: task.clone(), source };
         let then = move |world: &mut Self, result: Result<Answer, ChangeError>| {
             if let Ok(Answer::Deployment(planned)) = result {
                 let by = world.caller(life);
@@ -121,10 +126,11 @@ impl World {
             }
             ["task", "rollback", SITE] => return self.submit(life, Source::Earlier(None)),
             ["task", "deploy", SITE] => return self.submit(life, Source::Files),
-            ["task", "deploy", name] => return self.deploy_files(life, name.into()),
+            ["task", "deploy", name] => return self.deploy_from(life, name.into(), Source::Files),
+            ["task", "rollback", name] => return self.deploy_from(life, name.into(), Source::Earlier(None)),
             ["task", "delete", name] => Request::Delete { by, task: name.into() },
             ["state", "dismiss", name] => Request::ChangeHolds { task: name.into(), changes: vec![Change::Dismiss] },
-            [] if behind.reason.kind == ObstacleKind::FilesWait => return self.copy_files(life, &behind.reason.text),
+            [] if behind.reason.kind == ObstacleKind::FilesWait => return self.copy_files(&behind.reason.text),
             // Nobody waits for a tick in the year 2090.
             [] if behind.reason.until().is_some_and(|end| (end - self.wall()).num_days() > 0) => {
                 Request::Run { by, task }
