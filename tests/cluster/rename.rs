@@ -126,3 +126,35 @@ fn a_leader_with_an_earlier_module_input_keeps_the_later_one() {
     assert!(shown.contains("validates revision 2") && net.task("net")["holds"][0].is_null(), "{shown}");
     net.site.end();
 }
+
+#[test]
+fn a_rename_is_found_when_its_mistyped_module_is_corrected() {
+    let mut net = Net::found("");
+    net.site.shape.more = net.task_block("edge", "policy { retries = 0 }").replace("/module", "/mistyped");
+    net.site.configure(0);
+    assert!(net.site.command(0, &["reload"]).status.success());
+    eventually("its run has failed", || net.task("edge")["status"] == "errored");
+    rename(&mut net, "edge", &[0], "");
+    wait_held(&net, "edge", "net");
+    assert_eq!(net.record(), "made a\n");
+    net.site.end();
+}
+
+#[test]
+fn a_snapshot_from_before_a_rename_holds_the_new_name() {
+    let mut net = Net::found("");
+    let file = net.site.path().join("before.snap").display().to_string();
+    net.ok(&format!("snapshot save {file}"));
+    rename(&mut net, "edge", &[0, 1, 2], "");
+    wait_held(&net, "edge", "net");
+    net.ok("state move net edge");
+    wait_applied(&net, "edge");
+    net.ok(&format!("snapshot restore -force -auto-approve {file}"));
+    eventually("edge is held", || net.task("edge")["holds"][0]["reason"] == "outdated-files");
+    net.ok("resume");
+    net.ok("task delete -auto-approve net");
+    net.ok("state move net edge");
+    net.ok("task deploy -auto-approve edge");
+    assert_eq!(net.record(), "made a\n");
+    net.site.end();
+}
