@@ -130,7 +130,7 @@ fn a_leader_with_an_earlier_module_input_keeps_the_later_one() {
 #[test]
 fn a_rename_is_found_when_its_mistyped_module_is_corrected() {
     let mut net = Net::found("");
-    net.site.shape.more = net.task_block("edge", "policy { retries = 0 }").replace("/module", "/mistyped");
+    net.site.shape.more = net.task_block("edge", "").replace("/module", "/mistyped");
     net.site.configure(0);
     assert!(net.site.command(0, &["reload"]).status.success());
     eventually("its run has failed", || net.task("edge")["status"] == "errored");

@@ -37,16 +37,18 @@ pub(super) fn note_added(added: &[TaskName], stored: Option<&BTreeMap<TaskName, 
     let gone: Vec<_> = state.roster.stored().iter().filter(|(_, task)| task.wanted().is_none()).collect();
     let suspect = |name: &TaskName| {
         let new = state.roster.revision(name).filter(|_| state.term.rename(name).is_none())?;
+        // A corrected directory of a module makes no new revision.
+        let spec = state.roster.spec_of(new);
+        let source = spec.module()?;
         let from: Vec<_> =
-            gone.iter().filter(|(_, task)| continues(new, task, state.settings.rules)).map(former).collect();
+            gone.iter().filter(|(_, task)| continues(new, source, task, state.settings.rules)).map(former).collect();
         (!from.is_empty()).then(|| (name.clone(), Rename { from, is_held: false }))
     };
     note(added.iter().filter_map(suspect).collect(), state);
 }
 
 /// Whether a new task would do what a removed one did. What is unknown, such as the value of a secret, counts as equal.
-fn continues(new: &TaskRevision, removed: &Task, rules: Rules) -> bool {
-    let Some(source) = new.spec.module() else { return false };
+fn continues(new: &TaskRevision, source: &str, removed: &Task, rules: Rules) -> bool {
     if !removed.record.deleted {
         // Earlier releases have stored only the source of the module, or nothing.
         return removed.record.module.as_deref().is_none_or(|known| may_be_same(known, source));
