@@ -229,7 +229,7 @@ mod tests {
     #[test]
     fn a_new_task_continues_one_with_its_condition_its_variables_and_its_module() {
         let removed = Task { revisions: vec![revision("old", "/a/m", "one", "1").into()], ..Task::default() };
-        let waits = |new: &TaskRevision| continues(new, &removed, Rules::default());
+        let waits = |new: &TaskRevision| continues(new, new.spec.module().unwrap(), &removed, Rules::default());
         assert!(waits(&revision("new", "/a/m/", "edited", "1")), "the same source");
         assert!(waits(&revision("new", "/a/renamed", "one", "1")), "the same contents");
         assert!(!waits(&revision("new", "/b/m", "other", "1")), "another module with the same name");
@@ -239,6 +239,9 @@ mod tests {
         assert!(!waits(&other), "another condition");
         let mut deployed = removed.clone();
         deployed.revisions.push(revision("old", "/sent", "two", "2").into());
-        assert!(continues(&revision("new", "/a/m", "one", "1"), &deployed, Rules::default()), "its files are renamed");
+        assert!(
+            continues(&revision("new", "/a/m", "one", "1"), "/a/m", &deployed, Rules::default()),
+            "its files are renamed"
+        );
     }
 }
