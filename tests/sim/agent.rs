@@ -121,6 +121,8 @@ fn seeds_that_once_found_a_defect_of_the_agent_pass() {
         ("agent-pauses", 1_798_355_994_000_008, Rules::default()),
         // The plan for a new task was shown as a change of a task that the files had created meanwhile.
         ("agent-revisions", 1_050, Rules::default()),
+        // A hold after a restore named a command for files that the leader no longer had.
+        ("agent-revisions-disaster", 30_000_076, Rules::default()),
         // A refused destruction leaves its task in sync.
         ("agent-edits-delegated", 2_111, Rules::default()),
     ];

@@ -142,19 +142,36 @@ pub(super) fn take_over(mut stored: StoredTasks, copies: ModuleCopies, state: &m
 pub(super) fn end_take_over(runs: &mut Runs, recovery: &Recovery, state: &mut State) {
     follow(None, runs, recovery, state);
     store_reporters(state);
-    state.roster.names().iter().for_each(|name| show_obstacles(name, state));
+    for name in state.roster.names() {
+        show_obstacles(&name, state);
+        renew_decision(&name, state);
+    }
 }
 
 fn allows_whole(state: &State) -> bool {
     state.view.version.allows(Feature::WholeRevisions) && !runs_own_files(state)
 }
 
-fn hold_for_decision(task: &TaskName, why: &str, state: &mut State) {
-    let command = match state.roster.own().spec(task) {
+/// The command with which a held task goes on as the files of this leader say.
+fn decision_command(task: &TaskName, state: &State) -> String {
+    match state.roster.own().spec(task) {
         Some(_) => format!("quorate task deploy {task}"),
         None if state.roster.entry(task).is_of_files() => format!("quorate task delete {task}"),
         None => dismiss_command(task),
-    };
+    }
+}
+
+/// Another leader, or this one after a reload, may need another command.
+fn renew_decision(task: &TaskName, state: &mut State) {
+    let is_outdated =
+        |hold: &Hold| hold.reason == Reason::OutdatedFiles && hold.command != decision_command(task, state);
+    if state.roster.has(task) && state.tasks.holds(task).iter().any(is_outdated) {
+        hold_for_decision(task, "differ from the revision, and either may be the newer one", state);
+    }
+}
+
+fn hold_for_decision(task: &TaskName, why: &str, state: &mut State) {
+    let command = decision_command(task, state);
     let text = format!(
         "the files of the leader, {}, {why}. `{}` runs the task as `quorate task show {task}` shows it. Otherwise make sure \
          that these files are the current ones",
@@ -305,6 +322,9 @@ pub(super) fn follow(served: Option<&TaskName>, runs: &mut Runs, recovery: &Reco
     }
     for task in decided {
         state.change_holds(task, &hold::Change::Release(Reason::OutdatedFiles));
+    }
+    for change in &changes {
+        renew_decision(&change.name, state);
     }
     difference
 }

@@ -129,6 +129,8 @@ impl World {
             ["task", "deploy", name] => return self.deploy_from(life, name.into(), Source::Files),
             ["task", "rollback", name] => return self.deploy_from(life, name.into(), Source::Earlier(None)),
             ["task", "delete", name] => Request::Delete { by, task: name.into() },
+            // `holds` ends its own hold.
+            ["state", "dismiss", MODULE] if self.scenario.has_holds() => return,
             ["state", "dismiss", name] => Request::ChangeHolds { task: name.into(), changes: vec![Change::Dismiss] },
             [] if behind.reason.kind == ObstacleKind::FilesWait => return self.copy_files(&behind.reason.text),
             // Nobody waits for a tick in the year 2090.
