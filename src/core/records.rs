@@ -34,7 +34,7 @@ pub use self::rename::{FormerTask, Rename};
 pub use self::requests::{Cancellation, RunRequest, SteppedDown};
 pub use self::restore_point::RestorePoint;
 pub use self::terraform_runs::TerraformRuns;
-use crate::cluster::leadership::registers::{TIEBREAKER_KEY, UNABLE_PREFIX};
+use crate::cluster::leadership::registers::{RECOVERED_KEY, TIEBREAKER_KEY, UNABLE_PREFIX};
 use crate::cluster::leadership::restore;
 pub use crate::extensible::{self, UnknownFields};
 use crate::hold::Hold;
@@ -155,6 +155,8 @@ pub const KEYRING: Register = Register::new(crate::keyring::REGISTER, 5, Encodin
 pub const VOTERS: Register = Register::new(VOTERS_KEY, 1, Encoding::Binary).unencrypted();
 /// Since when the witness in Consul counts.
 pub const TIEBREAKER: Register = Register::new(TIEBREAKER_KEY, 4, Encoding::Binary).unencrypted();
+/// The epoch of the last complete recovery.
+pub const RECOVERED: Register = Register::new(RECOVERED_KEY, 7, Encoding::Binary).unencrypted();
 /// A restore that is decided and not complete.
 pub const RESTORE: Register = Register::new(restore::PENDING_KEY, 6, Encoding::Binary).unencrypted();
 /// The last complete restore.
@@ -203,7 +205,7 @@ const CURRENT: &[Register] = &[
 /// Every kind of register.
 pub const ALL: &[&[Register]] = &[
     OF_COORDINATOR,
-    &[RESTORE, RESTORED, RESTORING, REPLACED],
+    &[RECOVERED, RESTORE, RESTORED, RESTORING, REPLACED],
     &[REVISION_CONTENT.register],
     &[LAST_APPLY.register],
     &[PART, STAGED.register],

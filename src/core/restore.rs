@@ -23,7 +23,8 @@ const LOST_MAX: usize = 8;
 const EPOCH_STEP: u64 = 1 << 20;
 
 /// Never in a snapshot. The keys of the traffic would decrypt the rest, and let the owner of the file into the cluster.
-const NOT_SAVED: &[Register] = &[records::KEYRING, records::RESTORE, records::RESTORING, records::REPLACED];
+const NOT_SAVED: &[Register] =
+    &[records::KEYRING, records::RECOVERED, records::RESTORE, records::RESTORING, records::REPLACED];
 /// These describe the members of a cluster, so the cluster that restores keeps its own.
 const OF_MEMBERS: &[Register] = &[
     records::VOTERS,

@@ -21,8 +21,8 @@ fn a_million_keys_that_are_made_and_deleted_leave_a_bounded_store() {
         let lives = |(_, (_, value)): &(&String, &(Stamp, Option<Value>))| value.is_some();
         assert_eq!(
             machine.durable().registers.iter().filter(lives).count(),
-            52,
-            "the voters, the version and what stays"
+            53,
+            "the voters, the version, the mark of the recovery and what stays"
         );
     }
 }

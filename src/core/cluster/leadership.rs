@@ -37,6 +37,7 @@ mod fingerprint;
 #[cfg(any(test, feature = "testing"))]
 pub mod fixtures;
 mod leading;
+mod leftovers;
 mod node;
 mod quorum;
 pub mod registers;

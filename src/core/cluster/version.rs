@@ -75,6 +75,8 @@ pub enum Feature {
     ExtensibleRecords,
     /// The cluster stores where the state of each task lives.
     StateLocations,
+    /// A new leader marks the end of its recovery (R23).
+    RecoveryMark,
 }
 
 impl Feature {
@@ -94,9 +96,12 @@ impl Feature {
             | Self::RetryLater
             | Self::Relays
             | Self::LateSuccess => 6,
-            Self::StateLocations | Self::ExtensibleRecords | Self::WholeRevisions | Self::Inventory | Self::Rollout => {
-                7
-            }
+            Self::RecoveryMark
+            | Self::StateLocations
+            | Self::ExtensibleRecords
+            | Self::WholeRevisions
+            | Self::Inventory
+            | Self::Rollout => 7,
         }
     }
 
@@ -123,6 +128,7 @@ impl Feature {
             Self::ExtensibleRecords => "storing events and runs as extensible records",
             Self::StateLocations => "storing where states are",
             Self::WholeRevisions => "deploying or rolling back a task",
+            Self::RecoveryMark => "marking the end of a recovery",
             Self::Relays => "relays between learners",
             Self::RetryLater => "`retry_later` with `executors = \"members\"`",
         }

@@ -10,7 +10,7 @@ use quorate_core::cluster::leadership::restore::{DONE_KEY, PENDING_KEY, Restore,
 use quorate_core::commit::ProposeError;
 use quorate_core::coordinator::Request;
 use quorate_core::hold::{Change, Hold};
-use quorate_core::records::{Pause, Values};
+use quorate_core::records::{Pause, RECOVERED, Values};
 use quorate_core::restore::{self, Selection};
 use quorate_core::task::{RunId, Start, TaskName};
 use quorate_proto::message::Entry;
@@ -173,7 +173,7 @@ impl World {
         let Some((restore, wanted)) = proposed.iter().find(|(it, _)| done == Some(it.id) && done != *completed) else {
             return;
         };
-        let is_own = |key: &str| key.starts_with(STAGED_PREFIX) || key == DONE_KEY;
+        let is_own = |key: &str| key.starts_with(STAGED_PREFIX) || key == DONE_KEY || RECOVERED.has(key);
         let is_restored = |key: &&String| !is_own(key) && !restore.kept.iter().any(|kept| key.starts_with(kept));
         let mut keys = values.keys().chain(wanted.keys()).filter(is_restored);
         if let Some(key) = keys.find(|key| values.get(*key) != wanted.get(*key)) {

@@ -145,3 +145,47 @@ pub fn leaders(events: &[(u8, Event)]) -> Vec<(u8, Epoch)> {
     };
     events.iter().filter_map(gained).collect()
 }
+
+/// Lets these agents work, and stops after so many messages or ten seconds. Returns whether it was the time.
+pub fn work(
+    machines: &mut [(u8, Leadership)],
+    from_second: u64,
+    mut messages: usize,
+    mut on_lease: impl FnMut(&Leadership, Epoch),
+) -> bool {
+    let numbers: Vec<u8> = machines.iter().map(|(number, _)| *number).collect();
+    for millis in (0..10_000).step_by(50) {
+        let now = at(Duration::from_millis(from_second * 1000 + millis));
+        for (number, machine) in machines.iter_mut() {
+            let state = |other| if numbers.contains(&other) { MemberState::Alive } else { MemberState::Down };
+            let others: Vec<_> = (1..=3).filter(|other| other != number).map(|other| (other, state(other))).collect();
+            machine.handle_members(peers(&others), now);
+        }
+        let next = |machines: &mut [(u8, Leadership)]| {
+            machines.iter_mut().enumerate().find_map(|(index, (_, machine))| Some((index, machine.poll_output()?)))
+        };
+        while let Some((index, output)) = next(machines) {
+            let from = machines[index].0;
+            match output {
+                Output::Persist { ticket, .. } => machines[index].1.handle_persisted(ticket, now),
+                Output::Send { .. } if messages == 0 => return false,
+                Output::Send { to, message } => {
+                    messages -= 1;
+                    for (_, machine) in machines.iter_mut().filter(|(number, _)| address(*number) == to) {
+                        machine.handle_message(address(from), message.clone(), now);
+                    }
+                }
+                Output::Event(Event::LeaseGained(lease)) => on_lease(&machines[index].1, lease.epoch()),
+                _ => {}
+            }
+        }
+    }
+    true
+}
+
+/// The next process of an agent.
+pub fn restarted((number, machine): &(u8, Leadership), rules: Rules, second: u64) -> (u8, Leadership) {
+    let (mut durable, now) = (machine.durable().clone(), at(Duration::from_secs(second)));
+    durable.commits = 1_000_000;
+    (*number, Leadership::new(&settings(), durable, BootNonce([99; 16]), rules, [*number; 32], now))
+}

@@ -25,7 +25,7 @@ use super::replication::forgetting::Forgetting;
 use super::replication::writes::Writes;
 use super::voters;
 use super::voters::{Selection, VoterChanges};
-use super::{Rule, registers, restore, version, witness};
+use super::{Rule, leftovers, registers, restore, version, witness};
 use crate::cluster::Now;
 use crate::cluster::clock::earliest;
 use crate::cluster::lease::Lease;
@@ -193,9 +193,16 @@ impl Leading {
     /// R8: writes the merged registers of the claim back under the own epoch.
     pub(crate) fn recover(&mut self, node: &mut Node, merged: Registers, now: Now) -> Result<(), Lost> {
         let mut merged = if node.keeps(Rule::MergeOverQuorum) { merged } else { node.acceptor.registers().clone() };
+        leftovers::delete(node, &mut merged);
         restore::complete(&mut merged);
         version::raise_in(node, &mut merged);
-        let batches = registers::batches(merged, node.rules.batch_bytes());
+        let mark = leftovers::mark(node, &merged, self.epoch());
+        let mut batches = registers::batches(merged, node.rules.batch_bytes());
+        // A store takes one batch whole, so the mark need not wait for it.
+        if let ([whole], Some(mark)) = (&mut batches[..], mark) {
+            whole.retain(|put| put.key != mark.key);
+            whole.push(mark);
+        }
         let bytes = batches.iter().map(|batch| registers::batch_weight(batch)).sum();
         node.disk.allow(registers::transfer_time(bytes), now);
         self.writes.extend_recovery(batches.len());
@@ -211,7 +218,9 @@ impl Leading {
     /// The write-back is committed. S3: a restore is marked as complete before the leader acts, or the next leader would
     /// undo its writes. S4: only then are staged registers deleted.
     fn end_recovery(&mut self, node: &mut Node, now: Now) -> Result<(), Lost> {
-        if let Some(completion) = restore::completion(node) {
+        let mut completion = restore::completion(node).unwrap_or_default();
+        completion.extend(leftovers::mark(node, node.acceptor.registers(), self.epoch()));
+        if !completion.is_empty() {
             self.writes.extend_recovery(1);
             return self.write(node, completion, None, now);
         }

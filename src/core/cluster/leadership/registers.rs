@@ -20,6 +20,8 @@ pub type Registers = BTreeMap<String, (Stamp, Option<Value>)>;
 
 /// The cluster's own register that says since when the witness in Consul counts.
 pub const TIEBREAKER_KEY: &str = "tiebreaker";
+/// The register with the epoch of the last complete recovery (R23).
+pub const RECOVERED_KEY: &str = "recovered";
 /// With an id, the key of the mark of a voter that cannot do the work. Only the existence of its value counts here.
 pub const UNABLE_PREFIX: &str = "unable/";
 

@@ -80,6 +80,8 @@ pub enum Rule {
     OneRegister,
     /// V1 to V3: the cluster stores a version, and an older agent does not lead.
     ClusterVersion,
+    /// R23: registers from before the last complete recovery count as deleted.
+    NoLeftovers,
 }
 
 /// Deletions that are kept before they are forgotten together: some 400 KB.

@@ -1,14 +1,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_proto::BootNonce;
 use quorate_proto::message::{Body, Header, Message};
 
 use super::super::fixtures::*;
 use super::super::{Leadership, Output, Rules};
 use super::*;
 use crate::cluster::leadership::election::Role;
-use crate::cluster::member::MemberState;
 use crate::cluster::output::Event;
 
 const EPOCH: Epoch = Epoch(1_800_000_000_000);
@@ -44,51 +42,17 @@ fn deciding() -> Machines {
     three
 }
 
-/// Lets these agents work, and stops after so many messages or ten seconds. Returns whether it was the time.
-fn run(machines: &mut Machines, from_second: u64, mut messages: usize) -> bool {
-    let numbers: Vec<u8> = machines.iter().map(|(number, _)| *number).collect();
-    for millis in (0..10_000).step_by(50) {
-        let now = at(Duration::from_millis(from_second * 1000 + millis));
-        for (number, machine) in machines.iter_mut() {
-            let state = |other| if numbers.contains(&other) { MemberState::Alive } else { MemberState::Down };
-            let others: Vec<_> = (1..=3).filter(|other| other != number).map(|other| (other, state(other))).collect();
-            machine.handle_members(peers(&others), now);
-        }
-        let next = |machines: &mut Machines| {
-            machines.iter_mut().enumerate().find_map(|(index, (_, machine))| Some((index, machine.poll_output()?)))
-        };
-        while let Some((index, output)) = next(machines) {
-            let from = machines[index].0;
-            match output {
-                Output::Persist { ticket, .. } => machines[index].1.handle_persisted(ticket, now),
-                Output::Send { .. } if messages == 0 => return false,
-                Output::Send { to, message } => {
-                    messages -= 1;
-                    for (_, machine) in machines.iter_mut().filter(|(number, _)| address(*number) == to) {
-                        machine.handle_message(address(from), message.clone(), now);
-                    }
-                }
-                Output::Event(Event::LeaseGained(lease)) => {
-                    let seen = values(&machines[index].1);
-                    assert!(seen == BEFORE.into() || seen == AFTER.into() && lease.epoch() >= EPOCH, "{seen:?}");
-                }
-                _ => {}
-            }
-        }
-    }
-    true
+fn run(machines: &mut Machines, from_second: u64, messages: usize) -> bool {
+    work(machines, from_second, messages, |leader, epoch| {
+        let seen = values(leader);
+        assert!(seen == BEFORE.into() || seen == AFTER.into() && epoch >= EPOCH, "{seen:?}");
+    })
 }
 
 fn leader(machines: &Machines) -> &Leadership {
     let mut leading =
         machines.iter().filter(|(_, it)| matches!(it.election.role(), Role::Leading(it) if it.is_active()));
     &leading.next().expect("a leader").1
-}
-
-fn restarted((number, machine): &(u8, Leadership), second: u64) -> (u8, Leadership) {
-    let (mut durable, now) = (machine.durable().clone(), at(Duration::from_secs(second)));
-    durable.commits = 1_000_000;
-    (*number, Leadership::new(&settings(), durable, BootNonce([99; 16]), Rules::default(), [*number; 32], now))
 }
 
 #[test]
@@ -102,7 +66,7 @@ fn a_restore_is_whole_or_absent_whenever_the_leader_dies_and_stays_so_when_it_re
         let is_restored = values(leader(&machines)) == AFTER.into();
         assert_eq!(leader(&machines).lost_clusters().len(), usize::from(is_restored), "{messages}");
 
-        machines[0] = restarted(&dead, 20);
+        machines[0] = restarted(&dead, Rules::default(), 20);
         run(&mut machines, 20, usize::MAX);
         let expected = if is_restored { AFTER } else { BEFORE };
         assert_eq!(values(leader(&machines)), expected.into(), "{messages}");
@@ -147,7 +111,7 @@ fn an_agent_of_a_replaced_cluster_stops_for_good() {
     let mut three = led();
     assert!(!stops(&mut three[0].1, LOST, EPOCH), "that is about another cluster");
     assert!(stops(&mut three[0].1, ClusterId([7; 16]), EPOCH));
-    assert!(is_stopped(&mut restarted(&three[0], 20).1));
+    assert!(is_stopped(&mut restarted(&three[0], Rules::default(), 20).1));
 }
 
 #[test]

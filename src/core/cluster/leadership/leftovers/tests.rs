@@ -1,0 +1,47 @@
+use std::time::Duration;
+
+use super::super::Rules;
+use super::super::fixtures::*;
+use super::*;
+
+fn put(key: &str, value: &[u8]) -> Put {
+    Put { key: key.to_owned(), value: Some(Value::Inline(value.to_vec())) }
+}
+
+/// The first leader dies with a batch that only it has: one key is changed, one is new. The second leader dies after so many
+/// messages, and the first returns. Returns whether the last leader has each of the two writes.
+fn after_two_deaths(rules: Rules, messages: usize) -> [bool; 2] {
+    let mut machines: Vec<_> = (1..=3).map(|number| (number, machine_of(number, None, &settings(), rules))).collect();
+    work(&mut machines, 0, usize::MAX, |_, _| {});
+    let now = at(Duration::from_secs(10));
+    machines[0].1.propose(&[put("task/changed", b"before"), put("task/other", b"kept")], now).unwrap();
+    deliver_messages(&mut machines, now);
+    machines[0].1.propose(&[put("task/changed", b"after"), put("task/new", b"after")], now).unwrap();
+    let first = machines.remove(0);
+    work(&mut machines, 10, messages, |_, _| {});
+    machines[0] = restarted(&first, rules, 20);
+    let mut found = Registers::new();
+    work(&mut machines, 20, usize::MAX, |leader, _| found.clone_from(&leader.durable().registers));
+    let value = |key: &str| found.get(key).and_then(|(_, value)| value.as_ref()?.inline());
+    assert_eq!(value("task/other"), Some(&b"kept"[..]));
+    assert!(value("task/changed").is_some());
+    ["task/changed", "task/new"].map(|key| value(key) == Some(b"after"))
+}
+
+#[test]
+fn a_batch_returns_whole_or_not_at_all_whenever_the_next_leader_dies() {
+    let mut outcomes: Vec<_> = (0..40).map(|messages| after_two_deaths(Rules::default(), messages)).collect();
+    outcomes.dedup();
+    assert_eq!(outcomes, [[true, true], [false, false]]);
+}
+
+#[test]
+fn a_recovery_of_many_batches_loses_nothing_and_ends_with_its_mark() {
+    let outcomes: Vec<_> = (0..60).map(|messages| after_two_deaths(Rules::default().small(), messages)).collect();
+    assert_eq!(outcomes.last(), Some(&[false, false]));
+}
+
+#[test]
+fn without_the_rule_half_of_the_batch_returns() {
+    assert_eq!(after_two_deaths(Rules::without(Rule::NoLeftovers), usize::MAX), [false, true]);
+}
