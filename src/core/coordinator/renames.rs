@@ -17,7 +17,8 @@ use crate::records::{FormerTask, RENAME, Rename};
 use crate::roster::{Task, TaskRevision, plain_variables};
 use crate::rules::{Rule, Rules};
 use crate::task::report::RunResult;
-use crate::task::{ObstacleKind, SavedHistory, TaskName, Trigger};
+use crate::task::spec::{Condition, Services};
+use crate::task::{ObstacleKind, SavedHistory, TaskName, TaskSpec, Trigger};
 
 const READING: &str = "the leader reads the state of a removed task with the same module";
 
@@ -59,10 +60,20 @@ fn continues(new: &TaskRevision, source: &str, removed: &Task, rules: Rules) -> 
             Some((was, is)) => was == is || Path::new(known) == Path::new(source),
             None => may_be_same(known, source),
         });
-        let has_arguments =
-            || last.spec.condition == new.spec.condition && plain_variables(&last.spec) == plain_variables(&new.spec);
+        let has_arguments = || arguments(&last.spec, &new.spec) == arguments(&new.spec, &last.spec);
         has_module && (has_arguments() || !rules.keep(Rule::OtherTasksRun))
     })
+}
+
+/// The condition and the variables of a task, as far as they can differ from the `other` one's in their effect.
+fn arguments(spec: &TaskSpec, other: &TaskSpec) -> (Condition, BTreeMap<String, String>) {
+    let (mut condition, mut variables) = (spec.condition.clone(), plain_variables(spec));
+    if let Condition::Services { services: Services::Names(names), .. } = &mut condition {
+        names.sort_by(|one, other| one.query.cmp(&other.query));
+        names.dedup();
+    }
+    variables.retain(|name, _| !other.run.sensitive.contains(name));
+    (condition, variables)
 }
 
 /// Compares two sources. Each agent may have its local modules in another directory.
@@ -213,8 +224,8 @@ mod tests {
     use super::*;
     use crate::revision::{Digest, Package, Packed};
     use crate::roster::Providers;
-    use crate::task::TaskSpec;
-    use crate::task::spec::{Condition, TerraformWork, Work};
+    use crate::task::consul_query::ServiceQuery;
+    use crate::task::spec::{NamedService, TerraformWork, Work};
 
     fn revision(name: &str, module: &str, contents: &str, tenant: &str) -> TaskRevision {
         let variables = BTreeMap::from([("tenant".to_owned(), tenant.to_owned())]);
@@ -243,5 +254,26 @@ mod tests {
             continues(&revision("new", "/a/m", "one", "1"), "/a/m", &deployed, Rules::default()),
             "its files are renamed"
         );
+    }
+
+    #[test]
+    fn the_order_of_names_and_a_variable_that_becomes_sensitive_hide_no_rename() {
+        let watching = |names: [&str; 2]| {
+            let named = |name: &str| NamedService {
+                query: ServiceQuery { name: name.to_owned(), ..ServiceQuery::default() },
+                meta: BTreeMap::new(),
+            };
+            let mut revision = revision("task", "/a/m", "one", "1");
+            revision.spec.condition =
+                Condition::Services { services: Services::Names(names.map(named).into()), use_as_module_input: true };
+            revision
+        };
+        let waits = |old: &TaskRevision, new: &TaskRevision| {
+            continues(new, "/a/m", &Task { revisions: vec![old.clone().into()], ..Task::default() }, Rules::default())
+        };
+        let (old, mut sensitive) = (watching(["api", "web"]), watching(["api", "web"]));
+        assert!(waits(&old, &watching(["web", "api"])) && !waits(&old, &watching(["web", "db"])));
+        sensitive.spec.run.sensitive.extend(["tenant".to_owned()]);
+        assert!(waits(&old, &sensitive) && waits(&sensitive, &old));
     }
 }
