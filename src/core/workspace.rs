@@ -76,7 +76,7 @@ pub struct Workspace {
     /// Where the last run has kept the state.
     #[serde(default, skip_serializing_if = "is_default")]
     location: Option<Location>,
-    /// The hashes of the addresses that are known to lead to it.
+    /// The hashes of the addresses that are known to lead to its newest version.
     #[serde(default, skip_serializing_if = "is_default")]
     addresses: Vec<String>,
     /// A version that the backend has had. The present one continues it.
@@ -182,6 +182,13 @@ impl Workspace {
         matches!(self.location, Some(Location::Backend { .. }))
     }
 
+    /// A run has left this version behind its address. Every other address may lead to a copy, so it must show it first.
+    pub fn note_written(&mut self, access: &Access, version: StateVersion) {
+        if self.version.replace(version) != self.version {
+            self.addresses.retain(|address| *address == access.address);
+        }
+    }
+
     /// The backend has this version. `None`: it is unknown.
     pub fn set_version(&mut self, version: Option<StateVersion>) {
         self.version = version;
@@ -251,6 +258,18 @@ mod tests {
         assert_eq!([&first, &second].map(|own| workspace.search(own, None)), [Search::Own; 2]);
         workspace.note_used(&consul("c", "p"));
         assert_eq!(workspace.search(&first, None), Search::Verify, "the state was copied to another server");
+    }
+
+    #[test]
+    fn an_address_must_show_each_version_that_was_written_through_another_one() {
+        let (first, second) = (consul("a", "p"), consul("b", "p"));
+        let mut workspace = used(&first);
+        workspace.note_verified(&second);
+        workspace.note_written(&second, version("one", 5));
+        assert_eq!(workspace.search(&first, None), Search::Own, "the apply has changed nothing");
+        workspace.note_written(&second, version("one", 6));
+        assert_eq!(workspace.search(&first, Some(&first)), Search::Verify);
+        assert_eq!(workspace.search(&second, None), Search::Own);
     }
 
     #[test]

@@ -172,6 +172,61 @@ fn another_path_moves_the_state_and_another_server_without_it_holds_the_task() {
     until("the task begins again without a state", || made(&sandbox) == 2);
 }
 
+/// Each run has a new directory, as on another agent, and writes a new version.
+#[test]
+fn a_server_that_was_left_has_an_older_copy_and_holds_the_task() {
+    let (first, second) = (Consul::start(), Consul::start());
+    let mut sandbox = CtsSandbox::new(&first);
+    let counted = fs::read_to_string(sandbox.path().join("modules/counted/main.tf")).unwrap();
+    sandbox.module("changing", &(counted + "resource \"terraform_data\" \"each_run\" { input = uuid() }\n"));
+    let tasks = cluster(&task("edge", "changing", SERVICES));
+    let copy = |from: &Consul, to: &Consul| to.put_key("p-env:edge", &from.get("kv/p-env:edge?raw").to_string());
+    let use_server = |sandbox: &mut CtsSandbox, consul: &Consul| {
+        sandbox.driver = in_consul("p", &format!("address = {:?}\ngzip = false", consul.address()));
+        fs::remove_dir_all(directory(sandbox)).ok();
+    };
+    use_server(&mut sandbox, &first);
+    runs(&sandbox, &tasks, "the first server");
+    copy(&first, &second);
+    use_server(&mut sandbox, &second);
+    runs(&sandbox, &tasks, "the second server has a current copy");
+
+    use_server(&mut sandbox, &first);
+    let agent = sandbox.serve(&tasks);
+    until("the task is held", || {
+        agent.call("POST", "tasks/edge/run", None);
+        agent.get("cluster/tasks")["tasks"][0]["holds"][0]["reason"] == "state-not-found"
+    });
+    assert!(agent.interrupt().success());
+    drop(agent);
+    copy(&second, &first);
+    runs(&sandbox, &tasks, "the first server has a current copy");
+}
+
+#[test]
+fn the_state_of_a_renamed_task_comes_from_its_earlier_backend_as_the_error_says() {
+    let consul = Consul::start();
+    for (old, new) in [("one", String::new()), ("two", in_consul("three", ""))] {
+        let mut sandbox = CtsSandbox::new(&consul);
+        sandbox.driver = in_consul(old, "gzip = false");
+        runs(&sandbox, &cluster(&task("edge", "counted", SERVICES)), "the old name");
+        sandbox.driver = new;
+        let agent = sandbox.serve(&cluster(&task("border", "counted", SERVICES)));
+        until("the task is held", || agent.get("cluster/tasks")["tasks"][0]["holds"][0]["reason"] == "renamed");
+        let address = format!("-http-addr=http://127.0.0.1:{}", sandbox.port);
+        let state = |verb, last| sandbox.command(&["state", verb, &address, "edge", last]).output().unwrap();
+        let refusal = String::from_utf8(state("move", "border").stderr).unwrap();
+        assert!(refusal.split_whitespace().collect::<Vec<_>>().join(" ").contains("state push edge FILE"), "{refusal}");
+        let file = sandbox.path().join("edge.tfstate");
+        fs::write(&file, consul.get(&format!("kv/{old}-env:edge?raw")).to_string()).unwrap();
+        for done in [state("push", file.to_str().unwrap()), state("move", "border")] {
+            assert!(done.status.success(), "{done:?}");
+        }
+        until("the task has run", || agent.events("border").iter().any(|event| event["success"] == true));
+        assert_eq!(made(&sandbox), 1);
+    }
+}
+
 #[test]
 fn the_state_that_cts_has_left_is_imported_once() {
     let consul = Consul::start();

@@ -30,7 +30,8 @@ pub(super) fn begin(task: TaskName, run: ManualRun, by: Caller, cx: &mut Context
     }
     if let (ManualRun::MoveState { from }, true) = (&run, cx.state.settings.keeps_states) {
         return Err(ChangeError::Conflict(format!(
-            "the cluster stores no state of '{from}': see `quorate state list`"
+            "the cluster stores no state of '{from}': see `quorate state list`. {}",
+            ManualRun::way_from_other_backend(from)
         )));
     }
     cx.check_triable(&spec)?;

@@ -91,6 +91,14 @@ pub enum ManualRun {
 }
 
 impl ManualRun {
+    /// What a person can do when [`Self::MoveState`] finds no state.
+    pub fn way_from_other_backend(from: &str) -> String {
+        format!(
+            "If an earlier backend has it, save it with `terraform state pull` in the directory of '{from}', run \
+             `quorate state push {from} FILE`, and move it again"
+        )
+    }
+
     /// The kind of its run.
     pub fn kind(&self) -> RunKind {
         match self {

@@ -75,9 +75,10 @@ impl PlanReview<'_> {
         Ok(Some(record))
     }
 
-    /// Says why the approved plan is not applied.
+    /// Says why the plan that a person has approved or deployed is not applied.
     pub(super) fn note_outdated(&self, why: &str) {
-        let text = "the approved plan is out of date: creating a new one";
+        let which = if self.run.start.spec.run.review.is_on() { "approved" } else { "confirmed" };
+        let text = format!("the {which} plan is out of date: creating a new one");
         warn!(task = self.run.start.task.as_str(), reason = why, "{text}");
         self.run.note(&format!("{text} ({why})"));
     }

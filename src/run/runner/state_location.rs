@@ -198,7 +198,7 @@ impl StateLocation<'_> {
         if self.0.record.lock().current.is_in_backend() {
             let content = self.0.old_step(StepKind::StatePull, &self.0.workspace.env).await?.unwrap_or_default();
             if let Some(version) = StateVersion::of(&content) {
-                self.0.record.lock().current.set_version(Some(version));
+                self.0.record.lock().current.note_written(&self.own(), version);
             }
         }
         Ok(())

@@ -8,7 +8,7 @@ use super::workspace::Workspace;
 use crate::guardian::Exit;
 use crate::state::{Content, rename};
 use crate::task::Outcome;
-use crate::task::manual::ManualResult;
+use crate::task::manual::{ManualResult, ManualRun};
 use crate::terraform::directory::Directory;
 use crate::terraform::last_backend;
 use crate::terraform::steps::EARLIER_FILE;
@@ -35,7 +35,10 @@ impl StateMove<'_> {
         let content =
             if is_workspace { self.exec(&["state", "pull"], Some(from)).await? } else { self.read_local().await? };
         if content.trim_ascii().is_empty() {
-            return conflict(format!("backend \"{kind}\" has no state of '{from}'"));
+            return conflict(format!(
+                "backend \"{kind}\" has no state of '{from}'. {}",
+                ManualRun::way_from_other_backend(from)
+            ));
         }
         let content = match rename::for_task(&content, from, to) {
             Ok(content) => content,
