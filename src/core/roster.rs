@@ -71,7 +71,10 @@ pub enum RosterError {
     #[error("a task with name '{0}' does not exist or has not been initialized yet")]
     Unknown(TaskName),
     /// The files of the leader do not have the task.
-    #[error("the files of the leader do not define task '{0}': reload the leader, or send the task with -task-file")]
+    #[error(
+        "the files of the leader do not define task '{0}': reload the leader, send the task with -task-file, or \
+         remove it with `quorate task delete {0}`"
+    )]
     NotInFiles(TaskName),
     /// The task has no such revision.
     #[error("task '{0}' has no such earlier revision: `quorate task history {0}` lists those that it has")]

@@ -94,7 +94,7 @@ pub(super) fn plan(
 
 /// Keeps a submission whose plan a person gets now. Two plans of one revision have different ids.
 pub(super) fn show(run: RunId, submission: Submission, plan: Plan, state: &mut State) -> Answer {
-    let (id, from) = (Digest::of(&run).short(), submission.planned_on(&state.roster));
+    let (id, from) = (Digest::of(&run).short(), submission.planned_on().cloned());
     let (to, planned) = (submission.revision.clone(), &mut state.term.planned);
     planned.drain(..planned.len().saturating_sub(PLANNED_MAX - 1));
     planned.push_back(Planned { id, submission, plan: ShownPlan { run, actions: actions(&plan.text) } });

@@ -115,7 +115,7 @@ pub(super) fn take_copy(
         return false;
     }
     if let Some(submission) = state.term.callers.submission(run) {
-        copy.inspect(|copy| submission.take_copy(copy, &state.roster));
+        copy.inspect(|copy| submission.take_copy(copy));
         used.revision = submission.revision.clone();
         return false;
     }

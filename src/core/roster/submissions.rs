@@ -50,16 +50,14 @@ pub struct Submission {
     files: Option<Files>,
     /// The local module that the leader has read for it, unless an upgrade has found it outdated.
     copy: Option<ModuleCopy>,
-    /// The task and the number of its newest revision when this one was planned.
-    base: Option<(TaskId, u64)>,
+    /// The task when this revision was planned. It may get another one during the plan.
+    base: Arc<Task>,
 }
 
 impl Submission {
-    /// The revision that was the newest when its plan began. The task may have got another one during the plan.
-    pub fn planned_on(&self, roster: &Roster) -> Option<Arc<TaskRevision>> {
-        let task = roster.entry(&self.spec.name);
-        let (_, number) = self.base.filter(|(id, _)| *id == task.record.id)?;
-        task.numbered(number).cloned()
+    /// The revision that was the newest when its plan began.
+    pub fn planned_on(&self) -> Option<&Arc<TaskRevision>> {
+        self.base.newest()
     }
 
     /// Whether its local module comes from the leader's disk.
@@ -69,7 +67,7 @@ impl Submission {
 
     /// The local module that the leader must read: to take it, or to tell earlier edits from later ones.
     pub fn to_read(&self, roster: &Roster) -> Option<ToRead> {
-        let task = roster.entry(&self.spec.name);
+        let task = self.base.clone();
         match &self.source {
             _ if self.files.is_some() => ToRead::new(&self.spec, task),
             Source::Sent { spec, module: None } => ToRead::new(spec, task),
@@ -79,8 +77,8 @@ impl Submission {
     }
 
     /// Takes what the leader has read.
-    pub fn take_copy(&mut self, copy: &ModuleCopy, roster: &Roster) {
-        let task = roster.entry(&self.spec.name);
+    pub fn take_copy(&mut self, copy: &ModuleCopy) {
+        let task = &self.base;
         let had = |it: &Arc<TaskRevision>| copy.digests.iter().all(|(key, own)| it.files().parts.get(key) == Some(own));
         let is_replaced = copy.digests.values().any(|own| task.has_replaced(*own));
         let is_outdated = matches!(self.source, Source::Upgrade) && (is_replaced || task.revisions.iter().any(had));
@@ -111,17 +109,12 @@ impl Roster {
 
     /// Gives a revision the next number of its task, and the time.
     fn stamp(&self, revision: &mut TaskRevision, leader: &Leader) {
-        revision.number = self.base(&revision.spec.name).map_or(1, |(_, newest)| newest + 1);
+        revision.number = self.entry(&revision.spec.name).newest().map_or(1, |newest| newest.number + 1);
         revision.at = leader.origin.at;
         if revision.number == 1 {
             revision.cause = Cause::First;
         }
         revision.set_origin(&leader.origin);
-    }
-
-    fn base(&self, name: &str) -> Option<(TaskId, u64)> {
-        let task = self.tasks.get(name)?;
-        Some((task.record.id, task.newest()?.number))
     }
 
     /// Every new revision comes through here. It creates its task if there is none.
@@ -220,15 +213,9 @@ impl Roster {
         self.stamp(&mut revision, leader);
         match self.supply(&revision, &record) {
             (_, Some(missing)) => Err(RosterError::Lacks(name.clone(), missing)),
-            (spec, None) => Ok(Submission {
-                revision: revision.into(),
-                spec,
-                source,
-                files,
-                copy: None,
-                inputs: None,
-                base: self.base(name),
-            }),
+            (spec, None) => {
+                Ok(Submission { revision: revision.into(), spec, source, files, copy: None, inputs: None, base: task })
+            }
         }
     }
 
@@ -254,15 +241,17 @@ impl Roster {
 
     /// Checks that the task has got no other revision since this one was planned.
     pub fn check_base(&self, Submission { spec, base, .. }: &Submission) -> Result<(), RosterError> {
-        let is_overtaken = self.base(&spec.name) != *base && self.rules.keep(Rule::OneDeploymentWins);
+        let newest = |task: &Task| Some((task.record.id, task.newest()?.number));
+        let is_overtaken = newest(&self.entry(&spec.name)) != newest(base) && self.rules.keep(Rule::OneDeploymentWins);
         if is_overtaken { Err(RosterError::Overtaken(spec.name.clone())) } else { Ok(()) }
     }
 
     /// Stores a planned revision, unless its task has got another one since.
     pub fn submit(&mut self, submission: &Submission, leader: &Leader) -> Result<(), RosterError> {
-        let (Submission { revision, source, files, base, .. }, name) = (submission, &submission.spec.name);
+        let (Submission { revision, source, files, .. }, name) = (submission, &submission.spec.name);
+        let is_new = submission.planned_on().is_none();
         self.check_base(submission)?;
-        if base.is_none() {
+        if is_new {
             self.check_free(name)?;
         }
         let moves_only_pins =
@@ -281,16 +270,16 @@ impl Roster {
         }
         let mut record = task.record.clone();
         if let Source::Sent { spec, .. } = source {
-            self.note_sent(spec, base.is_none(), &mut record);
+            self.note_sent(spec, is_new, &mut record);
         }
         if matches!(record.origin, Origin::Api { .. }) && (is_moved || matches!(source, Source::Sent { .. })) {
             record.offers.reset_parts(&revision.files().parts);
         }
-        if base.is_none() {
+        if is_new {
             record.changed = Some(Changed { what: "created".to_owned(), by: revision.by.clone(), at });
         }
         self.edit(name, at, |task| task.record = record);
-        if base.is_some() && !moves_only_pins && self.rules.keep(Rule::RevisionEndsOffers) {
+        if !is_new && !moves_only_pins && self.rules.keep(Rule::RevisionEndsOffers) {
             self.supersede_own(name, submission.copy.as_ref(), leader);
         }
         Ok(())
