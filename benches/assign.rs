@@ -110,6 +110,7 @@ impl Site {
     }
 
     fn started(&mut self) -> Vec<RunId> {
+        self.tasks.settle(self.moment());
         let mut runs = Vec::new();
         while let Some(output) = self.tasks.poll_output() {
             if let Output::Start(start) = output {

@@ -503,7 +503,7 @@ impl Coordinator {
             if state.is_recovered && state.roster.has_changes() {
                 definitions::follow(None, &mut self.runs, &self.recovery, state);
             }
-            state.tasks.settle_changes(state.time.moment());
+            state.tasks.settle(state.time.moment());
             rollout::record(state);
             let Some(output) = state.tasks.poll_output() else { break };
             match output {

@@ -90,7 +90,7 @@ impl<'a> Context<'a> {
         info!(task = task.as_str(), by = submission.revision.by, "task created through the API");
         definitions::store(&task, self.state);
         if self.state.tasks.is_provisional(&task) {
-            self.state.tasks.confirm(&task, at);
+            self.state.tasks.confirm(&task);
             self.state.record_history(&task);
         } else {
             self.state.tasks.add(spec, at);
@@ -233,7 +233,7 @@ impl<'a> Context<'a> {
             return Err(ChangeError::Invalid(format!("there is no member {member}")));
         }
         info!(%member, drained, %by, "the member {}", if drained { "takes no new runs" } else { "takes runs again" });
-        state.tasks.drain(member, drained, state.time.moment());
+        state.tasks.drain(member, drained);
         let (member, is_stored) = (member.as_str(), drained && state.settings.rules.keep(Rule::DrainOutlivesLeader));
         state.recorder.write([if is_stored { DRAINED.put(member, &by.kept()) } else { DRAINED.delete(member) }]);
         Ok(())

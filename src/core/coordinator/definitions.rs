@@ -280,22 +280,19 @@ pub(super) fn follow(served: Option<&TaskName>, runs: &mut Runs, recovery: &Reco
         state.begin_removal(task);
     }
     if !difference.is_empty() {
-        state.tasks.begin_reload(state.roster.tasks(), state.time.moment());
+        state.tasks.replace(state.roster.tasks(), state.time.moment());
     }
     let mut decided = Vec::new();
-    // These come first, because any later step may start a run.
     for task in &difference.added {
         state.events.note_holds(task, &[], state.tasks.holds(task));
         runs.disown(task, state);
-    }
-    for change in &changes {
-        show_obstacles(&change.name, state);
     }
     if !new.is_empty() {
         state.stop_undecodable();
         renames::read_states(state);
     }
     for change @ Change { name, before } in &changes {
+        show_obstacles(name, state);
         let now = state.roster.entry(name);
         let [was, is] = [before, &now].map(|task| task.wanted().map(|_| task.record.is_enabled()));
         if was != is {

@@ -172,7 +172,7 @@ impl Delegator {
     }
 
     fn report_members(&self, state: &mut State) {
-        state.tasks.handle_executors(self.members(), state.time.moment());
+        state.tasks.handle_executors(self.members());
     }
 
     /// Says which of these runs may go on (D5). An undecided one is neither extended nor stopped.

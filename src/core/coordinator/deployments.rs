@@ -149,8 +149,6 @@ pub(super) fn submit(
         return Err(ChangeError::stopped(task, pause));
     }
     cx.state.roster = roster;
-    // A trigger that waits would otherwise start a run of its own, just before the requested one.
-    cx.state.tasks.defer_starts();
     definitions::follow(runs.then_some(task), cx.runs, cx.recovery, cx.state);
     cx.state.change_holds(task, &Change::Release(Reason::OutdatedFiles));
     let deployment = Deployment { id, from, to, plan: None, has_run: runs };

@@ -111,7 +111,7 @@ impl Pausing {
 
     /// The requested run with this ticket has `-force`, so it passes the obstacles that allow that.
     pub(super) fn force(task: &TaskName, ticket: u64, state: &mut State) {
-        let passes = state.tasks.forceable(task);
+        let passes = state.tasks.forceable(task, state.time.moment());
         if passes.is_empty() {
             return;
         }
@@ -146,7 +146,7 @@ impl Pausing {
 
     fn set(pause: Option<Pause>, state: &mut State) {
         (state.term.pause.current, state.is_outdated) = (pause.map(Arc::new), true);
-        state.tasks.set_pause(state.term.pause.current.as_deref().map(Pause::obstacle), state.time.moment());
+        state.tasks.set_pause(state.term.pause.current.as_deref().map(Pause::obstacle));
         Self::schedule(true, state);
     }
 }

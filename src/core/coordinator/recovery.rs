@@ -299,7 +299,7 @@ impl Recovery {
                     state.note_lost_apply(task, it.run.run, by);
                 }
                 info!(task = task.as_str(), %epoch, member = %by, agent = %by, "the interrupted run has ended, as its agent reports");
-                state.tasks.handle_unfinished_over(task, state.time.moment());
+                state.tasks.handle_unfinished_over(task);
             }
         }
     }
@@ -310,7 +310,7 @@ impl Recovery {
         for (task, it) in self.former.extract_if(.., has_succeeded).collect::<Vec<_>>() {
             close(&task, &it.run, state);
             state.recorder.end_decision();
-            state.tasks.handle_unfinished_over(&task, state.time.moment());
+            state.tasks.handle_unfinished_over(&task);
         }
     }
 

@@ -92,7 +92,7 @@ impl State {
 
     pub(super) fn set_view(&mut self, view: Arc<View>) {
         self.view = view;
-        self.tasks.handle_version(&self.view.version, self.time.moment());
+        self.tasks.handle_version(&self.view.version);
     }
 
     /// Drops what came with the leadership. Returns what waited for its writes.

@@ -13,7 +13,7 @@
 //!   before it is created or enabled. It starts like any other run and has no retries. A task that is tried before its
 //!   creation is *provisional*: nobody sees it, but it is triggered like any task, so no change during its first run is lost.
 //!
-//! This file has the inputs. They change [`slots`] and [`sources`], and end in [`settle`], which starts the runs.
+//! This file has the inputs. They only change [`slots`] and [`sources`], so several of them make one change. Then [`settle`] starts the runs.
 //! [`gate`] finds what is in their way. [`ending`] decides what the end of an attempt means.
 //!
 //! # Steps of the wall clock
@@ -170,10 +170,8 @@ pub struct Tasks {
     lease: Option<Epoch>,
     stopping: bool,
     only_trials: bool,
-    /// See [`Self::unsettle`].
+    /// An input has changed something since [`Self::settle`].
     is_unsettled: bool,
-    /// See [`Self::defer_starts`].
-    defers_starts: bool,
     pause: Option<Obstacle>,
     /// The obstacles that the coordinator has found.
     placed: BTreeMap<TaskName, BTreeMap<ObstacleKind, Obstacle>>,
@@ -204,7 +202,7 @@ impl Tasks {
             stopping: false,
             only_trials: false,
             is_unsettled: false,
-            defers_starts: false,
+
             pause: None,
             placed: BTreeMap::new(),
             version: ClusterVersion::default(),
@@ -242,8 +240,9 @@ impl Tasks {
                 }
             }
         }
+        self.is_unsettled = true;
         if self.only_trials {
-            return self.settle(true, at);
+            return;
         }
         for slot in self.slots.iter_mut() {
             let promised = slot.requests.promised.take();
@@ -273,7 +272,6 @@ impl Tasks {
                 }
             }
         }
-        self.settle(true, at);
     }
 
     /// Replaces the histories of the tasks by those that former leaders stored. Call it before [`Tasks::handle_lease`].
@@ -356,39 +354,28 @@ impl Tasks {
     /// from its next start, and `enabled` at once. A new task waits for its first
     /// trigger. A removed task starts nothing more and disappears when its process has ended.
     pub fn replace(&mut self, specs: Vec<TaskSpec>, at: Moment) {
-        self.redefine(at, |tasks| tasks.define_all(specs));
-    }
-
-    /// Like [`Self::replace`], but nothing starts before the next input. The caller goes on with [`Self::handle_reload`].
-    pub fn begin_reload(&mut self, specs: Vec<TaskSpec>, at: Moment) {
         self.catch_up(at);
         self.define_all(specs);
     }
 
     /// Like [`Self::replace`] with one more task at the end. It does not copy or compare the other tasks.
     pub fn add(&mut self, spec: TaskSpec, at: Moment) {
-        self.redefine(at, |tasks| {
-            tasks.define(spec);
-        });
+        self.catch_up(at);
+        self.define(spec);
     }
 
     /// Like [`Self::replace`] without this task, which may be provisional.
     pub fn remove(&mut self, task: &str, at: Moment) {
-        self.redefine(at, |tasks| tasks.undefine(task));
-    }
-
-    fn redefine(&mut self, at: Moment, change: impl FnOnce(&mut Self)) {
-        let at = self.catch_up(at);
-        change(self);
-        self.settle(true, at);
+        self.catch_up(at);
+        self.undefine(task);
     }
 
     /// A change is made at the present time: ticks up to now belong to the old schedules, later ones to the new.
-    fn catch_up(&mut self, at: Moment) -> Moment {
-        let stale = self.last.filter(|_| !self.rules.keep(Rule::ScheduleFromNow));
-        let at = stale.unwrap_or(at);
-        self.pass_time(at);
-        at
+    fn catch_up(&mut self, at: Moment) {
+        if self.rules.keep(Rule::ScheduleFromNow) {
+            self.pass_time(at);
+        }
+        self.is_unsettled = true;
     }
 
     fn define_all(&mut self, specs: Vec<TaskSpec>) {
@@ -497,7 +484,7 @@ impl Tasks {
     pub fn handle_members(&mut self, members: &[MemberInput], at: Moment) {
         let before = self.sources.members.replace(members::render(members));
         if before == self.sources.members {
-            return self.settle(false, at);
+            return;
         }
         self.sources.members_digest = digest(&self.sources.members);
         for id in self.slots.ids() {
@@ -512,14 +499,14 @@ impl Tasks {
                 slot.ask(Trigger::Members, slot.definition.spec.buffer, at);
             }
         }
-        self.settle(true, at);
+        self.is_unsettled = true;
     }
 
     /// Handles a complete new answer. If it differs from the one before, the tasks run whose condition it concerns.
     /// Other tasks that use it get it at their next start. A first answer only lets tasks start that wait for it.
     pub fn handle_data(&mut self, query: &Query, data: &Arc<Data>, at: Moment) {
         if self.sources.data.get(query).is_some_and(|known| known.data == *data) {
-            return self.settle(false, at);
+            return;
         }
         self.slots.tried().collect::<Vec<_>>().into_iter().for_each(|id| self.slots.touch(id));
         let answer = Answer::new(Arc::clone(data), self.sources.data.get(query));
@@ -540,7 +527,7 @@ impl Tasks {
             }
         }
         self.choose_inputs(true, at);
-        self.settle(true, at);
+        self.is_unsettled = true;
     }
 
     /// Sets the queries that fail at the moment, and why, for people. Their last answers stay valid.
@@ -563,17 +550,17 @@ impl Tasks {
     }
 
     /// Sets the cluster version, whether this agent leads or not. Tasks that waited for it keep their triggers.
-    pub fn handle_version(&mut self, version: &ClusterVersion, at: Moment) {
+    pub fn handle_version(&mut self, version: &ClusterVersion) {
         if self.version != *version {
             self.version = version.clone();
             self.slots.touch_all();
-            self.settle(true, at);
+            self.is_unsettled = true;
         }
     }
 
     /// Time has passed.
     pub fn handle_timeout(&mut self, at: Moment) {
-        self.settle(false, at);
+        self.review(at);
     }
 
     /// When `handle_timeout` is due, and why.
@@ -617,7 +604,7 @@ impl Tasks {
         slot.history.sync().is_state_edited = slot.definition.spec.module().is_some();
         slot.drop_pending(at);
         self.outbox.log(Level::Info, slot.name(), None, if enabled { "enabled" } else { "disabled" }.to_owned());
-        self.settle(true, at);
+        self.is_unsettled = true;
         Ok(())
     }
 
@@ -674,9 +661,8 @@ impl Tasks {
         if slot.run.is_none() || slot.is_started() {
             slot.ask(Trigger::Request, None, at);
         }
-        let ticket = self.tickets;
-        self.settle(true, at);
-        Ok(ticket)
+        self.is_unsettled = true;
+        Ok(self.tickets)
     }
 
     /// The configuration of these tasks is new or has changed. They run, so that their resources follow it, and do
@@ -695,7 +681,7 @@ impl Tasks {
                 slot.ask(Trigger::Reload, None, at);
             }
         }
-        self.settle(true, at);
+        self.is_unsettled = true;
     }
 
     /// A task has a new revision that nothing triggers. It is behind until its next run.
@@ -759,7 +745,7 @@ impl Tasks {
             let run = run.id;
             self.ending(id, run, at).cut_short(RunResult::Cancelled, &by);
         }
-        self.settle(true, at);
+        self.is_unsettled = true;
         Ok(cancelling)
     }
 
@@ -817,16 +803,16 @@ impl Tasks {
         let trigger = if self.only_trials { Trigger::TakeOver } else { Trigger::Request };
         let trigger = manual.as_ref().map_or(trigger, ManualRun::trigger);
         // The request was admitted, so it passes what is in its way now.
-        self.note_obstacles(id, at);
-        let forced = self.slots[id].forceable();
+        let forced = self.forceable(&spec.name, at);
         self.slots[id].trial =
             Some(Trial { id: run, kind, trigger, manual, spec: spec.into(), by, since: at.mono, forced });
-        self.settle(true, at);
+        self.slots.reindex(id);
+        self.is_unsettled = true;
         Ok(run)
     }
 
     /// A provisional task is created. It keeps the event of its first run and the triggers that came meanwhile.
-    pub fn confirm(&mut self, task: &str, at: Moment) {
+    pub fn confirm(&mut self, task: &str) {
         let Some(id) = self.slots.named_if(task, |slot| !slot.definition.removed) else { return };
         let mut slot = self.slots.remove(id);
         slot.definition.provisional = false;
@@ -835,7 +821,7 @@ impl Tasks {
             slot.pending = None;
         }
         self.slots.push(slot);
-        self.settle(true, at);
+        self.is_unsettled = true;
     }
 
     /// Cancels the trial run of a task. Returns it, and whether the caller must stop its process.
@@ -915,7 +901,7 @@ impl Tasks {
             // A removed task keeps no events, but a request may wait for the end of its run.
             self.outbox.report_served(&mut self.slots.remove(id));
         }
-        self.settle(true, at);
+        self.is_unsettled = true;
     }
 
     fn ending(&mut self, id: SlotId, run: RunId, at: Moment) -> Ending<'_> {
@@ -927,9 +913,8 @@ impl Tasks {
     // What keeps a task from starting.
 
     /// The unfinished run of this task is known to be over, so the task may start.
-    pub fn handle_unfinished_over(&mut self, task: &str, at: Moment) {
-        let held = self.slots.named(task).and_then(|id| self.slots[id].former_run.take());
-        self.settle(held.is_some(), at);
+    pub fn handle_unfinished_over(&mut self, task: &str) {
+        self.is_unsettled |= self.slots.named(task).and_then(|id| self.slots[id].former_run.take()).is_some();
     }
 
     /// Replaces all holds by those that former leaders stored. Call it before [`Tasks::handle_lease`].
@@ -952,7 +937,7 @@ impl Tasks {
         {
             slot.ask(Trigger::Request, None, at);
         }
-        self.settle(true, at);
+        self.is_unsettled = true;
     }
 
     // Executors.
@@ -983,11 +968,9 @@ impl Tasks {
     }
 
     /// Sets the list of other members that execute runs.
-    pub fn handle_executors(&mut self, here: BTreeMap<MemberId, Executor>, at: Moment) {
+    pub fn handle_executors(&mut self, here: BTreeMap<MemberId, Executor>) {
         let Some(assigner) = &mut self.assigner else { return };
-        if assigner.handle_members(here) {
-            self.settle(true, at);
-        }
+        self.is_unsettled |= assigner.handle_members(here);
     }
 
     /// A member refuses a run of this task; the reason is for people. Other members are asked, and this one again
@@ -995,14 +978,14 @@ impl Tasks {
     pub fn handle_refusal(&mut self, task: &str, member: &MemberId, why: String, at: Moment) {
         let Some(assigner) = &mut self.assigner else { return };
         assigner.refused(task, member, why, at.mono);
-        self.settle(true, at);
+        self.is_unsettled = true;
     }
 
     /// A member takes no new runs, or takes them again. Runs under way come to their end.
-    pub fn drain(&mut self, id: &MemberId, drained: bool, at: Moment) {
+    pub fn drain(&mut self, id: &MemberId, drained: bool) {
         let Some(assigner) = &mut self.assigner else { return };
         assigner.drain(id, drained);
-        self.settle(true, at);
+        self.is_unsettled = true;
     }
 
     /// A run is over: its member has free capacity again.
@@ -1048,7 +1031,8 @@ impl Tasks {
         if let Some(assigner) = &mut self.assigner {
             assigner.assign(&task, run, executor);
         }
-        self.settle(true, at);
+        self.slots.reindex(id);
+        self.is_unsettled = true;
         true
     }
 
@@ -1057,7 +1041,7 @@ impl Tasks {
         if let Some(id) = self.slots.named_if(task, |slot| slot.run.is_none()) {
             self.slots[id].former_run = Some(RunWait::new(until, format!("waiting for the run of {executor}"), at));
         }
-        self.settle(true, at);
+        self.is_unsettled = true;
     }
 
     // Questions.

@@ -180,6 +180,7 @@ impl World {
 
     /// Lets time pass, stopping at each timer.
     fn pass(&mut self, seconds: f64) {
+        self.drain();
         let end = self.mono + Duration::from_secs_f64(seconds);
         while let Some((at, _)) = self.tasks.poll_timeout().filter(|(at, _)| *at <= end) {
             self.go_to(at.max(self.mono));
@@ -197,7 +198,7 @@ impl World {
     }
 
     fn drain(&mut self) {
-        self.tasks.settle_changes(self.moment());
+        self.tasks.settle(self.moment());
         while let Some(output) = self.tasks.poll_output() {
             match output {
                 Output::Start(start) => self.starts.push(start),

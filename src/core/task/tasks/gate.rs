@@ -98,17 +98,19 @@ impl Tasks {
     }
 
     /// Begins, changes or ends the pause of the cluster. Triggers stay, and active processes go on.
-    pub fn set_pause(&mut self, pause: Option<Obstacle>, at: Moment) {
+    pub fn set_pause(&mut self, pause: Option<Obstacle>) {
         if std::mem::replace(&mut self.pause, pause) == self.pause {
             return;
         }
         self.slots.touch_all();
-        self.settle(true, at);
+        self.is_unsettled = true;
     }
 
     /// The present obstacles of a task that `-force` passes.
-    pub fn forceable(&self, task: &str) -> Vec<ObstacleKind> {
-        self.slots.named(task).map(|id| self.slots[id].forceable()).unwrap_or_default()
+    pub fn forceable(&mut self, task: &str, at: Moment) -> Vec<ObstacleKind> {
+        let Some(id) = self.slots.named(task) else { return Vec::new() };
+        self.note_obstacles(id, at);
+        self.slots[id].forceable()
     }
 
     /// The requested run with this ticket passes these obstacles, with all its attempts.

@@ -1,5 +1,5 @@
-//! The common end of every input of [`Tasks`]: timers expire, pending triggers become runs, and changes are reported.
-//! It looks only at the slots that the input has touched, and at those whose time has come.
+//! What follows the inputs of [`Tasks`]: timers expire, pending triggers become runs, and changes are reported.
+//! It looks only at the slots that the inputs have touched, and at those whose time has come.
 
 use std::sync::Arc;
 
@@ -20,9 +20,16 @@ use crate::task::spec::Guards;
 use crate::task::{Level, ObstacleKind, Outcome, Output, RunId, RunKind, Start, Trigger};
 
 impl Tasks {
-    /// The work after each input. `changed`: the input has changed a report.
-    pub(super) fn settle(&mut self, mut changed: bool, at: Moment) {
-        changed |= std::mem::take(&mut self.is_unsettled);
+    /// Acts on the inputs so far. Call it before [`Self::poll_output`].
+    pub fn settle(&mut self, at: Moment) {
+        if self.is_unsettled {
+            self.review(self.last.filter(|_| !self.rules.keep(Rule::ScheduleFromNow)).unwrap_or(at));
+        }
+    }
+
+    /// The only place that starts runs.
+    pub(super) fn review(&mut self, at: Moment) {
+        let mut changed = std::mem::take(&mut self.is_unsettled);
         changed |= !self.choose_inputs(false, at).is_empty();
         changed |= self.pass_time(at);
         let mut concerned = self.slots.take_touched();
@@ -31,7 +38,7 @@ impl Tasks {
             changed |= self.end_guarded_run(id, at);
             self.compare(id, at);
         }
-        if self.lease.is_some() && !self.defers_starts {
+        if self.lease.is_some() {
             self.follow_rollout(at);
             while let Some((id, place)) = self.next_to_start(at) {
                 // An earlier start of this round may be in its way.
@@ -56,23 +63,11 @@ impl Tasks {
         }
     }
 
-    /// A fact about this task has changed, without a time. [`Self::settle_changes`] or the next input acts on it.
+    /// A fact about this task has changed.
     pub(super) fn unsettle(&mut self, task: &str) {
         if let Some(id) = self.slots.named(task) {
             self.slots.touch(id);
             self.is_unsettled = true;
-        }
-    }
-
-    /// Nothing starts before [`Self::settle_changes`], so that several calls make one change.
-    pub fn defer_starts(&mut self) {
-        self.defers_starts = true;
-    }
-
-    /// Acts on the calls that had no time. Call it before [`Self::poll_output`].
-    pub fn settle_changes(&mut self, at: Moment) {
-        if std::mem::take(&mut self.defers_starts) || self.is_unsettled {
-            self.settle(true, at);
         }
     }
 

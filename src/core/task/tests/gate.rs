@@ -41,7 +41,8 @@ fn starts(obstacle: ObstacleKind, run: RunKind, force: Option<bool>) -> bool {
     match (run, force) {
         (_, Some(force)) => {
             let ticket = world.request("a").unwrap();
-            world.tasks.force("a", ticket, &if force { world.tasks.forceable("a") } else { Vec::new() });
+            let passes = if force { world.tasks.forceable("a", world.moment()) } else { Vec::new() };
+            world.tasks.force("a", ticket, &passes);
         }
         (RunKind::Apply, _) => world.members(&["a", "b"]),
         (RunKind::DriftCheck, _) => world.pass(5.0),
@@ -81,7 +82,8 @@ fn a_cancellation_names_what_the_task_waits_for() {
     let mut world = World::calm(vec![TaskSpec { guards, ..on_services("a", &["web"]) }]);
     world.data(&service("web"), instances(&["w1"]));
     for (is_paused, command) in [(false, "quorate task run a"), (true, "quorate resume")] {
-        world.tasks.set_pause(is_paused.then(pause), world.moment());
+        world.tasks.set_pause(is_paused.then(pause));
+        world.drain();
         let said = world.tasks.cancel("a", "me", world.moment()).unwrap_err().to_string();
         assert!(said.contains(command), "{said}");
     }

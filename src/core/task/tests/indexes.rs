@@ -53,7 +53,7 @@ fn apply(world: &mut World, (input, a, b): (u8, usize, usize), epoch: u64) {
         10 | 11 => drop(tasks.trigger(&task, None, at)),
         12 => drop(tasks.set_enabled(&task, !b.is_multiple_of(4), at)),
         13 => drop(tasks.cancel(&task, "me", at)),
-        14 => tasks.set_pause(b.is_multiple_of(4).then(pause), at),
+        14 => tasks.set_pause(b.is_multiple_of(4).then(pause)),
         15 if b.is_multiple_of(4) => tasks.place_obstacle(&task, ObstacleKind::RenameCheck.by_itself(why())),
         15 => tasks.lift_obstacle(&task, ObstacleKind::RenameCheck),
         16 => {
@@ -66,12 +66,12 @@ fn apply(world: &mut World, (input, a, b): (u8, usize, usize), epoch: u64) {
             tasks.replace(specs, at);
         }
         19 => drop(tasks.begin_trial(spec, if yes { RunKind::FirstApply } else { RunKind::Inspect }, None, at)),
-        20 if yes => tasks.confirm(&task, at),
+        20 if yes => tasks.confirm(&task),
         20 => drop(tasks.cancel_trial(&task, "me")),
-        21 => tasks.handle_executors(yes.then(|| (other, executor())).into_iter().collect(), at),
+        21 => tasks.handle_executors(yes.then(|| (other, executor())).into_iter().collect()),
         22 => tasks.handle_refusal(&task, &other, why(), at),
         23 => {
-            tasks.handle_version(&ClusterVersion { number: if yes { 6 } else { 4 }, ..Default::default() }, at);
+            tasks.handle_version(&ClusterVersion { number: if yes { 6 } else { 4 }, ..Default::default() });
         }
         24..=31 if !world.starts.is_empty() => {
             let outcomes =

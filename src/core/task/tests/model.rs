@@ -216,7 +216,9 @@ fn another_seed_gives_other_run_ids() {
     let first_run = |seed| {
         let mut tasks = Tasks::new(vec![command("a")], Settings::default(), seed);
         let wall = DateTime::UNIX_EPOCH.with_timezone(&Local);
-        tasks.handle_lease(Epoch(1), Vec::new(), Moment { mono: Duration::ZERO, wall });
+        let at = Moment { mono: Duration::ZERO, wall };
+        tasks.handle_lease(Epoch(1), Vec::new(), at);
+        tasks.settle(at);
         std::iter::from_fn(|| tasks.poll_output()).find_map(|output| match output {
             Output::Start(start) => Some(start.run),
             _ => None,

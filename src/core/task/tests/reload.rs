@@ -12,13 +12,13 @@ impl World {
     /// The files have only this task, which is new or changed.
     pub(super) fn reload(&mut self, spec: TaskSpec) {
         let name = spec.name.clone();
-        self.tasks.begin_reload(vec![spec], self.moment());
+        self.tasks.replace(vec![spec], self.moment());
         self.tasks.handle_reload([&name], self.moment());
         self.drain();
     }
 
     fn set_pause(&mut self, is_paused: bool) {
-        self.tasks.set_pause(is_paused.then(pause), self.moment());
+        self.tasks.set_pause(is_paused.then(pause));
         self.drain();
     }
 }

@@ -89,7 +89,7 @@ fn the_next_leader_keeps_the_time() {
 #[test]
 fn a_retry_waits_for_the_end_of_a_pause_or_a_hold() {
     let obstacles: [fn(&mut World, bool); 2] = [
-        |world, is_on| world.tasks.set_pause(is_on.then(pause), world.moment()),
+        |world, is_on| world.tasks.set_pause(is_on.then(pause)),
         |world, is_on| {
             let hold = is_on.then(|| Hold::new("a", Reason::UnsavedState, "not saved".to_owned()));
             world.tasks.set_holds("a", hold.into_iter().collect(), world.moment());

@@ -211,6 +211,7 @@ fn a_trigger_before_or_after_an_adoption_is_not_lost() {
 fn a_cancel_of_an_adopted_run_reports_a_queued_run_only_after_a_change() {
     for (members, queued) in [(&["a1"][..], None), (&["a1", "a4"], Some(Trigger::TakeOver))] {
         let mut world = adopting(on_members("t", None), members);
+        world.drain();
         assert_eq!(world.tasks.cancel("t", "a test", world.moment()).unwrap().queued, queued);
     }
 }

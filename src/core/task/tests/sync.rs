@@ -97,13 +97,13 @@ fn a_success_serves_only_the_changes_before_its_start() {
 #[test]
 fn a_chosen_wait_is_shown_and_does_not_count_for_the_warning() {
     let mut world = World::in_sync(balancer());
-    world.tasks.set_pause(Some(pause()), world.moment());
+    world.tasks.set_pause(Some(pause()));
     for (ids, reason) in [(&["w1", "w2"][..], Some("paused")), (&["w1"], None), (&["w1", "w3"], Some("paused"))] {
         world.web(ids);
         world.pass(3_600.0);
         assert_eq!(world.reason("a"), reason);
     }
-    world.tasks.set_pause(None, world.moment());
+    world.tasks.set_pause(None);
     world.pass(599.0);
     assert_eq!(world.told, [""; 0]);
     world.pass(1.0);
@@ -152,8 +152,9 @@ fn a_tick_counts_also_while_a_guard_stops_the_run_of_a_take_over() {
 #[test]
 fn a_confirmed_plan_whose_run_waits_puts_its_task_behind() {
     let mut world = World::in_sync(balancer());
-    world.tasks.set_pause(Some(pause()), world.moment());
+    world.tasks.set_pause(Some(pause()));
     world.tasks.trigger_confirmed("a", None, world.moment()).unwrap();
+    world.drain();
     assert_eq!(world.reason("a"), Some("paused"));
 }
 

@@ -11,7 +11,7 @@ fn a_task_with_approval_waits_for_the_old_agent_and_then_runs() {
     reviewed.run.review.approval = Approval::Always;
     let mut world = World::new(vec![reviewed.clone(), command("plain")]);
     let set = |world: &mut World, version: &ClusterVersion| {
-        world.tasks.handle_version(version, world.moment());
+        world.tasks.handle_version(version);
         world.drain();
     };
     let behind = vec![(MemberId::new("old").unwrap(), Some(1))];
