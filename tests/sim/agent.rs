@@ -123,6 +123,10 @@ fn seeds_that_once_found_a_defect_of_the_agent_pass() {
         ("agent-revisions", 1_050, Rules::default()),
         // A hold after a restore named a command for files that the leader no longer had.
         ("agent-revisions-disaster", 30_000_076, Rules::default()),
+        // An adopted run with an earlier module put its task in sync.
+        ("agent-revisions-delegated", 40_000_395, Rules::default()),
+        // A task was created again, and the next leader took its unchanged module for an edit.
+        ("agent-revisions-replaced", 40_000_214, Rules::default()),
         // A refused destruction leaves its task in sync.
         ("agent-edits-delegated", 2_111, Rules::default()),
     ];

@@ -72,6 +72,9 @@ pub(super) fn begin(start: &Start, state: &mut State) {
 /// A run of a former leader goes on. `number`: that of its revision, if the journal has it.
 pub(super) fn adopt_run(task: &TaskName, run: RunId, number: Option<u64>, state: &mut State) {
     let stored = state.roster.entry(task);
+    if number.zip(stored.wanted()).is_some_and(|(number, wanted)| number != wanted.number) {
+        state.tasks.handle_reload([task], state.time.moment());
+    }
     if let Some(revision) = number.map_or_else(|| stored.wanted(), |number| stored.numbered(number)).cloned() {
         state.tasks.note_revision(run, revision.id().filter(|_| !revision.is_draft()));
         state

@@ -118,9 +118,12 @@ impl Offers {
         };
         let was_current = has_caught_up || self.is_counted(before) && files.parts.iter().all(is_edit);
         let was_up_to_date = self.is_counted(before) || self.are_equal(before, &self.agreed);
+        // An agent reports no parts while the task is deleted, so the first ones afterwards show no change.
+        let is_comparable = !before.parts.is_empty() || before.definition != files.definition;
+        let is_changed = is_comparable && !self.are_equal(&files, before);
         if self.is_counted(&files) {
             self.open.remove(agent);
-        } else if !self.are_equal(&files, before) && (was_current || was_up_to_date || self.open.contains_key(agent)) {
+        } else if is_changed && (was_current || was_up_to_date || self.open.contains_key(agent)) {
             let by = if standing == Standing::Leader && !was_current { Standing::Follower } else { standing };
             let down = if by == Standing::NewMachine { BTreeSet::new() } else { agents.down.clone() };
             self.open.insert(agent.to_owned(), Offer { by, down });

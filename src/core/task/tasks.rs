@@ -675,6 +675,8 @@ impl Tasks {
             let follows = |slot: &Slot| slot.definition.exists() && !slot.definition.spec.runs_only_on_schedule();
             let Some(slot) = self.slots.named_if(task, follows).map(|id| &mut self.slots[id]) else { continue };
             slot.require_run(at.wall);
+            // An adopted run does not serve this, even with the present inputs.
+            slot.last_run.adopted_inputs = None;
             if slot.definition.enabled {
                 slot.parked = None;
                 slot.end_back_off(at);

@@ -208,6 +208,15 @@ fn a_trigger_before_or_after_an_adoption_is_not_lost() {
 }
 
 #[test]
+fn an_adopted_run_with_the_present_inputs_does_not_serve_a_new_revision() {
+    let mut world = adopting(on_members("t", None), &["a1"]);
+    world.tasks.handle_reload([&"t".into()], world.moment());
+    world.drain();
+    end_adopted(&mut world, Outcome::Success);
+    assert_eq!((world.starts.len(), world.reason("t")), (1, Some("running")));
+}
+
+#[test]
 fn a_cancel_of_an_adopted_run_reports_a_queued_run_only_after_a_change() {
     for (members, queued) in [(&["a1"][..], None), (&["a1", "a4"], Some(Trigger::TakeOver))] {
         let mut world = adopting(on_members("t", None), members);
