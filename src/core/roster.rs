@@ -72,8 +72,8 @@ pub enum RosterError {
     Unknown(TaskName),
     /// The files of the leader do not have the task.
     #[error(
-        "the files of the leader do not define task '{0}': reload the leader, send the task with -task-file, or \
-         remove it with `quorate task delete {0}`"
+        "the files of the leader do not define task '{0}': reload the leader, or send the task with -task-file. \
+         A task that the files no longer have goes with `task delete`"
     )]
     NotInFiles(TaskName),
     /// The task has no such revision.
@@ -83,7 +83,7 @@ pub enum RosterError {
     #[error("this revision of task '{0}' needs {1}, which the leader does not have")]
     Lacks(TaskName, String),
     /// Another revision was submitted since the plan.
-    #[error("task '{0}' has got another revision since this one was planned: plan it again")]
+    #[error("task '{0}' has been changed or deleted since the plan: plan it again")]
     Overtaken(TaskName),
 }
 

@@ -20,6 +20,7 @@ mod fingerprint;
 mod first_run;
 mod interruption;
 mod inventory;
+mod last_planner;
 mod manual;
 mod mask;
 mod module;

@@ -197,3 +197,87 @@ fn an_edit_before_a_rollback_does_not_undo_it_and_a_later_one_counts() {
     assert_eq!(net.record(), "one x\ntwo x\none x\nthree x\n");
     net.site.end();
 }
+
+impl Net {
+    /// Writes a task with this value of its variable `v`, and returns the command that deploys it.
+    fn sending(&self, value: &str, more: &str) -> String {
+        let dir = self.site.path().display();
+        let head = format!("name = \"net\"\n module = \"{dir}/module\"\n variables = {{ v = \"\\\"{value}\\\"\" }}");
+        self.write("task.hcl", &format!("task {{\n {head}\n {more}\n}}\n"));
+        format!("task deploy -task-file {dir}/task.hcl")
+    }
+
+    /// Replaces the module by one that runs this command whenever its text changes.
+    fn set_command(&self, command: &str, more: &str) {
+        let module = r#"
+variable "services" {}
+variable "v" {}
+resource "terraform_data" "note" {
+  triggers_replace = "COMMAND"
+  provisioner "local-exec" { command = "${self.triggers_replace} >> RECORD" }
+}
+"#;
+        let record = self.site.path().join("made").display().to_string();
+        self.write("module/main.tf", &(module.replace("COMMAND", command).replace("RECORD", &record) + more));
+        self.write("made", "");
+    }
+}
+
+#[test]
+fn a_member_makes_the_plans_of_a_task_that_the_leader_may_not_run() {
+    let mut net = Net { site: Site::new(3, "lan", "3200ms", Vec::new()) };
+    "executors = \"members\"".clone_into(&mut net.site.shape.in_cluster);
+    net.site.found();
+    net.site.wait_all_informed(0);
+    std::fs::create_dir(net.site.path().join("module")).unwrap();
+    net.set_command("echo ${var.v}", "");
+    let nowhere = net.sending("nowhere", "run_on { ids = [\"mistyped\"] }");
+    net.refused(&(nowhere + " -auto-approve"), "none is here");
+
+    let member = &net.site[1];
+    std::fs::write(member.dir.join("device"), "reached").unwrap();
+    net.set_command("echo ${var.v} ${file(\"../../device\")}", "");
+    for value in ["one", "two"] {
+        let said = net.ok(&(net.sending(value, &format!("run_on {{ ids = [{:?}] }}", member.id)) + " -auto-approve"));
+        assert!(said.contains(&format!("echo {value} reached")), "{said}");
+    }
+    assert!(net.ok("task logs net").contains("using the plan that the deployment has shown"));
+    assert!(net.ok("task rollback -json net").contains("echo one reached"));
+    assert!(net.ok("task inspect net").contains("No changes"));
+    assert_eq!(net.record(), "one reached\ntwo reached\n", "a plan applies nothing");
+    net.site.end();
+}
+
+#[test]
+fn a_preview_does_not_change_the_archive_of_a_plan_that_waits() {
+    let home = tempfile::tempdir().unwrap();
+    let net = Net::found_with("", &crate::standby::mirror(home.path()));
+    let archive = r#"
+data "archive_file" "it" {
+  type                    = "tar.gz"
+  source_content          = var.v
+  source_content_filename = "value"
+  output_path             = "it.tar.gz"
+}
+"#;
+    net.set_command("tar -xOf ${data.archive_file.it.output_path}", archive);
+    net.ok(&(net.sending("approved", "approval = \"always\"") + " -auto-approve"));
+    net.ok(&(net.sending("previewed", "") + " -json"));
+    net.ok("task approve -auto-approve net");
+    eventually("the plan is applied", || !net.record().is_empty());
+    assert_eq!(net.record(), "approved");
+    net.site.end();
+}
+
+#[test]
+fn neither_a_refused_plan_nor_the_second_of_two_secrets_is_stored() {
+    let net = Net::found("policy { command = [\"sh\", \"-c\", \"! grep -q forbidden\"] }");
+    net.set_command("echo ${var.v}", "");
+    net.refused(&(net.sending("forbidden", "") + " -auto-approve"), "the policy refuses");
+    let secret = |value, flag| net.ok(&(net.sending(value, "sensitive_variables = [\"v\"]") + flag));
+    assert!(secret("secret-one", " -auto-approve").contains("Revision 1 -> 2"));
+    let plans = ["secret-two", "secret-three"].map(|it| serde_json::from_str::<Value>(&secret(it, " -json")).unwrap());
+    assert_eq!(plans.map(|plan| net.confirm(plan["id"].as_str().unwrap())), [200, 409]);
+    assert_eq!(net.record(), "secret-one\nsecret-two\n");
+    net.site.end();
+}

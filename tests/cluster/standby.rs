@@ -175,7 +175,7 @@ fn commit(dir: &Path) {
 }
 
 /// Gives an agent a mirror with the provider `archive`. Returns the configuration that makes it the only source.
-fn mirror(home: &Path) -> String {
+pub(crate) fn mirror(home: &Path) -> String {
     let (mirror, file, name) = (home.join("mirror"), home.join("terraformrc"), "terraform-provider-archive_v2.8.0");
     let original = fetch("conda", &["terraform-provider-archive"]).join("plugins").join(PROVIDER).join(name);
     fs::create_dir_all(mirror.join(PROVIDER)).unwrap();

@@ -77,6 +77,8 @@ pub enum Feature {
     StateLocations,
     /// A new leader marks the end of its recovery (R23).
     RecoveryMark,
+    /// A member inspects a task that the leader may not run.
+    DelegatedInspection,
 }
 
 impl Feature {
@@ -96,7 +98,8 @@ impl Feature {
             | Self::RetryLater
             | Self::Relays
             | Self::LateSuccess => 6,
-            Self::RecoveryMark
+            Self::DelegatedInspection
+            | Self::RecoveryMark
             | Self::StateLocations
             | Self::ExtensibleRecords
             | Self::WholeRevisions
@@ -129,6 +132,7 @@ impl Feature {
             Self::StateLocations => "storing where states are",
             Self::WholeRevisions => "deploying or rolling back a task",
             Self::RecoveryMark => "marking the end of a recovery",
+            Self::DelegatedInspection => "an inspection on another member",
             Self::Relays => "relays between learners",
             Self::RetryLater => "`retry_later` with `executors = \"members\"`",
         }

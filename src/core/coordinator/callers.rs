@@ -186,11 +186,27 @@ pub(super) fn handle_served(ticket: u64, task: &TaskName, error: Option<String>,
     state.answer(caller, result.map_err(ChangeError::Failed));
 }
 
+/// An attempt starts with the revision of this number. Answers those of its callers who have deployed an earlier one.
+pub(super) fn answer_overtaken(tickets: &[u64], number: u64, state: &mut State) {
+    for ticket in tickets {
+        let Some((caller, _, Some(deployed))) = state.term.callers.requests.get(ticket) else { continue };
+        let (caller, own) = (*caller, deployed.to.number);
+        if own < number {
+            state.term.callers.requests.remove(ticket);
+            let text = format!("revision {number} has replaced revision {own} before that was applied");
+            state.answer(caller, Err(ChangeError::Conflict(text)));
+        }
+    }
+}
+
 /// Answers the callers whose run has met a lasting obstacle.
 pub(super) fn answer_stuck(state: &mut State) {
     let mut requests = std::mem::take(&mut state.term.callers.requests);
     requests.retain(|_, (caller, task, deployed)| {
-        let Some(obstacle) = state.tasks.stuck_at(task) else { return true };
+        let no_executor = || deployed.as_ref().and(state.tasks.lacks_executor(task)).map(ToString::to_string);
+        let Some(obstacle) = state.tasks.stuck_at(task).map(ToString::to_string).or_else(no_executor) else {
+            return true;
+        };
         let stored = deployed.as_ref().map(|it| format!("the task has revision {}, but ", it.to.number));
         let text = format!("{}the requested run waits: {obstacle}", stored.unwrap_or_default());
         deployments::drop_confirmed(task, deployed.as_ref(), state);

@@ -289,8 +289,10 @@ impl Delegator {
                 Reply::NotLeading
             }
             (Some(lease), Some(attempt)) if self.delegations.entered(run, lease.left(now) + keep, now.mono) => {
-                self.logs.insert(run, 0);
-                state.emit(Output::Delegated { task: attempt.task.clone(), run, is_adopted: false });
+                if attempt.kind.is_counted() {
+                    self.logs.insert(run, 0);
+                    state.emit(Output::Delegated { task: attempt.task.clone(), run, is_adopted: false });
+                }
                 let runs = vec![run];
                 Reply::Authority { epoch: lease.epoch(), left: lease.left(now), keep, runs, undecided: Vec::new() }
             }

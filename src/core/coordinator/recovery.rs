@@ -266,7 +266,11 @@ impl Recovery {
         let is_it =
             inherited.may_be_adopted(delegation::Rules::default(), run, &from.id, from.boot, state.time.now.mono);
         let is_its_own = state.roster.has(task) && state.term.get(task).is_some_and(|it| it.lacks_former_end);
+        // The caller of an inspection has gone with its leader.
+        let is_inspection =
+            entered.begun.as_ref().is_some_and(|it| it.only_looks && it.trigger != Trigger::DriftCheck.as_str());
         let can_go_on = is_its_own
+            && !is_inspection
             && entered.epoch >= state.view.restored
             && !state.tasks.has_run(task)
             && !state.term.is_undecodable(task);

@@ -14,6 +14,7 @@ use super::definitions;
 use super::state::State;
 use crate::hold::{Change, Hold, Reason, dismiss_command};
 use crate::records::{FormerTask, RENAME, Rename};
+use crate::revision::Cause;
 use crate::roster::{Task, TaskRevision, plain_variables};
 use crate::rules::{Rule, Rules};
 use crate::task::report::RunResult;
@@ -199,21 +200,30 @@ fn settle(task: &TaskName, mut rename: Rename, state: &mut State) {
     } else {
         rename.is_held = true;
         state.recorder.write([RENAME.put(task, &rename)]);
-        state.change_holds(task, &Change::Place(hold(task, &rename.from, state.settings.keeps_states)));
+        state.change_holds(task, &Change::Place(hold(task, &rename.from, state)));
         state.term.entry(task).rename = Some(rename);
     }
     state.tasks.lift_obstacle(task, ObstacleKind::RenameCheck);
 }
 
-fn hold(task: &TaskName, from: &[FormerTask], is_in_cluster: bool) -> Hold {
+fn hold(task: &TaskName, from: &[FormerTask], state: &State) -> Hold {
     let (former, dismiss) = (&from[0].name, dismiss_command(task));
     let others: Vec<&str> = from[1..].iter().take(5).map(|it| it.name.as_str()).collect();
     let others = if others.is_empty() { String::new() } else { format!(" (like {})", others.join(", ")) };
-    let delete =
-        if is_in_cluster { format!("`quorate state delete {former}` forgets them, and ") } else { String::new() };
+    let delete = if state.settings.keeps_states {
+        format!("`quorate state delete {former}` forgets them, and ")
+    } else {
+        String::new()
+    };
+    let last = state.roster.entry(former).revisions.last().map(|last| last.cause);
+    let deployed = if matches!(last, Some(Cause::Deploy | Cause::Rollback)) {
+        format!(" The last deployment or roll-back of '{former}' does not pass to it: it runs its own definition.")
+    } else {
+        String::new()
+    };
     let text = format!(
         "it would create the resources of '{former}' again, a removed task with the same module, condition and \
-         variables{others}. If it is another task, {delete}`{dismiss}` keeps that state and lets it run. \
+         variables{others}.{deployed} If it is another task, {delete}`{dismiss}` keeps that state and lets it run. \
          Otherwise make sure that it is '{former}' under a new name"
     );
     Hold { command: format!("quorate state move {former} {task}"), ..Hold::new(task, Reason::Renamed, text) }

@@ -10,8 +10,8 @@ use quorate_proto::MemberId;
 use tracing::warn;
 
 use super::definitions::{self, leader};
-use super::deployments;
 use super::state::State;
+use super::{callers, deployments};
 use crate::records::REVISION_CONTENT;
 use crate::revision::{Deploying, Order, Revision, RevisionId};
 use crate::roster::{ModuleCopy, Standing, TaskId, TaskRevision, ToRead};
@@ -65,6 +65,7 @@ pub(super) fn begin(start: &Start, state: &mut State) {
         None => (task.wanted().into_iter().chain(task.revisions.iter().rev()).find(is_it), roster.id(&start.task)),
     };
     let Some(revision) = revision.cloned() else { return };
+    callers::answer_overtaken(&start.tickets, revision.number, state);
     let deploying = deployments::part_of(start, &revision, state);
     state.term.revisions.used.insert(start.run, Used { revision, of, attempt: start.attempt, deploying });
 }

@@ -12,7 +12,7 @@ use quorate_proto::{Epoch, MemberId};
 use super::recorder::Held;
 use super::state::State;
 use super::successes::success_of;
-use super::{CallId, LogEnd, Output, RunReport, plans, revisions};
+use super::{CallId, LogEnd, Output, Plan, RunReport, TrialResult, plans, revisions};
 use crate::cluster::Success;
 use crate::commit::ProposeError;
 use crate::delegation::calls::{Call, ExecutorProcess, Reply, RunEnd, WireOutcome};
@@ -183,6 +183,7 @@ impl Runs {
         | Call::KeepWorkspace { from, run, .. }
         | Call::KeepRevision { from, run, .. }
         | Call::Outputs { from, run, .. }
+        | Call::Inspected { from, run, .. }
         | Call::Changes { from, run, .. }) = &call
         else {
             return state.emit(Output::Reply(id, Reply::Refused("that is for executors".to_owned())));
@@ -225,6 +226,9 @@ impl Runs {
                     return state.emit(Output::Reply(id, Reply::Refused("the outputs cannot be read".to_owned())));
                 }
             },
+            Call::Inspected { changes_present, text, .. } => {
+                state.term.callers.found.insert(run, TrialResult::Plan(Plan { changes_present, text }));
+            }
             Call::Changes { changes, .. } => {
                 // They are written with the end of the run.
                 state.tasks.note_resources(run, changes);
@@ -286,7 +290,7 @@ impl Runs {
 
     /// Nothing is left of an attempt, and it is unknown what it did. The reason is for people.
     pub(super) fn end_unseen(&mut self, run: RunId, why: String, state: &mut State) {
-        let counts = self.get(run).is_some_and(|attempt| attempt.is_entered);
+        let counts = self.get(run).is_some_and(|attempt| attempt.is_entered && attempt.kind.is_counted());
         self.end(run, RunEnd { counts, interrupted: true, ..RunEnd::not_begun(why) }, state);
     }
 

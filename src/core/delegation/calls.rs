@@ -164,6 +164,8 @@ pub enum Call {
     Files { report: Vec<u8> },
     /// Executor: the apply has succeeded. These are the outputs of its module, as JSON. Store them with the end.
     Outputs { from: ExecutorProcess, run: RunId, outputs: Vec<u8> },
+    /// Executor: the inspection has made this plan. Its end follows.
+    Inspected { from: ExecutorProcess, run: RunId, changes_present: bool, text: String },
 }
 
 /// An answer.

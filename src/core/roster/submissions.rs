@@ -239,9 +239,9 @@ impl Roster {
         }
     }
 
-    /// Checks that the task has got no other revision since this one was planned.
+    /// Checks that the task has got no other revision and no other secrets since this one was planned.
     pub fn check_base(&self, Submission { spec, base, .. }: &Submission) -> Result<(), RosterError> {
-        let newest = |task: &Task| Some((task.record.id, task.newest()?.number));
+        let newest = |task: &Task| Some((task.record.id, task.newest()?.number, task.record.secrets.clone()));
         let is_overtaken = newest(&self.entry(&spec.name)) != newest(base) && self.rules.keep(Rule::OneDeploymentWins);
         if is_overtaken { Err(RosterError::Overtaken(spec.name.clone())) } else { Ok(()) }
     }

@@ -16,7 +16,7 @@ use crate::delegation::{Answer, RunDecision, Taken};
 use crate::guardian::RunKey;
 use crate::run::runner::{RunOutcome, Runner};
 use crate::task::spec;
-use crate::task::{RunId, Start};
+use crate::task::{RunId, RunKind, Start};
 
 /// Timeout for the leader to accept the end of a run. The report is repeated.
 const END_REPORT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -90,7 +90,7 @@ impl Executor {
     }
 
     async fn make(self: Arc<Self>, start: Start) {
-        let (task, run, attempt) = (start.task.clone(), start.run, start.attempt);
+        let (task, run, attempt, kind) = (start.task.clone(), start.run, start.attempt, start.kind);
         let shipping = tokio::spawn({
             let this = Arc::clone(&self);
             async move { this.ship_log(run).await }
@@ -106,7 +106,13 @@ impl Executor {
                 warn!(task = task.as_str(), %run, "the result of a run is unknown");
                 return;
             }
-            Ok(RunOutcome { end: Some(end), .. }) => {
+            Ok(RunOutcome { end: Some(mut end), found }) => {
+                if kind == RunKind::Inspect
+                    && found.is_some()
+                    && let Err(why) = self.leases.report_inspection(run, found.into()).await
+                {
+                    end.outcome = WireOutcome::Interrupted(why);
+                }
                 self.runner.traces.over(run, &end.outcome.clone().into());
                 end
             }

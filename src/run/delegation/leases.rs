@@ -11,6 +11,7 @@ use tokio::sync::Notify;
 use super::Transport;
 use crate::clock;
 use crate::cluster::{Feature, Lease};
+use crate::coordinator::Plan;
 use crate::delegation::calls::{Call, ExecutorProcess, Reply};
 use crate::delegation::{Answer, DelegatedRuns, DelegationTiming, Rules};
 use crate::guardian::RunKey;
@@ -190,6 +191,15 @@ impl DelegatedLeases {
     pub(crate) async fn report_outputs(&self, run: RunId, outputs: &Outputs) -> Result<(), String> {
         let outputs = serde_json::to_vec(outputs).map_err(|error| error.to_string())?;
         done(self.call_with_retries(run, &Call::Outputs { from: self.from(), run, outputs }).await)
+    }
+
+    /// Gives the leader the plan of an inspection. `Err`: it may not have it; the reason is for people.
+    pub(super) async fn report_inspection(
+        &self,
+        run: RunId,
+        Plan { changes_present, text }: Plan,
+    ) -> Result<(), String> {
+        done(self.call_with_retries(run, &Call::Inspected { from: self.from(), run, changes_present, text }).await)
     }
 
     /// The waiting plan has been applied or replaced.

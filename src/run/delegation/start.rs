@@ -15,6 +15,9 @@ use crate::task::{Data, Fingerprint, Inputs, Query, RunId, RunKind, Start, Trigg
 use crate::terraform;
 use crate::workspace::Workspace;
 
+/// The trigger of an inspection. An executor that does not know inspections refuses it, and so applies nothing.
+const INSPECTION: &str = "inspection";
+
 /// A run as the leader sends it to an executor. It is JSON, so that an executor understands a leader whose version
 /// knows more properties of a task.
 #[derive(Debug, Serialize, Deserialize)]
@@ -52,7 +55,7 @@ impl StartRecord {
         Self {
             run: start.run,
             epoch: start.epoch.0,
-            trigger: start.trigger.as_str().to_owned(),
+            trigger: if start.kind == RunKind::Inspect { INSPECTION } else { start.trigger.as_str() }.to_owned(),
             tick: start.tick.map(|tick| tick.timestamp()),
             attempt: start.attempt,
             by_name: spec.working_dir.file_name().is_some_and(|name| name == spec.name.as_str()),
@@ -81,8 +84,11 @@ impl StartRecord {
                 return Err(format!("its configuration has no terraform_provider {missing:?}"));
             }
         }
-        let trigger =
-            Trigger::parse(&self.trigger).ok_or_else(|| format!("it does not know the trigger {:?}", self.trigger))?;
+        let (trigger, kind) = match Trigger::parse(&self.trigger) {
+            Some(trigger) => (trigger, RunKind::of(trigger)),
+            None if self.trigger == INSPECTION => (Trigger::Request, RunKind::Inspect),
+            None => return Err(format!("it does not know the trigger {:?}", self.trigger)),
+        };
         let data: BTreeMap<Query, Arc<Data>> =
             self.data.into_iter().map(|(query, data)| (query, Arc::new(data))).collect();
         Ok(Start {
@@ -90,7 +96,7 @@ impl StartRecord {
             run: self.run,
             epoch: Epoch(self.epoch),
             trigger,
-            kind: RunKind::of(trigger),
+            kind,
             manual: None,
             tick: self.tick.and_then(|tick| chrono::DateTime::from_timestamp(tick, 0)),
             attempt: self.attempt,

@@ -4,6 +4,7 @@ use tracing::{debug, warn};
 
 use super::fingerprint::InputHasher;
 use super::first_run::{FirstRun, Verdict};
+use super::last_planner;
 use super::review::{PlanReview, ReviewDecision};
 use super::state_location::StateLocation;
 use super::state_migration::{Migration, StateMigration};
@@ -45,6 +46,12 @@ impl Steps<'_> {
         let lacks_state =
             approved.is_some() && self.workspace.is_kept() && self.states.stored_state().await?.current.is_none();
         let review = Review::of(approved.as_ref(), saved.as_ref(), run.secrets.is_dynamic(), lacks_state);
+        if let Review::Stored(plan) | Review::First(plan) = review
+            && last_planner::is_other_than(run, plan.run).await
+        {
+            run.note("another plan was made in this directory: planning once more, only for the files that data sources write");
+            Box::pin(self.run(migration, RunKind::Inspect, None)).await?;
+        }
         self.review.put_plan(review).await?;
         let ended = self.run(migration, RunKind::Apply, Some(review)).await;
         if attempt::ends_waiting_plan(&ended.as_ref().map_or_else(|stopped| stopped.clone().into(), |it| it.0.clone()))
@@ -62,6 +69,7 @@ impl Steps<'_> {
         reviewed: Option<Review<'_>>,
     ) -> Result<(Outcome, Option<TrialResult>), Stopped> {
         let (workspace, run, task) = (self.workspace, self.workspace.run, &self.workspace.run.start.task);
+        last_planner::note(run).await?;
         let mut steps = self.begin(migration, kind, reviewed).await?;
         let (mut json, mut waits) = (Vec::new(), None);
         let location = StateLocation(self.states);
@@ -93,10 +101,11 @@ impl Steps<'_> {
         if steps.plan().is_some_and(|plan| !plan.changes) {
             run.resources.with(|it| it.handle_plan(Vec::new()));
         }
-        if let Some(plan) =
-            steps.plan().filter(|plan| plan.changes && run.deploying() == Some(Deploying::Plan) && !migration.is_copy)
-        {
-            Box::pin(self.review.save_plan(plan)).await?;
+        if let Some(plan) = steps.plan().filter(|plan| plan.changes && run.deploying() == Some(Deploying::Plan)) {
+            Box::pin(self.check_policy()).await?;
+            if !migration.is_copy {
+                Box::pin(self.review.save_plan(plan)).await?;
+            }
         }
         if kind.applies() && waits.is_none() {
             workspace.call_handlers().await?;
@@ -118,6 +127,21 @@ impl Steps<'_> {
         };
         let plan = steps.plan().map(|plan| Plan { changes_present: plan.changes, text: plan.text.clone() });
         Ok((outcome, plan.map(TrialResult::Plan)))
+    }
+
+    /// Shows the plan of a deployment to the policy, so that a refused revision does not replace the one that works.
+    async fn check_policy(&self) -> Result<(), Stopped> {
+        let (workspace, start, mut json) = (self.workspace, self.workspace.run.start, Vec::new());
+        if start.spec.run.review.policy.is_empty() {
+            return Ok(());
+        }
+        let step = terraform::steps::step(&workspace.binary, &start.task, StepKind::ShowPlan);
+        let ended = workspace.step(step, &workspace.env, &mut json).await?;
+        if exit_of(&ended) != terraform::Exit::Code(0) {
+            let said = String::from_utf8_lossy(&ended.stderr);
+            return Err(Stopped::Failed(format!("the plan cannot be read for the policy: {}\n\n{said}", ended.exit)));
+        }
+        self.review.ask_policy(json).await
     }
 
     /// Tells `steps` what becomes of their plan. Returns the description of a plan that waits.

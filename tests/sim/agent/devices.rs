@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_core::coordinator::{Request, RunMode};
-use quorate_core::delegation::calls::{Call, Reply};
+use quorate_core::delegation::calls::Call;
 use quorate_core::rollout::{Blocks, Outputs, Target, Window};
 use quorate_core::task::spec::{Condition, ModuleInput};
 use quorate_core::task::{Cron, Data, Instance, Outcome, RunId, Start, TaskSpec};
@@ -145,11 +145,7 @@ impl World {
     pub(super) fn report_outputs(&mut self, life: Life, start: &Start) {
         let outputs = Outputs { values: [("apply".to_owned(), output(start).into())].into(), ..Outputs::default() };
         let (from, run, outputs) = (self.me(life), start.run, serde_json::to_vec(&outputs).unwrap());
-        let then = move |world: &mut Self, reply| {
-            let lost = Outcome::Interrupted("the leader does not have the outputs".to_owned());
-            world.end(life, run, if reply == Some(Reply::Done) { Outcome::Success } else { lost });
-        };
-        self.call_for_run(life, run, Call::Outputs { from, run, outputs }, Box::new(then));
+        self.end_after(life, run, Call::Outputs { from, run, outputs }, Outcome::Success);
     }
 
     pub(super) fn check_devices(&self) -> Result<(), Broken> {

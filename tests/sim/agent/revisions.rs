@@ -20,7 +20,7 @@ use quorate_core::task::{RunKind, Start, TaskSpec};
 
 use super::checks::Broken;
 use super::files::{is_valid, pack};
-use super::scenario::{self, MODULE, MS, RENAMED, SITE};
+use super::scenario::{self, MODULE, MS, RENAMED, SITE, Scenario};
 use super::world::{Life, World};
 use crate::leadership::clock::Real;
 
@@ -52,6 +52,8 @@ pub(super) struct Site {
     acknowledged: u64,
     reset_at: Real,
     pub(super) applied: Option<SiteFiles>,
+    /// The editions that an apply has had.
+    started: BTreeSet<String>,
     /// The remote module with which each workspace was applied.
     pins: BTreeMap<&'static str, u64>,
 }
@@ -140,7 +142,11 @@ impl World {
 
     pub(super) fn deploy(&mut self, life: Life, edition: u64) {
         self.site.submitted.insert(SiteFiles::of(edition));
-        self.submit(life, Source::Sent { spec: task(edition).into(), module: Some(pack(SITE, None, edition).into()) });
+        let mut spec = task(edition);
+        if self.scenario.name == Scenario::REVISIONS_PLACED.name {
+            spec.run.run_on.ids.extend([self.hosts[2].id.to_string()]);
+        }
+        self.submit(life, Source::Sent { spec: spec.into(), module: Some(pack(SITE, None, edition).into()) });
     }
 
     /// Plans a revision, reads the plan for a while, and confirms it.
@@ -180,6 +186,10 @@ impl World {
             let [seen, replaced] = [&planned, &done].map(|it| it.from.as_ref().map(|from| from.number));
             if seen != replaced || done.to.digest() != planned.to.digest() {
                 world.fail("new revision", format!("a revision that was planned on {seen:?} replaces {replaced:?}"));
+            }
+            if done.has_run && !world.site.started.contains(&done.to.spec.description) {
+                world
+                    .fail("deployed plan", format!("revision {} is called applied, and no run had it", done.to.number));
             }
             world.acknowledge(done.to.number, asked);
         };
@@ -252,6 +262,7 @@ impl World {
         }
         if start.kind == RunKind::Apply {
             self.site.applied = Some(files);
+            self.site.started.insert(revision.spec.description.clone());
         }
     }
 

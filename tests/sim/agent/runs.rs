@@ -6,7 +6,7 @@ use std::time::Duration;
 use quorate_core::attempt::{self, fingerprint};
 use quorate_core::cluster::settings::Profile;
 use quorate_core::cluster::{DeathNotice, Lease};
-use quorate_core::coordinator::TrialResult;
+use quorate_core::coordinator::{Plan, TrialResult};
 use quorate_core::delegation::calls::{Call, ExecutorProcess, Reply, RunEnd};
 use quorate_core::task::spec::Work;
 use quorate_core::task::{Fingerprint, Outcome, RunId, RunKind, Start};
@@ -326,8 +326,24 @@ impl World {
         });
     }
 
+    /// An attempt has this outcome only if the leader takes the result in this call.
+    pub(super) fn end_after(&mut self, life: Life, run: RunId, call: Call, outcome: Outcome) {
+        let then = move |world: &mut Self, reply| {
+            let lost = Outcome::Interrupted("the leader does not have the result".to_owned());
+            world.end(life, run, if reply == Some(Reply::Done) { outcome } else { lost });
+        };
+        self.call_for_run(life, run, call, Box::new(then));
+    }
+
     /// Reports the end of an attempt to its leader.
     pub(super) fn end(&mut self, life: Life, run: RunId, outcome: Outcome) {
+        let (from, attempt) = (self.me(life), self.process(life).unwrap().attempts.get_mut(&run).unwrap());
+        if let Some(TrialResult::Plan(Plan { changes_present, text })) = attempt.found.take_if(|_| attempt.is_delegated)
+        {
+            self.stats.count("inspections delegated");
+            let call = Call::Inspected { from, run, changes_present, text };
+            return self.end_after(life, run, call, outcome);
+        }
         let (fingerprint, counts) = (self.fingerprint_of(life, run), outcome != Outcome::Unchanged);
         let Attempt { start, is_delegated, found, .. } = self.process(life).unwrap().attempts.remove(&run).unwrap();
         let end = attempt::end(&start, outcome, fingerprint, counts, None);

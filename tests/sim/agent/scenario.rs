@@ -168,6 +168,8 @@ impl Scenario {
     };
     pub(super) const REVISIONS: Self = Self { name: "agent-revisions", ..Self::MIXED };
     const REVISIONS_DELEGATED: Self = Self { name: "agent-revisions-delegated", ..Self::DELEGATED };
+    /// Only one member may run what people deploy, so it makes their plans.
+    pub(super) const REVISIONS_PLACED: Self = Self { name: "agent-revisions-placed", ..Self::DELEGATED };
     const REVISIONS_REPLACED: Self = Self { name: "agent-revisions-replaced", ..Self::REPLACEMENTS };
     /// All machines are lost once, and a new cluster restores a snapshot.
     pub(super) const DISASTER: Self = Self { name: "agent-revisions-disaster", ..Self::MIXED };
@@ -206,6 +208,7 @@ impl Scenario {
         Self::REVISIONS,
         Self::DISASTER,
         Self::REVISIONS_DELEGATED,
+        Self::REVISIONS_PLACED,
         Self::REVISIONS_REPLACED,
         Self::OUTAGES,
         Self::MIXED,
@@ -269,6 +272,8 @@ impl Scenario {
             &["timeouts"]
         } else if self.name == Self::DISASTER.name {
             &["clusters lost", "restores"]
+        } else if self.name == Self::REVISIONS_PLACED.name {
+            &["inspections delegated", "deployments", "saved plans applied"]
         } else if self.has_site() {
             &["deployments", "saved plans applied", "plans not as shown", "revisions of files", "invalid modules"]
         } else if self.faults.contains(&Fault::LoseMachine) {

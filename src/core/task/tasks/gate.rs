@@ -6,7 +6,7 @@ use super::Tasks;
 use super::slots::SlotId;
 use crate::task::obstacle::Waiver;
 use crate::task::slot::{Moment, PendingTrigger, Slot};
-use crate::task::{Obstacle, ObstacleKind, RunKind, TaskName, TaskSpec, Trigger};
+use crate::task::{NoExecutor, Obstacle, ObstacleKind, RunKind, TaskName, TaskSpec, Trigger};
 
 impl Tasks {
     /// The obstacles of a task, in the order of their kinds. Whatever this reads must touch the slot when it changes.
@@ -82,6 +82,11 @@ impl Tasks {
     /// The lasting obstacle for which the next run of this task waits.
     pub fn stuck_at(&self, task: &str) -> Option<&Obstacle> {
         self.slots[self.slots.named(task)?].stuck_at()
+    }
+
+    /// Why no member takes the next run of this task, even with free capacity.
+    pub fn lacks_executor(&self, task: &str) -> Option<&NoExecutor> {
+        self.slots[self.slots.named(task)?].unplaced.as_ref().filter(|why| why.is_for_good())
     }
 
     /// Gives a task an obstacle that the coordinator has found. It replaces one of its kind, and ends with the lease or the task.

@@ -17,7 +17,7 @@ use crate::task::input_changes::RunInputs;
 use crate::task::report::{RunEvent, RunResult};
 use crate::task::slot::{Attempt, CLOCK_STEP_MAX, Moment, PendingTrigger, Run, RunRequest, Step, Trial};
 use crate::task::spec::Guards;
-use crate::task::{Level, ObstacleKind, Outcome, Output, RunId, RunKind, Start, Trigger};
+use crate::task::{Level, NoExecutor, ObstacleKind, Outcome, Output, RunId, RunKind, Start, Trigger};
 
 impl Tasks {
     /// Acts on the inputs so far. Call it before [`Self::poll_output`].
@@ -189,7 +189,11 @@ impl Tasks {
         while let Some(turn) = self.slots.next_turn(last, is_full) {
             last = Some(turn);
             let slot = &self.slots[turn.id];
-            let found = assigner.find(slot.name(), &slot.definition.spec.run.run_on, at.mono);
+            let found = assigner.find(slot.name(), &slot.next_spec().run.run_on, at.mono);
+            let only_plans = slot.trial.as_ref().is_some_and(|trial| !trial.kind.applies());
+            if only_plans && found.as_ref().is_err_and(NoExecutor::is_for_good) {
+                return Some((turn.id, None));
+            }
             let unplaced = found.clone().err();
             if unplaced != slot.unplaced {
                 self.slots[turn.id].unplaced = unplaced;
@@ -207,10 +211,20 @@ impl Tasks {
 
     /// A trial run that needs no executor and can start. Its caller waits, so it does not count against `max_parallel`.
     fn next_local_trial(&self) -> Option<SlotId> {
-        let is_local = |trial: &Trial| !trial.kind.applies() || self.assigner.is_none() || self.only_trials;
+        let is_local = |trial: &Trial| !self.needs_executor(trial);
         self.slots
             .tried()
             .find(|id| self.slots[*id].trial.as_ref().is_some_and(is_local) && self.slots[*id].ready().is_some())
+    }
+
+    /// A leader that may not run a module may lack its providers or the way to its devices, so its plan would be wrong.
+    fn needs_executor(&self, trial: &Trial) -> bool {
+        let Some(assigner) = self.assigner.as_ref().filter(|_| !self.only_trials) else { return false };
+        let plans = trial.kind == RunKind::Inspect && trial.manual.is_none() && trial.spec.module().is_some();
+        trial.kind.applies()
+            || plans
+                && self.version.allows(Feature::DelegatedInspection)
+                && !assigner.may_run_here(&trial.spec.run.run_on)
     }
 
     /// Whether a task that could start stays cancelled: its only trigger is the take-over, and nothing has triggered it

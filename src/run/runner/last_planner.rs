@@ -1,0 +1,28 @@
+//! Which run has planned last in the directory of a task with approvals.
+//!
+//! A plan may refer to files that its data sources have written, such as an archive. Any other plan overwrites them, even
+//! that of an inspection.
+
+use super::run_context::RunContext;
+use super::stopped::{Stopped, blocking};
+use crate::task::RunId;
+use crate::task::review::Approval;
+use crate::terraform::directory::Directory;
+
+const FILE: &str = ".last-plan";
+
+/// This run is about to plan. An inspection may try a definition without approvals.
+pub(super) async fn note(run: &RunContext<'_>) -> Result<(), Stopped> {
+    if run.start.spec.run.review.approval == Approval::Never && !is_other_than(run, run.start.run).await {
+        return Ok(());
+    }
+    let (dir, id) = (run.dir().to_owned(), run.start.run.to_string());
+    blocking(move || Directory::open(&dir)?.replace(FILE, id.as_bytes()).map(drop)).await
+}
+
+/// Whether a run is noted, and it is not this `planner`.
+pub(super) async fn is_other_than(run: &RunContext<'_>, planner: RunId) -> bool {
+    let dir = run.dir().to_owned();
+    let noted = blocking(move || Directory::existing(&dir)?.read(FILE, 1024)).await;
+    noted.is_ok_and(|noted| noted != planner.to_string().as_bytes())
+}
