@@ -127,6 +127,8 @@ fn seeds_that_once_found_a_defect_of_the_agent_pass() {
         ("agent-revisions-delegated", 40_000_395, Rules::default()),
         // A task was created again, and the next leader took its unchanged module for an edit.
         ("agent-revisions-replaced", 40_000_214, Rules::default()),
+        // The inspection of a task without an executor did not take its target.
+        ("agent-devices-delegated", 41_000_896, Rules::default()),
         // A refused destruction leaves its task in sync.
         ("agent-edits-delegated", 2_111, Rules::default()),
     ];

@@ -806,6 +806,8 @@ impl Tasks {
         let trigger = manual.as_ref().map_or(trigger, ManualRun::trigger);
         // The request was admitted, so it passes what is in its way now.
         let forced = self.forceable(&spec.name, at);
+        // The trial run goes first. It may have an executor, so it needs its targets.
+        self.slots[id].unplaced = None;
         self.slots[id].trial =
             Some(Trial { id: run, kind, trigger, manual, spec: spec.into(), by, since: at.mono, forced });
         self.slots.reindex(id);
