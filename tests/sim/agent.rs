@@ -138,6 +138,15 @@ fn seeds_that_once_found_a_defect_of_the_agent_pass() {
     }
 }
 
+/// This is too rare to expect it in every band of seeds.
+#[test]
+fn some_run_of_a_deployment_finds_other_actions_than_those_that_were_shown() {
+    assert!(
+        (1..6_000)
+            .any(|seed| run(&Scenario::REVISIONS, Rules::default(), seed, false).stats.get("plans not as shown") > 0)
+    );
+}
+
 #[test]
 fn a_run_of_the_agent_is_a_function_of_its_seed() {
     let stats = |seed| run(&Scenario::MIXED, Rules::default(), seed, false).stats.to_string();

@@ -275,7 +275,7 @@ impl Scenario {
         } else if self.name == Self::REVISIONS_PLACED.name {
             &["inspections delegated", "deployments", "saved plans applied"]
         } else if self.has_site() {
-            &["deployments", "saved plans applied", "plans not as shown", "revisions of files", "invalid modules"]
+            &["deployments", "saved plans applied", "revisions of files", "invalid modules"]
         } else if self.faults.contains(&Fault::LoseMachine) {
             &["machines lost", "leaders without the key"]
         } else if self.name == Self::BACKENDS.name {
