@@ -210,7 +210,7 @@ fn dismiss(args: &DismissArgs) -> Result<(), Failure> {
         Failure::new(format!("unable to dismiss the holds and unsaved states of '{task}'\n{error}"))
     })?;
     print_stdout(&format!(
-        "==> '{task}' is neither held nor marked, and the note about unsaved states is removed; the files stay where they are\n"
+        "==> '{task}' is neither held nor marked; files with unsaved states, if any, stay where they are\n"
     ))
 }
 

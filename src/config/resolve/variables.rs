@@ -36,6 +36,12 @@ pub(super) fn variables(
             template(text).map_err(|(why, help)| {
                 Diagnostic::error(format!("variable `{name}`: {why}")).at(&raw.span, "a template").help(help)
             })
+        } else if text == crate::task::spec::HIDDEN {
+            Err(Diagnostic::error(format!(
+                "variable `{name}` has the text that the API shows in the place of a secret"
+            ))
+            .at(&raw.span, "not a value")
+            .help("write the secret itself"))
         } else {
             literal::from_text(text).map(drop).map_err(|why| {
                 Diagnostic::error(format!("variable `{name}` is not the literal text of a value: {why}"))

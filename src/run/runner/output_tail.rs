@@ -28,6 +28,10 @@ impl OutputTail {
         }
     }
 
+    pub(super) fn is_cut(&self) -> bool {
+        self.cut
+    }
+
     /// The output as it was printed. It has whole secrets, which the mask finds, but no part of one.
     pub(super) fn printed(&self, mask: &Mask) -> &[u8] {
         if self.cut { mask.after_cut(&self.bytes) } else { &self.bytes }

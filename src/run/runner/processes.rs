@@ -41,6 +41,8 @@ pub(super) struct ProcessResult {
     pub(super) exit: Exit,
     pub(super) by: Cause,
     pub(super) stdout: Vec<u8>,
+    /// The beginning of `stdout` is missing.
+    pub(super) is_cut: bool,
     pub(super) stderr: Vec<u8>,
     mask: Mask,
     /// The kernel killed a process of the run because memory was short.
@@ -206,10 +208,13 @@ impl Process<'_> {
                 Some(GuardianEvent::Exited { exit, by, out_of_memory, .. }) => {
                     // Terraform dies of SIGINT only before it has begun its work. After a panic it exits with 11.
                     self.was_killed = matches!(exit, Exit::Signal(_) | Exit::Code(11)) && exit != Exit::Signal(2);
+                    let is_cut = stdout.is_cut();
                     let (stdout, stderr) = (stdout.printed(mask).to_vec(), stderr.printed(mask).to_vec());
                     return match cut_short.filter(|_| by != Cause::Itself) {
                         Some(stopped) => Err(stopped),
-                        None => Ok(ProcessResult { exit, by, stdout, stderr, mask: mask.clone(), out_of_memory }),
+                        None => {
+                            Ok(ProcessResult { exit, by, stdout, is_cut, stderr, mask: mask.clone(), out_of_memory })
+                        }
                     };
                 }
                 Some(_) => {}

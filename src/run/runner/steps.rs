@@ -17,6 +17,10 @@ use crate::task::{Outcome, RunKind};
 use crate::terraform::drift::PlanInputs;
 use crate::terraform::{self, Action, StepKind, initialised};
 
+/// It stands at the end of a plan, where a person decides.
+const CUT_WARNING: &str =
+    "\nWarning: this plan is too long, and its beginning is missing. Its line `Plan:` counts all changes.\n";
+
 /// The steps of one run in its workspace.
 #[derive(Clone, Copy)]
 pub(super) struct Steps<'a> {
@@ -208,7 +212,11 @@ impl Steps<'_> {
     /// Runs one step, and tells `steps` its result.
     async fn exec(&self, steps: &mut terraform::Run, step: terraform::Step, json: &mut Vec<u8>) -> Result<(), Stopped> {
         let prints_json = step.kind == StepKind::ShowPlan;
-        let ended = self.workspace.step(step, &self.workspace.env, json).await?;
+        let prints_plan = matches!(step.kind, StepKind::Plan | StepKind::SavePlan) && !step.events;
+        let mut ended = self.workspace.step(step, &self.workspace.env, json).await?;
+        if prints_plan && ended.is_cut {
+            ended.stdout.extend_from_slice(CUT_WARNING.as_bytes());
+        }
         let was_stale = steps.stale().is_some();
         let exit = exit_of(&ended);
         let stdout = if prints_json && exit == terraform::Exit::Code(0) { &*json } else { &ended.stdout };
