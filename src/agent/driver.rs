@@ -141,6 +141,7 @@ fn coordinator_settings(settings: &Settings, is_shared: bool) -> coordinator::Se
         executor: is_shared.then(|| settings.runs.executor.clone()),
         delegation: DelegationTiming::of(&settings.cluster.timing.lease),
         machine: crate::roster::Machine {
+            is_clustered: settings.network.is_some(),
             working_dir: settings.runs.working_dir.clone(),
             providers: crate::run::revisions::providers(&settings.runs.terraform),
         },

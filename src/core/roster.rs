@@ -266,6 +266,9 @@ impl Roster {
             if let Some(own) = own.filter(|own| self.keeps_own_command(revision, own)) {
                 spec.work = own.work.clone();
             }
+        } else if machine.is_clustered {
+            // The directory of a single agent may have the state, so it stays.
+            supplied::place(&mut spec, None, &machine.working_dir);
         }
         secrets.0.extend(record.secrets.0.clone());
         let secret = secrets.fill(&mut spec).map(|name| format!("the value of {name}"));

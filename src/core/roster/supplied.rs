@@ -16,6 +16,8 @@ use crate::task::spec::Work;
 pub struct Machine {
     /// The directory that has a directory for each task.
     pub working_dir: PathBuf,
+    /// It is a member of a cluster, so a task of the API may come with the directory of another agent.
+    pub is_clustered: bool,
     /// All its providers.
     pub providers: Providers,
 }
