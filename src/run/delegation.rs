@@ -48,7 +48,7 @@ pub(crate) fn start(
                     _ if !is_shared => {
                         Reply::Refused("its leader alone executes runs (executors = \"leader\")".to_owned())
                     }
-                    Ok(call @ (Call::Assign { .. } | Call::Cancel { .. })) => executor.handle(call),
+                    Ok(call @ (Call::Assign { .. } | Call::Cancel { .. })) => executor.handle(call).await,
                     Ok(call) => executor.leases.transport.call_here(call).await,
                     Err(error) => Reply::Refused(error.to_string()),
                 };

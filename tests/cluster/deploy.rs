@@ -70,6 +70,7 @@ fn a_sent_module_is_changed_in_place_and_the_next_leader_rolls_it_back() {
     net.refused("task rollback sent", "nobody approved");
     assert!(net.ok("task rollback -auto-approve sent").contains("has revision 3; it is applied"));
     assert_eq!(net.record(), "one blue 1\ntwo green 1\none blue 1\n");
+    assert!(net.site[1].dir.join("tasks/sent/main.tf").exists(), "each leader uses its own directory");
     let history = net.ok("task history sent");
     assert!(history.contains("rollback") && history.contains("variables.group: \"green\" -> \"blue\""), "{history}");
     assert!(![history, changed.out, net.ok("task history -json sent")].concat().contains("hunter22"));
@@ -245,6 +246,11 @@ fn a_member_makes_the_plans_of_a_task_that_the_leader_may_not_run() {
     assert!(net.ok("task rollback -json net").contains("echo one reached"));
     assert!(net.ok("task inspect net").contains("No changes"));
     assert_eq!(net.record(), "one reached\ntwo reached\n", "a plan applies nothing");
+
+    net.set_command("echo ${file(\"../../device\")}", "");
+    std::fs::write(member.dir.join("device"), "x".repeat(1 << 20)).unwrap();
+    let long = net.ok(&(net.sending("", &format!("run_on {{ ids = [{:?}] }}", member.id)) + " -json"));
+    assert!(long.contains("its beginning is missing"));
     net.site.end();
 }
 

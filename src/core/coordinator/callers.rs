@@ -15,6 +15,9 @@ use crate::revision::RevisionId;
 use crate::roster::Submission;
 use crate::task::{Outcome, RunId, RunKind, TaskName, TaskSpec};
 
+/// An inspection is repeated at most so often, if members refuse it or are lost.
+const REPEATS_MAX: u8 = 8;
+
 /// What becomes of a request after its first step.
 pub(super) enum Progress {
     Changed(Answer),
@@ -44,6 +47,8 @@ pub(super) struct Trial {
     pub(super) submission: Option<Submission>,
     /// The task was created, deleted, enabled or disabled meanwhile. The older request must not undo that.
     is_outdated: bool,
+    /// The definition of an inspection that a member may get, and how often it can still be repeated.
+    repeats: Option<(TaskSpec, u8)>,
 }
 
 /// See the module.
@@ -58,7 +63,14 @@ pub(super) struct Callers {
 
 impl Trial {
     pub(super) fn new(task: TaskName, purpose: Purpose, submission: Option<Submission>) -> Box<Self> {
-        Box::new(Self { task, purpose, submission, is_outdated: false })
+        Box::new(Self { task, purpose, submission, is_outdated: false, repeats: None })
+    }
+
+    /// Asks for an interrupted inspection again, so that another agent gets it.
+    fn repeat(&mut self, state: &mut State) -> Option<RunId> {
+        let (spec, left) = self.repeats.as_mut().filter(|_| !self.is_outdated)?;
+        *left = left.checked_sub(1)?;
+        state.tasks.begin_trial(spec.clone(), RunKind::Inspect, None, state.time.moment()).ok()
     }
 
     /// After such a run no client may repeat its request by itself.
@@ -121,7 +133,8 @@ pub(super) fn try_out(
         Purpose::Create { by, .. } | Purpose::Enable(by) => (RunKind::Prepare, Some(by.kept())),
         _ => (RunKind::Inspect, None),
     };
-    let trial = Trial::new(spec.name.clone(), purpose, submission);
+    let mut trial = Trial::new(spec.name.clone(), purpose, submission);
+    trial.repeats = (kind == RunKind::Inspect && !spec.run.run_on.is_default()).then(|| (spec.clone(), REPEATS_MAX));
     let run = cx.state.tasks.begin_trial(spec, kind, by, cx.state.time.moment())?;
     cx.state.watch();
     Ok(Progress::Tries(run, trial))
@@ -129,8 +142,13 @@ pub(super) fn try_out(
 
 /// A trial run is over.
 pub(super) fn handle_tried(run: RunId, outcome: Outcome, found: Option<TrialResult>, cx: &mut Context<'_>) {
-    let Some((caller, trial)) = cx.state.term.callers.trials.remove(&run) else { return };
-    let (has_effects, Trial { task, purpose, submission, is_outdated }) = (trial.has_effects(), trial);
+    let Some((caller, mut trial)) = cx.state.term.callers.trials.remove(&run) else { return };
+    if matches!(outcome, Outcome::Interrupted(_))
+        && let Some(run) = trial.repeat(cx.state)
+    {
+        return proceed(caller, Ok(Progress::Tries(run, trial.into())), cx.state);
+    }
+    let (has_effects, Trial { task, purpose, submission, is_outdated, .. }) = (trial.has_effects(), trial);
     let ended = ChangeError::of_trial(outcome.clone());
     let submission = ended.clone().and(submission.ok_or_else(|| ChangeError::Unknown(task.clone())));
     let result = match purpose {

@@ -137,6 +137,9 @@ impl Delegator {
                     // Until this answer the executor keeps the end for the next leader.
                     return state.recorder.hold(Held::Reply(id, Reply::Done));
                 }
+                if let Some(recovery) = recovery {
+                    recovery.handle_unknown_end(run, &from.id, state);
+                }
                 // The executor then asks about the run, and learns whether it may go on.
                 Reply::Refused(UNKNOWN.to_owned())
             }

@@ -163,8 +163,9 @@ pub(super) fn submit(
     Ok(Progress::Waits(task.clone(), ticket, Some(deployment)))
 }
 
-/// The part that an attempt with this revision has in a deployment. Only one attempt gets a confirmed plan.
-pub(super) fn part_of(start: &Start, revision: &TaskRevision, state: &mut State) -> Option<Deploying> {
+/// The part that an attempt with this revision has in a deployment. A confirmed plan stays until an apply enters the
+/// journal, because a member may refuse an attempt.
+pub(super) fn part_of(start: &Start, revision: &TaskRevision, state: &State) -> Option<Deploying> {
     if let Some(trial) = state.term.callers.trial(start.run) {
         return match trial.purpose {
             Purpose::ShowRevision if revision.cause != Cause::Upgrade => Some(Deploying::Plan),
@@ -173,10 +174,17 @@ pub(super) fn part_of(start: &Start, revision: &TaskRevision, state: &mut State)
         };
     }
     let Planned { submission, plan, .. } =
-        *state.term.get_mut(&start.task)?.confirmed.take_if(|_| start.kind.applies())?;
+        state.term.get(&start.task)?.confirmed.as_deref().filter(|_| start.kind.applies())?;
     let has_inputs = submission.inputs == Some(start.inputs.data_hash(&start.spec));
     let is_current = has_inputs && submission.revision.digest() == revision.digest();
-    (is_current && state.settings.rules.keep(Rule::DeploymentAppliesPlan)).then_some(Deploying::Apply(plan))
+    (is_current && state.settings.rules.keep(Rule::DeploymentAppliesPlan)).then_some(Deploying::Apply(*plan))
+}
+
+/// An attempt enters the journal. If it has the confirmed plan, no later one gets that.
+pub(super) fn note_entered(task: &TaskName, run: RunId, state: &mut State) {
+    if let Some(Deploying::Apply(shown)) = state.term.revisions.deploying(run) {
+        state.term.entry(task).confirmed.take_if(|confirmed| confirmed.plan == shown);
+    }
 }
 
 /// The caller of this deployment waits no longer. A run that begins hours later makes its own plan.

@@ -266,11 +266,8 @@ impl Recovery {
         let is_it =
             inherited.may_be_adopted(delegation::Rules::default(), run, &from.id, from.boot, state.time.now.mono);
         let is_its_own = state.roster.has(task) && state.term.get(task).is_some_and(|it| it.lacks_former_end);
-        // The caller of an inspection has gone with its leader.
-        let is_inspection =
-            entered.begun.as_ref().is_some_and(|it| it.only_looks && it.trigger != Trigger::DriftCheck.as_str());
         let can_go_on = is_its_own
-            && !is_inspection
+            && !is_inspection(entered)
             && entered.epoch >= state.view.restored
             && !state.tasks.has_run(task)
             && !state.term.is_undecodable(task);
@@ -281,6 +278,11 @@ impl Recovery {
     pub(super) fn handle_released(&mut self, epoch: Epoch, by: &MemberId, state: &mut State) {
         self.released.insert((epoch, by.clone()));
         self.end_wait(by, state, |run| run.placed.is_none() && run.epoch == epoch);
+    }
+
+    /// An executor reports the end of a run that this leader has not adopted. An inspection has no result for it to keep.
+    pub(super) fn handle_unknown_end(&mut self, run: RunId, by: &MemberId, state: &mut State) {
+        self.end_wait(by, state, |entered| entered.run == run && is_inspection(entered));
     }
 
     /// A guardian reports that nothing is left of the runs that a process executed.
@@ -442,6 +444,11 @@ fn event_of(run: &JournalEntry, end_time: DateTime<Local>) -> Option<RunEvent> {
         agent: Some(run.agent.clone()),
         ..RunEvent::new(run.run, RunResult::Interrupted, &begun.trigger, run.epoch.0, began)
     })
+}
+
+/// Whether this delegated run is an inspection. Its caller has gone with its leader, so nobody adopts it.
+fn is_inspection(run: &JournalEntry) -> bool {
+    run.begun.as_ref().is_some_and(|it| it.only_looks && it.trigger != Trigger::DriftCheck.as_str())
 }
 
 #[cfg(test)]

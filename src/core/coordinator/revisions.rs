@@ -51,6 +51,11 @@ impl Revisions {
     pub(super) fn of_run(&self, run: RunId) -> Option<&Arc<TaskRevision>> {
         self.used.get(&run).map(|used| &used.revision)
     }
+
+    /// Its part in a deployment.
+    pub(super) fn deploying(&self, run: RunId) -> Option<Deploying> {
+        self.used.get(&run)?.deploying
+    }
 }
 
 /// An attempt starts. Its task may have got another revision since the scheduler took the definition.

@@ -228,7 +228,7 @@ impl Assigner {
 
     /// The member on which a task would run now. Changes only since when the task waits for its full home.
     pub fn find(&mut self, task: &str, run_on: &RunOn, now: Duration) -> Result<MemberId, NoExecutor> {
-        let found = self.choose(task, run_on, now);
+        let found = self.choose(task, run_on, true, now);
         match (&found, self.homes.get(task)) {
             (Err(NoExecutor::Full(_)), Some(_)) => {
                 self.waiting.entry(task.into()).or_insert(now);
@@ -240,13 +240,19 @@ impl Assigner {
         found
     }
 
-    fn choose(&self, task: &str, run_on: &RunOn, now: Duration) -> Result<MemberId, NoExecutor> {
+    /// The member for an inspection. Its caller waits, so it needs no free capacity.
+    pub(super) fn find_for_plan(&self, task: &str, run_on: &RunOn, now: Duration) -> Result<MemberId, NoExecutor> {
+        self.choose(task, run_on, false, now)
+    }
+
+    fn choose(&self, task: &str, run_on: &RunOn, counts_runs: bool, now: Duration) -> Result<MemberId, NoExecutor> {
         let matching = self.members.iter().filter(|(id, it)| run_on.allows(id, &it.executor.labels));
         let matching: Vec<(&MemberId, &Candidate)> = matching.collect();
         let open: Vec<(&MemberId, &Candidate)> = matching.iter().copied().filter(|(_, it)| !it.drained).collect();
         let willing = open.iter().copied().filter(|(id, _)| self.refusal(task, id, now).is_none());
         let willing: Vec<(&MemberId, &Candidate)> = willing.collect();
-        let has_capacity = |id: &MemberId, it: &Candidate| self.running(id) < it.executor.capacity;
+        let has_capacity =
+            |id: &MemberId, it: &Candidate| it.executor.capacity > if counts_runs { self.running(id) } else { 0 };
         let home = self.homes.get(task).and_then(|home| willing.iter().find(|(id, _)| *id == home));
         let at_home = home.is_some_and(|(id, it)| !run_on.spread && has_capacity(id, it));
         // A task whose home is present need not wait for other members.

@@ -45,9 +45,9 @@ pub(crate) struct Executor {
 
 impl Executor {
     /// Answers a request of the leader.
-    pub(crate) fn handle(self: &Arc<Self>, call: Call) -> Reply {
+    pub(crate) async fn handle(self: &Arc<Self>, call: Call) -> Reply {
         match call {
-            Call::Assign { epoch, leader, start } => match self.assigned(epoch, leader, &start) {
+            Call::Assign { epoch, leader, start } => match self.assigned(epoch, leader, &start).await {
                 Ok(()) => Reply::Done,
                 Err(why) => Reply::Refused(why),
             },
@@ -62,14 +62,20 @@ impl Executor {
         }
     }
 
-    fn assigned(self: &Arc<Self>, epoch: Epoch, leader: MemberId, start: &[u8]) -> Result<(), String> {
-        if self.stopping.load(Ordering::Acquire) {
-            return Err("it is about to stop".to_owned());
-        }
+    async fn assigned(self: &Arc<Self>, epoch: Epoch, leader: MemberId, start: &[u8]) -> Result<(), String> {
         let record: StartRecord =
             serde_json::from_slice(start).map_err(|error| format!("it cannot read the run: {error}"))?;
         let (began, tickets) = (record.began, record.tickets.clone());
         let start = record.start(&self.working_dir, &self.runner.terraform.settings)?;
+        // The next run of a task can arrive before the answer to the end of its last one.
+        let is_busy = || lock(&self.leases.runs).iter().any(|(run, it)| it.task == start.task && *run != start.run);
+        let until = clock::now().mono + END_REPORT_TIMEOUT;
+        while is_busy() && clock::now().mono < until {
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+        if self.stopping.load(Ordering::Acquire) {
+            return Err("it is about to stop".to_owned());
+        }
         {
             // The locks are always taken in this order.
             let (mut delegated, mut runs) = (lock(&self.leases.delegated), lock(&self.leases.runs));

@@ -17,7 +17,7 @@ use crate::task::input_changes::RunInputs;
 use crate::task::report::{RunEvent, RunResult};
 use crate::task::slot::{Attempt, CLOCK_STEP_MAX, Moment, PendingTrigger, Run, RunRequest, Step, Trial};
 use crate::task::spec::Guards;
-use crate::task::{Level, NoExecutor, ObstacleKind, Outcome, Output, RunId, RunKind, Start, Trigger};
+use crate::task::{Level, ObstacleKind, Outcome, Output, RunId, RunKind, Start, Trigger};
 
 impl Tasks {
     /// Acts on the inputs so far. Call it before [`Self::poll_output`].
@@ -189,11 +189,15 @@ impl Tasks {
         while let Some(turn) = self.slots.next_turn(last, is_full) {
             last = Some(turn);
             let slot = &self.slots[turn.id];
-            let found = assigner.find(slot.name(), &slot.next_spec().run.run_on, at.mono);
-            let only_plans = slot.trial.as_ref().is_some_and(|trial| !trial.kind.applies());
-            if only_plans && found.as_ref().is_err_and(NoExecutor::is_for_good) {
-                return Some((turn.id, None));
-            }
+            let (task, run_on) = (slot.name(), &slot.next_spec().run.run_on);
+            let found = if slot.trial.as_ref().is_some_and(|trial| !trial.kind.applies()) {
+                match assigner.find_for_plan(task, run_on, at.mono) {
+                    Err(why) if why.is_for_good() => return Some((turn.id, None)),
+                    found => found,
+                }
+            } else {
+                assigner.find(task, run_on, at.mono)
+            };
             let unplaced = found.clone().err();
             if unplaced != slot.unplaced {
                 self.slots[turn.id].unplaced = unplaced;

@@ -224,3 +224,16 @@ fn a_cancel_of_an_adopted_run_reports_a_queued_run_only_after_a_change() {
         assert_eq!(world.tasks.cancel("t", "a test", world.moment()).unwrap().queued, queued);
     }
 }
+
+#[test]
+fn an_inspection_goes_to_its_member_even_if_that_is_full_and_to_the_leader_if_it_refuses() {
+    let mut world = shared(vec![on("one", "a2"), on("two", "a2")], &["a2", "a3"]);
+    world.lead(1);
+    assert_eq!(world.take_starts().len(), 2);
+    world.tasks.handle_refusal("refused", &id("a2"), "it lacks a provider".to_owned(), world.moment());
+    for (task, executor) in [("taken", Some(id("a2"))), ("refused", None)] {
+        world.tasks.begin_trial(module(on(task, "a2")), RunKind::Inspect, None, world.moment()).unwrap();
+        world.drain();
+        assert_eq!(world.started().executor, executor);
+    }
+}
