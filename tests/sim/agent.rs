@@ -129,6 +129,10 @@ fn seeds_that_once_found_a_defect_of_the_agent_pass() {
         ("agent-revisions-replaced", 40_000_214, Rules::default()),
         // The inspection of a task without an executor did not take its target.
         ("agent-devices-delegated", 41_000_896, Rules::default()),
+        // Files that wait named `task deploy` for a task that has nothing in them.
+        ("agent-revisions", 50_000_031, Rules::default()),
+        // A reload came between a plan and its confirmation, and its definition got the module of that plan.
+        ("agent-revisions-replaced", 50_000_175, Rules::default()),
         // A refused destruction leaves its task in sync.
         ("agent-edits-delegated", 2_111, Rules::default()),
     ];

@@ -416,8 +416,12 @@ fn show_obstacles(name: &TaskName, state: &mut State) {
         task.wanted().and(task.record.offers.waiting(&state.term.definitions.agents)).map(|(agent, lacking)| {
             let text =
                 format!("the changed files of {agent} do not count yet: they are missing on {}", lacking.join(", "));
-            let verb = if state.roster.own().spec(name).is_none() && task.is_of_files() { "delete" } else { "deploy" };
-            if agent == me.as_str() {
+            let verb = match state.roster.own().spec(name) {
+                None if task.is_of_files() => Some("delete"),
+                None if task.newest().is_some_and(|newest| newest.has_sent_module()) => None,
+                _ => Some("deploy"),
+            };
+            if let Some(verb) = verb.filter(|_| agent == me.as_str()) {
                 ObstacleKind::FilesWait.by_person(format!("quorate task {verb} {name}"), text)
             } else {
                 ObstacleKind::FilesWait.by_itself(format!("{text}. Put them there, and run `quorate reload` on each"))

@@ -50,6 +50,8 @@ pub struct Submission {
     files: Option<Files>,
     /// The local module that the leader has read for it, unless an upgrade has found it outdated.
     copy: Option<ModuleCopy>,
+    /// The definition that the files of the leader had then. After a reload with another one, the copy is not theirs.
+    own: Option<Digest>,
     /// The task when this revision was planned. It may get another one during the plan.
     base: Arc<Task>,
 }
@@ -213,9 +215,16 @@ impl Roster {
         self.stamp(&mut revision, leader);
         match self.supply(&revision, &record) {
             (_, Some(missing)) => Err(RosterError::Lacks(name.clone(), missing)),
-            (spec, None) => {
-                Ok(Submission { revision: revision.into(), spec, source, files, copy: None, inputs: None, base: task })
-            }
+            (spec, None) => Ok(Submission {
+                revision: revision.into(),
+                spec,
+                source,
+                files,
+                copy: None,
+                own: self.own.digest(name),
+                inputs: None,
+                base: task,
+            }),
         }
     }
 
@@ -239,11 +248,13 @@ impl Roster {
         }
     }
 
-    /// Checks that the task has got no other revision and no other secrets since this one was planned.
-    pub fn check_base(&self, Submission { spec, base, .. }: &Submission) -> Result<(), RosterError> {
+    /// Checks that the task has got no other revision and no other secrets since this one was planned, and that the
+    /// leader still has the files that it is made of.
+    pub fn check_base(&self, Submission { spec, base, files, own, .. }: &Submission) -> Result<(), RosterError> {
         let newest = |task: &Task| Some((task.record.id, task.newest()?.number, task.record.secrets.clone()));
         let is_overtaken = newest(&self.entry(&spec.name)) != newest(base) && self.rules.keep(Rule::OneDeploymentWins);
-        if is_overtaken { Err(RosterError::Overtaken(spec.name.clone())) } else { Ok(()) }
+        let is_reloaded = files.is_some() && *own != self.own.digest(&spec.name);
+        if is_overtaken || is_reloaded { Err(RosterError::Overtaken(spec.name.clone())) } else { Ok(()) }
     }
 
     /// Stores a planned revision, unless its task has got another one since.
@@ -280,7 +291,8 @@ impl Roster {
         }
         self.edit(name, at, |task| task.record = record);
         if !is_new && !moves_only_pins && self.rules.keep(Rule::RevisionEndsOffers) {
-            self.supersede_own(name, submission.copy.as_ref(), leader);
+            let copy = submission.copy.as_ref().filter(|_| submission.own == self.own.digest(name));
+            self.supersede_own(name, copy, leader);
         }
         Ok(())
     }

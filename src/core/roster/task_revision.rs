@@ -201,7 +201,7 @@ impl TaskRevision {
     }
 
     /// Whether its local module came with a request, so that the files of no agent belong to it.
-    pub(super) fn has_sent_module(&self) -> bool {
+    pub(crate) fn has_sent_module(&self) -> bool {
         let local = self.module.as_ref().filter(|module| module.definition.is_local());
         local.and_then(|module| module.packages.get(self.spec.name.as_str())).is_some_and(|it| it.path.is_none())
     }
