@@ -133,6 +133,8 @@ fn seeds_that_once_found_a_defect_of_the_agent_pass() {
         ("agent-revisions", 50_000_031, Rules::default()),
         // A reload came between a plan and its confirmation, and its definition got the module of that plan.
         ("agent-revisions-replaced", 50_000_175, Rules::default()),
+        // A task that is deleted and created again within a leader's first write has lost no revision.
+        ("agent-revisions-disaster", 50_000_905, Rules::default()),
         // A refused destruction leaves its task in sync.
         ("agent-edits-delegated", 2_111, Rules::default()),
     ];

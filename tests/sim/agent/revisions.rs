@@ -211,8 +211,10 @@ impl World {
     pub(super) fn check_site(&mut self, life: Life) {
         let (is_current, now) = (self.leader() == Some(life), self.now);
         let coordinator = &self.process(life).unwrap().coordinator;
-        let Some(shown) = coordinator.snapshot() else { return };
-        let (task, is_gone) = (shown.revisions.get(SITE).cloned().unwrap_or_default(), !coordinator.roster().has(SITE));
+        let (shown, roster) = (coordinator.snapshot(), coordinator.roster());
+        let task = shown.and_then(|shown| shown.revisions.get(SITE).cloned()).unwrap_or_default();
+        // A leader can delete the task before it shows anything.
+        let is_gone = !roster.has(SITE) && (shown.is_some() || is_current && !roster.entry(SITE).revisions.is_empty());
         if is_gone {
             (self.site.acknowledged, self.site.reset_at) = (0, now);
         }
