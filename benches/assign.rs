@@ -1,4 +1,4 @@
-//! Measures what delegation costs the leader: `scripts/bench-share --only assign`.
+//! Measures what delegation costs the leader: `scripts/bench/share --only assign`.
 //!
 //! Measures only the state machine of all tasks, without journal, network and processes. There are three cases. A new
 //! leader assigns a run of every task. The same with far fewer places than tasks. A run ends and its place goes to the

@@ -1,5 +1,5 @@
-//! Measures the speed and size of the real program: `scripts/bench-failover`, `scripts/bench-gossip`,
-//! `scripts/bench-kills`. Also measures the cost of delegation: `scripts/bench-share`.
+//! Measures the speed and size of the real program: `scripts/bench/failover`, `scripts/bench/gossip`,
+//! `scripts/bench/kills`. Also measures the cost of delegation: `scripts/bench/share`.
 //!
 //! The benchmarks have no assertions. The results depend on the machine and its other work, so each line for programs
 //! contains the load average, and figures that are compared come from the same run.
@@ -29,7 +29,7 @@ mod rounds;
 mod serf;
 mod support;
 
-/// Measures the release build of quorate. Run it by scripts/bench-failover or scripts/bench-gossip.
+/// Measures the release build of quorate. Run it by scripts/bench/failover or scripts/bench/gossip.
 #[derive(Debug, Parser)]
 #[command(name = "bench")]
 struct Arguments {

@@ -30,7 +30,7 @@ def isolate(packages: list[str], finders: dict[str, Path] | None = None) -> Path
         return Path(os.environ[WORK])
     if os.geteuid() != 0:
         fail("this test needs root")
-    programs = [run(REPO / "scripts/fetch-conda", package).strip() + "/bin" for package in packages]
+    programs = [run(REPO / "scripts/fetch/conda", package).strip() + "/bin" for package in packages]
     env = {name: value for name, value in os.environ.items() if not name.lower().endswith("_proxy")}
     with tempfile.TemporaryDirectory(prefix="quorate-test-") as work:
         Path(work).chmod(0o755)

@@ -109,7 +109,7 @@ fn the_chart_is_of_this_version() {
     assert!(chart.contains(&format!("\nappVersion: \"{version}\"\n")), "{chart}");
 }
 
-/// Nomad itself checks the file in `scripts/package-check`, if it is installed.
+/// Nomad itself checks the file in `scripts/release/package-check`, if it is installed.
 #[test]
 fn the_job_of_nomad_is_hcl_with_what_an_agent_needs() {
     let source = text_of("deploy/nomad/quorate.nomad.hcl");

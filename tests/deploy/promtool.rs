@@ -1,4 +1,4 @@
-//! Checks the metrics and the alerts with Prometheus' own tool. Needs promtool (`scripts/fetch-promtool`; `PROMTOOL`
+//! Checks the metrics and the alerts with Prometheus' own tool. Needs promtool (`scripts/fetch/promtool`; `PROMTOOL`
 //! names another).
 
 use std::io::Write as _;

@@ -2,7 +2,7 @@
 //! connect and flood.
 //!
 //! `QUORATE_FLOOD_SECONDS` and `QUORATE_FLOOD_RATE` (datagrams a second) make the flood longer and steady;
-//! `scripts/bench-flood` sets them.
+//! `scripts/bench/flood` sets them.
 #![expect(clippy::unwrap_used, reason = "tests")]
 #![expect(clippy::disallowed_methods, reason = "tests measure on the real clocks and read their own settings")]
 #![expect(clippy::print_stdout, reason = "the tests print their measurements")]

@@ -51,9 +51,9 @@ pub fn new_key() -> String {
     printed(&mut quorate(&["keygen"]))
 }
 
-/// The path that `scripts/fetch-TOOL ARGS..` prints.
+/// The path that `scripts/fetch/TOOL ARGS..` prints.
 pub fn fetch(tool: &str, args: &[&str]) -> PathBuf {
-    printed(Command::new(repository().join(format!("scripts/fetch-{tool}"))).args(args)).into()
+    printed(Command::new(repository().join(format!("scripts/fetch/{tool}"))).args(args)).into()
 }
 
 pub fn stdout(output: &Output) -> String {

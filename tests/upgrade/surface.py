@@ -401,7 +401,7 @@ def record(program: Path, commit: str) -> None:
     others = recorded(but=commit).keys()
     new = set.intersection(*surveys) - others
     head = (
-        f"# What the release {commit} offers, without what the other files have. Written by scripts/record-release.\n"
+        f"# What the release {commit} offers, without what the other files have. Written by scripts/release/record.\n"
     )
     (RECORDS / f"{commit}.txt").write_text(head + facts.to_text(new))
 

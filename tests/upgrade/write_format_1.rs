@@ -1,6 +1,6 @@
 //! Writes a data directory of format 1 with the store of `ab155449`, whose own program does nothing yet.
 //!
-//! scripts/build-release compiles this file in place of that commit's `main.rs`. The values of the registers are records of
+//! scripts/release/build compiles this file in place of that commit's `main.rs`. The values of the registers are records of
 //! tasks as the first release has them. It prints what an agent must show of them (stored.py).
 
 #![allow(unused, unreachable_pub, missing_docs, reason = "only a part of the old store is called")]
