@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use aws_lc_rs::hmac;
 use reqwest::StatusCode;
-use ring::hmac;
 
 use super::{Format, Notice, Undelivered};
 use crate::http_client;

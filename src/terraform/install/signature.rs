@@ -1,13 +1,13 @@
 //! Verifies HashiCorp's signature of a file.
 //!
-//! `ring` does the cryptography. This module only finds the numbers in the OpenPGP packets (RFC 9580, sections 4.2,
+//! `aws-lc-rs` does the cryptography. This module only finds the numbers in the OpenPGP packets (RFC 9580, sections 4.2,
 //! 5.2.3 and 5.5.2), and only in the form that HashiCorp uses: version 4, RSA, SHA-2. Everything else is refused.
 //!
 //! `hashicorp.gpg` is the key `C874 011F 0AB4 0511 0D02 1055 3436 5D94 72D7 468F` of
 //! <https://www.hashicorp.com/.well-known/pgp-key.txt>, as `gpg --export` writes it, with only the subkeys that sign.
 //! All keys in it are trusted. Their dates do not count: releases outlive the subkey that signed them.
 
-use ring::signature::{
+use aws_lc_rs::signature::{
     RSA_PKCS1_2048_8192_SHA256, RSA_PKCS1_2048_8192_SHA384, RSA_PKCS1_2048_8192_SHA512, RsaPublicKeyComponents,
 };
 
