@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 
 /// A module of `src/core`, and the others there that it may use.
 const CORE: &[(&str, &[&str])] = &[
-    ("cluster", &["ids"]),
     ("rules", &[]),
     ("ids", &[]),
     ("hold", &["ids"]),
@@ -105,7 +104,8 @@ fn modules_use_only_lower_layers() {
         lines_of("src/core/lib").into_iter().filter(|(_, _, text)| text.trim_start_matches("pub ").starts_with("mod "));
     assert_eq!(declared.count(), CORE.len(), "every module of the core needs its row");
     for (module, may) in CORE {
-        let is_in_core = |named: &str| named != "extensible" && CORE.iter().any(|(name, _)| *name == named);
+        let is_in_core =
+            |named: &str| named == "cluster" || (named != "extensible" && CORE.iter().any(|(name, _)| *name == named));
         wrong.extend(uses_of("src/core", module, |named| is_in_core(named) && !may.contains(&named)));
     }
     for (layer, modules) in LAYERS.iter().enumerate() {
@@ -142,7 +142,7 @@ fn the_task_module_uses_only_the_version_of_the_cluster() {
 #[test]
 fn the_pure_modules_are_pure() {
     let mut wrong = Vec::new();
-    for module in ["src/core", "proto/src"] {
+    for module in ["src/cluster", "src/core", "proto/src"] {
         for (file, line, text) in lines_of(module) {
             let code = text.split("//").next().unwrap_or_default();
             if let Some(word) = IMPURE.iter().find(|word| code.contains(**word)) {

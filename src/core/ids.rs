@@ -1,7 +1,6 @@
 //! The names of tasks and the ids of runs.
 
-mod run_id;
 mod task_name;
 
-pub use run_id::RunId;
+pub use quorate_cluster::RunId;
 pub use task_name::TaskName;

@@ -7,7 +7,6 @@
 
 pub mod access;
 pub mod attempt;
-pub mod cluster;
 pub mod commit;
 pub mod coordinator;
 pub mod delegation;
@@ -26,3 +25,5 @@ pub mod rules;
 pub mod state;
 pub mod task;
 pub mod workspace;
+
+pub use quorate_cluster as cluster;

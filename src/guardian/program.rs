@@ -31,7 +31,7 @@ pub(super) const BUILT_FROM: u64 = number(&[
     include_bytes!("stderr.rs"),
     include_bytes!("successes.rs"),
     include_bytes!("tree.rs"),
-    include_bytes!("../core/cluster/clock.rs"),
+    include_bytes!("../cluster/clock.rs"),
     include_bytes!("../../proto/src/codec.rs"),
     include_bytes!("../../proto/src/ids.rs"),
     include_bytes!("server/agent.rs"),

@@ -1,0 +1,71 @@
+//! Decides whether a message counts at all: its sender belongs to this cluster, runs on the newest copy of its data
+//! directory, and sends possible numbers.
+
+mod numbers;
+pub(super) mod replaced;
+pub(super) mod stale_copies;
+
+use std::net::SocketAddr;
+
+use quorate_proto::message::{Body, Header, Message};
+
+use super::election::Election;
+use super::node::Node;
+use super::voters::founding::{FoundingMachine, OTHER_CLUSTER};
+use super::voters::id_conflicts;
+use crate::Now;
+
+/// Whether the message may reach the other parts. If not, its sender may get an answer, or this agent may have to stop.
+pub(crate) fn admits(
+    node: &mut Node,
+    election: &mut Election,
+    founding: &mut FoundingMachine,
+    addr: SocketAddr,
+    message: &Message,
+    now: Now,
+) -> bool {
+    let Message { header, body } = message;
+    // The same id in another cluster of this name is no conflict: only an alarm tells of that cluster.
+    let is_foreign = header.cluster.zip(node.acceptor.durable.cluster).is_some_and(|(theirs, ours)| theirs != ours);
+    if is_foreign {
+        replaced::handle_other_cluster(node, election, addr, header, body, now);
+    } else if header.from.id == node.me.id {
+        id_conflicts::handle_own_id(node, election, addr, header, body, now);
+        return false;
+    }
+    let written = election.leading().map(|leading| (leading.epoch(), leading.writes().last));
+    is_of_our_cluster(node, founding, addr, header, body, now)
+        && numbers::are_plausible(node, written, addr, header, body, now)
+        && stale_copies::is_on_newest_copy(node, addr, header, body, now)
+}
+
+/// Founding messages may come from every agent with this cluster name, all others only from members of the cluster.
+fn is_of_our_cluster(
+    node: &mut Node,
+    founding: &mut FoundingMachine,
+    addr: SocketAddr,
+    header: &Header,
+    body: &Body,
+    now: Now,
+) -> bool {
+    match (header.cluster, node.acceptor.durable.cluster) {
+        (Some(theirs), Some(ours)) if theirs != ours => {
+            let text = format!(
+                "{} ({addr}) belongs to another cluster of the same name ({theirs}, ours is {ours}): nothing is \
+                     exchanged; rename one cluster, or delete the data directories of the wrong one, whose agents then join",
+                header.from.id
+            );
+            node.outputs.passing_alarm(&format!("{OTHER_CLUSTER}{}", header.from.id), text, now);
+            false
+        }
+        (Some(_), None) if !matches!(body, Body::Found { .. } | Body::Formed { .. } | Body::Conflict { .. }) => {
+            founding.ask_to_join(node, addr, now);
+            false
+        }
+        (None, _) => matches!(body, Body::Found { .. } | Body::Formed { .. } | Body::Conflict { .. }),
+        (Some(_), _) => {
+            node.outputs.clear_alarm_about(OTHER_CLUSTER, &header.from.id);
+            true
+        }
+    }
+}

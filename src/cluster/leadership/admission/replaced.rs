@@ -1,0 +1,92 @@
+//! The agents of a lost cluster stop when they meet the cluster that has restored its snapshot (docs/protocol.md, S5).
+//!
+//! They cannot join it, because its id differs (F6). But a majority of them could elect a leader of its own and run the
+//! same tasks. So members tell each agent that they do not know which clusters theirs replaces.
+
+use std::net::SocketAddr;
+
+use quorate_proto::message::{Body, Header, Message, Value};
+use quorate_proto::{ClusterId, Epoch, Instance, MemberId, Seq, Stamp};
+
+use crate::Now;
+use crate::durable::Change;
+use crate::leadership::Output;
+use crate::leadership::election::Election;
+use crate::leadership::node::{AfterPersist, Node};
+use crate::leadership::restore::{LostCluster, REPLACED_KEY};
+use crate::output::Event;
+
+/// A lost cluster has had fewer leaders than this since its snapshot.
+const LATER_EPOCHS_MAX: u64 = 1 << 20;
+
+/// The clusters that this one replaces.
+pub(crate) fn lost_clusters(node: &Node) -> &[LostCluster] {
+    node.acceptor.last_restore().map_or(&[], |restore| &restore.lost)
+}
+
+/// An agent that is no known member has sent from this address. It is new, or belongs to a lost cluster.
+pub(crate) fn handle_stranger(node: &mut Node, addr: SocketAddr, id: &MemberId, instance: Instance) {
+    let Some(restore) = node.acceptor.last_restore().filter(|restore| !restore.lost.is_empty()) else { return };
+    let epoch = restore.lost.iter().find(|lost| lost.voters.contains(&instance)).map(|lost| lost.epoch);
+    let body = Body::Replaced { lost: restore.lost.iter().map(|lost| lost.id).collect(), epoch: restore.epoch };
+    node.send(addr, body);
+    // The releases of version 1 and 5 drop that message. They stop when newer voters have another agent with their id.
+    if let Some(epoch) = epoch {
+        let voters = Stamp { epoch: Epoch(epoch.0.saturating_add(LATER_EPOCHS_MAX)), seq: Seq(1) };
+        let header = Header { cluster: None, voters, ..node.header() };
+        let body = Body::Conflict { id: id.clone(), instance: node.me.instance };
+        node.outputs.push(Output::Send { to: addr, message: Message { header, body } });
+    }
+}
+
+/// Handles a message from another cluster of this name.
+pub(crate) fn handle_other_cluster(
+    node: &mut Node,
+    election: &mut Election,
+    addr: SocketAddr,
+    header: &Header,
+    body: &Body,
+    now: Now,
+) {
+    if let Body::Replaced { lost, epoch } = body {
+        // Of two clusters that restored snapshots of one cluster, the later one stays.
+        let own = node.acceptor.last_restore().map_or(Epoch(0), |restore| restore.epoch);
+        let is_named = |id: &ClusterId| {
+            Some(*id) == node.acceptor.durable.cluster || lost_clusters(node).iter().any(|lost| lost.id == *id)
+        };
+        if *epoch >= own {
+            if *epoch > own && lost.iter().any(is_named) {
+                mark_replaced(node, election, now);
+            }
+            return;
+        }
+    }
+    handle_stranger(node, addr, &header.from.id, header.from.instance);
+}
+
+/// Stops leading, and stores that this data directory never takes part again.
+fn mark_replaced(node: &mut Node, election: &mut Election, now: Now) {
+    if is_replaced_for_good(node) {
+        return;
+    }
+    election.retire(node, "another cluster has restored a snapshot of this one", now);
+    let stamp = Stamp { epoch: node.acceptor.promised(), seq: Seq(0) };
+    let value = Some(Value::Inline(Vec::new()));
+    let changes = vec![Change::Register { key: REPLACED_KEY.to_owned(), stamp, value }];
+    node.acceptor.apply(&changes);
+    node.persist(changes, vec![AfterPersist::Replaced], now);
+}
+
+pub(crate) fn is_replaced_for_good(node: &Node) -> bool {
+    node.acceptor.registers().contains_key(REPLACED_KEY)
+}
+
+/// Ends this agent if its data directory has the mark.
+pub(crate) fn stop_if_replaced(node: &mut Node) {
+    if is_replaced_for_good(node) {
+        let text = "this data directory belongs to a lost cluster: another cluster has restored a snapshot of it, and \
+                        runs its tasks; to join that cluster, move the directory away and start with an empty one. \
+                        `quorate snapshot save -data-dir` still reads it";
+        node.outputs.event(Event::Fatal { text: text.to_owned() });
+    }
+}

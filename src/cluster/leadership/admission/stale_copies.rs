@@ -1,0 +1,304 @@
+//! Peers detect old copies and clones of a data directory (docs/protocol.md, "Special cases").
+//!
+//! Every message has the number of transactions on the sender's disk, at its start and now. A start is a transaction
+//! itself, so a process on the real directory starts with a higher number than any earlier process had. A process with
+//! a lower number has lost data, perhaps promises or acknowledged writes. Its messages are ignored, and it is told so
+//! by its boot nonce, so that no other process reacts.
+//!
+//! A message of a process that has a successor is normally just late. If such messages keep coming, two processes run
+//! on copies of one directory, and both are ignored. A guardian sends its messages for a dead process when the last run
+//! has ended, which can be any time later. So these messages never count as a sign of life.
+//!
+//! # Not here
+//!
+//! Peers remember the numbers in memory only: after all of them have restarted, nobody knows them.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use quorate_proto::message::{Body, Header, Process};
+use quorate_proto::{BootNonce, Instance, MemberId};
+
+use crate::Now;
+use crate::leadership::Rule;
+use crate::leadership::election::Election;
+use crate::leadership::node::Node;
+use crate::output::Event;
+
+/// Key of the alarm, before the id of the member.
+const ALARM: &str = "copy:";
+
+/// Data directories that are remembered; membership bounds them as well.
+const DIRECTORIES_MAX: usize = 1_024;
+
+/// Earlier processes of one directory that are remembered, to tell late messages from old copies.
+const PAST_MAX: usize = 16;
+
+/// After this many lease lengths, no message of an ended process is under way any more.
+const MESSAGE_LIFETIME_LEASES: u32 = 3;
+
+/// A second process that was not heard for this many lease lengths is gone.
+const SILENCE_TIMEOUT_LEASES: u32 = 10;
+
+/// The known state of each data directory.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Directories(BTreeMap<(MemberId, Instance), Directory>);
+
+#[derive(Debug, Clone)]
+struct Directory {
+    boot: BootNonce,
+    since: Duration,
+    /// The highest number of transactions that it sent.
+    commits: u64,
+    past: VecDeque<BootNonce>,
+    competitor: Option<OtherProcess>,
+}
+
+/// An earlier process that is still heard.
+#[derive(Debug, Clone)]
+struct OtherProcess {
+    boot: BootNonce,
+    first: Duration,
+    last: Duration,
+    alive: bool,
+}
+
+/// The verdict about the sender of a message.
+#[derive(Debug, PartialEq, Eq)]
+enum SenderStatus {
+    Fine,
+    /// An ended process.
+    Late,
+    /// An old copy. `known`: the known number of transactions on the directory. `told`: whether this is reported.
+    OldCopy {
+        known: u64,
+        told: bool,
+    },
+    Twin,
+    /// A guardian's message for a process that is not known as an earlier one of this directory. It is ignored.
+    Unknown,
+}
+
+/// Whether a guardian may send this message after the death of the process.
+fn is_death_notice(body: &Body) -> bool {
+    matches!(body, Body::Release { .. } | Body::LeaseEnded { .. } | Body::RunsEnded { .. } | Body::RunSucceeded { .. })
+}
+
+impl Directories {
+    /// Whether this process is known to have had a successor on its data directory.
+    pub(crate) fn is_past(&self, process: &Process) -> bool {
+        let directory = self.0.get(&(process.id.clone(), process.instance));
+        directory.is_some_and(|directory| directory.past.contains(&process.boot))
+    }
+
+    fn classify(&mut self, header: &Header, is_death_notice: bool, grant: Duration, now: Duration) -> SenderStatus {
+        let Process { id, instance, boot } = &header.from;
+        let full = self.0.len() >= DIRECTORIES_MAX;
+        let Some(known) = self.0.get_mut(&(id.clone(), *instance)) else {
+            if !full {
+                let commits = header.commits.now;
+                let fresh = Directory { boot: *boot, since: now, commits, past: VecDeque::new(), competitor: None };
+                self.0.insert((id.clone(), *instance), fresh);
+            }
+            return SenderStatus::Fine;
+        };
+        known.competitor.take_if(|competitor| now > competitor.last + grant * SILENCE_TIMEOUT_LEASES);
+        if known.boot == *boot {
+            known.commits = known.commits.max(header.commits.now);
+            return match known.competitor.as_ref().is_some_and(|r| r.alive) {
+                true if is_death_notice => SenderStatus::Unknown,
+                true => SenderStatus::Twin,
+                false => SenderStatus::Fine,
+            };
+        }
+        if known.past.contains(boot) {
+            return if is_death_notice { SenderStatus::Late } else { known.hear_past(*boot, grant, now) };
+        }
+        if header.commits.started > known.commits {
+            if known.past.len() == PAST_MAX {
+                known.past.pop_front();
+            }
+            known.past.push_back(known.boot);
+            known.boot = *boot;
+            known.since = now;
+            known.commits = header.commits.now;
+            known.competitor = None;
+            return SenderStatus::Fine;
+        }
+        if is_death_notice {
+            return SenderStatus::Unknown;
+        }
+        // Shortly after a process was heard for the first time, this may be a message of its predecessor.
+        SenderStatus::OldCopy { known: known.commits, told: now >= known.since + grant * MESSAGE_LIFETIME_LEASES }
+    }
+}
+
+impl Directory {
+    fn hear_past(&mut self, boot: BootNonce, grant: Duration, now: Duration) -> SenderStatus {
+        if now < self.since + grant * MESSAGE_LIFETIME_LEASES {
+            return SenderStatus::Late;
+        }
+        match &mut self.competitor {
+            Some(competitor) if competitor.boot == boot => {
+                competitor.last = now;
+                competitor.alive |= now >= competitor.first + grant * MESSAGE_LIFETIME_LEASES;
+                if competitor.alive { SenderStatus::Twin } else { SenderStatus::Late }
+            }
+            Some(_) | None => {
+                self.competitor = Some(OtherProcess { boot, first: now, last: now, alive: false });
+                SenderStatus::Late
+            }
+        }
+    }
+}
+
+/// Whether the sender is the only process on the newest copy of its data directory. If not, it is told to stop.
+pub(crate) fn is_on_newest_copy(node: &mut Node, addr: SocketAddr, header: &Header, body: &Body, now: Now) -> bool {
+    if !node.keeps(Rule::OldCopies) {
+        return true;
+    }
+    let Process { ref id, instance, boot } = header.from;
+    let verdict = node.processes.directories.classify(header, is_death_notice(body), node.timing.grant, now.mono);
+    let (known, text) = match verdict {
+        SenderStatus::Fine => {
+            node.outputs.clear_alarm_about(ALARM, id);
+            return true;
+        }
+        // A guardian's message that a process no longer acts or has no runs stays true, however late it arrives.
+        SenderStatus::Late => return is_death_notice(body),
+        SenderStatus::Unknown => return false,
+        SenderStatus::OldCopy { known, told } => {
+            let text = format!(
+                "{id} ({addr}) runs on an old copy of its data directory: the copy had {} transactions at the \
+                     start, but {known} are known here; the agent is told to stop, and its messages are ignored; move \
+                     its data directory away, then it comes back as a new agent",
+                header.commits.started
+            );
+            (known, told.then_some(text))
+        }
+        SenderStatus::Twin => {
+            let text = format!(
+                "two processes run as {id} on copies of one data directory (instance {instance}), one at {addr}: \
+                     both are told to stop, and their messages are ignored; start one again, the other with an empty \
+                     data directory"
+            );
+            (0, Some(text))
+        }
+    };
+    if let Some(text) = text {
+        node.outputs.passing_alarm(&format!("{ALARM}{id}"), text, now);
+    }
+    node.send(addr, Body::OldCopy { instance, boot, known });
+    false
+}
+
+/// A peer says that this data directory is an old copy, or that two processes run on copies of it.
+pub(crate) fn handle_old_copy_notice(
+    node: &mut Node,
+    election: &mut Election,
+    from: &Process,
+    (instance, boot): (Instance, BootNonce),
+    known: u64,
+    now: Now,
+) {
+    let meant = instance == node.me.instance && boot == node.me.boot;
+    let started = node.disk.commits.started;
+    if !meant || (known != 0 && known < started) {
+        return;
+    }
+    election.lose(node, "its data directory is not the newest", now);
+    let text = if known == 0 {
+        format!(
+            "{} receives messages from two processes that run as {} on copies of one data directory; start one of \
+                 them again, and the other with an empty data directory",
+            from.id, node.me.id
+        )
+    } else {
+        format!(
+            "the data directory is an old copy: {} knows of {known} transactions on it, it had {started} when this \
+                 process started; later promises and data are missing, so this agent must not vote with it; move the \
+                 whole data directory away and start again with an empty one: it then joins as a new agent and catches \
+                 up by itself",
+            from.id
+        )
+    };
+    node.outputs.event(Event::Fatal { text });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_proto::Stamp;
+    use quorate_proto::message::Commits;
+
+    const D: Duration = Duration::from_secs(1);
+
+    fn header(boot: u8, started: u64, now: u64) -> Header {
+        let id = MemberId::new("a").unwrap();
+        let from = Process { id, instance: Instance([1; 16]), boot: BootNonce([boot; 16]) };
+        Header { cluster: None, from, voters: Stamp::default(), commits: Commits { started, now } }
+    }
+
+    #[test]
+    fn a_restart_exceeds_all_reported_commit_counts_and_an_old_copy_does_not() {
+        let mut known = Directories::default();
+        assert_eq!(known.classify(&header(1, 10, 10), false, D, D), SenderStatus::Fine);
+        assert_eq!(known.classify(&header(1, 10, 14), false, D, D), SenderStatus::Fine);
+        let copy = header(2, 14, 20);
+        assert_eq!(known.classify(&copy, false, D, D * 2), SenderStatus::OldCopy { known: 14, told: false });
+        assert_eq!(known.classify(&copy, false, D, D * 9), SenderStatus::OldCopy { known: 14, told: true });
+        assert_eq!(known.classify(&header(3, 15, 15), false, D, D * 9), SenderStatus::Fine);
+        assert_eq!(
+            known.classify(&copy, false, D, D * 20),
+            SenderStatus::OldCopy { known: 15, told: true },
+            "whatever it writes"
+        );
+    }
+
+    #[test]
+    fn late_messages_of_an_ended_process_do_no_harm() {
+        let mut known = Directories::default();
+        known.classify(&header(1, 10, 12), false, D, D);
+        known.classify(&header(2, 13, 13), false, D, D * 2);
+        for at in [2, 4, 6] {
+            assert_eq!(known.classify(&header(1, 10, 12), false, D, D * at), SenderStatus::Late, "after {at} s");
+        }
+        assert_eq!(known.classify(&header(2, 13, 14), false, D, D * 7), SenderStatus::Fine);
+    }
+
+    #[test]
+    fn a_late_death_notice_is_no_sign_of_life() {
+        let mut known = Directories::default();
+        known.classify(&header(1, 10, 12), false, D, D);
+        known.classify(&header(2, 13, 13), false, D, D * 2);
+        for at in 9..30 {
+            assert_eq!(known.classify(&header(1, 10, 12), true, D, D * at), SenderStatus::Late, "after {at} s");
+            assert_eq!(known.classify(&header(2, 13, 14), false, D, D * at), SenderStatus::Fine, "after {at} s");
+        }
+        // An agent that never heard the dead process itself cannot recognise a copy either.
+        let mut known = Directories::default();
+        known.classify(&header(2, 13, 13), false, D, D);
+        assert_eq!(known.classify(&header(1, 10, 12), true, D, D * 9), SenderStatus::Unknown);
+        assert_eq!(known.classify(&header(2, 13, 14), false, D, D * 9), SenderStatus::Fine);
+    }
+
+    #[test]
+    fn two_live_processes_of_one_directory_count_no_more_until_one_is_gone() {
+        let mut known = Directories::default();
+        known.classify(&header(1, 10, 12), false, D, D);
+        known.classify(&header(2, 13, 13), false, D, D * 2);
+        let verdicts = |known: &mut Directories, from: u32, to: u32| {
+            let one = |at| {
+                (
+                    known.classify(&header(1, 10, 12), false, D, D * at),
+                    known.classify(&header(2, 13, 13), false, D, D * at),
+                )
+            };
+            (from..to).map(one).last()
+        };
+        assert_eq!(verdicts(&mut known, 3, 12), Some((SenderStatus::Twin, SenderStatus::Twin)));
+        assert_eq!(known.classify(&header(2, 13, 13), true, D, D * 12), SenderStatus::Unknown);
+        assert_eq!(known.classify(&header(2, 13, 13), false, D, D * 30), SenderStatus::Fine);
+    }
+}

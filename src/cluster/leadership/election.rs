@@ -1,0 +1,430 @@
+//! The election: this agent's role, the grants that it gives to others, and the end of its own leadership.
+//!
+//! [`succession`] says when this agent may claim, [`claimant`] leads a claim from the first question to the win, and
+//! [`release`] ends leases early. [`tiebreaker`] is the third vote of two agents.
+
+mod claim;
+mod claimant;
+pub(super) mod known_leader;
+mod pre_claim;
+pub(super) mod release;
+pub(super) mod succession;
+pub(super) mod tiebreaker;
+pub(super) mod window;
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use quorate_proto::Epoch;
+use quorate_proto::message::{Body, Header, Process, RefuseReason, Round};
+use rand::rngs::StdRng;
+
+pub(crate) use self::claim::{Claiming, Grant};
+pub(crate) use self::claimant::Refuse;
+use self::known_leader::KnownLeader;
+use self::pre_claim::PreClaiming;
+use self::release::Releases;
+use self::succession::Succession;
+use self::tiebreaker::Tiebreaker;
+use self::window::millis;
+use super::leading::{Leading, Lost};
+use super::node::acceptor::Refusal;
+use super::node::{AfterPersist, Node};
+use super::{registers, version, witness};
+use crate::Now;
+use crate::clock::earliest;
+use crate::output::Event;
+use crate::settings::{LeadershipMode, Settings};
+
+/// The present role of this agent.
+#[derive(Debug, Clone, Hash)]
+pub(crate) enum Role {
+    Follower,
+    PreClaiming(PreClaiming),
+    Claiming(Claiming),
+    Leading(Box<Leading>),
+}
+
+/// See the module.
+#[derive(Debug)]
+#[cfg_attr(feature = "testing", derive(Clone, Hash))]
+pub(crate) struct Election {
+    role: Role,
+    pub(crate) succession: Succession,
+    pub(crate) releases: Releases,
+    pub(crate) leader: KnownLeader,
+    tiebreaker: Tiebreaker,
+}
+
+impl Election {
+    pub(crate) fn new(settings: &Settings, rng: StdRng, now: Now) -> Self {
+        Self {
+            role: Role::Follower,
+            succession: Succession::new(rng, now),
+            releases: Releases::default(),
+            leader: KnownLeader::default(),
+            tiebreaker: Tiebreaker::new(settings),
+        }
+    }
+
+    pub(crate) fn role(&self) -> &Role {
+        &self.role
+    }
+
+    pub(crate) fn leading(&self) -> Option<&Leading> {
+        if let Role::Leading(leading) = &self.role { Some(leading) } else { None }
+    }
+
+    /// The leader, for a step that cannot end its leadership.
+    pub(crate) fn leading_mut(&mut self) -> Option<(&mut Leading, &Succession)> {
+        if let Role::Leading(leading) = &mut self.role { Some((leading, &self.succession)) } else { None }
+    }
+
+    /// Lets the leader take a step, if this agent leads. A step that fails ends the leadership.
+    pub(crate) fn lead<T>(
+        &mut self,
+        node: &mut Node,
+        now: Now,
+        step: impl FnOnce(&mut Leading, &mut Node, &mut Succession) -> Result<T, Lost>,
+    ) -> Option<T> {
+        let Role::Leading(leading) = &mut self.role else { return None };
+        step(leading, node, &mut self.succession).map_err(|Lost(why)| self.lose(node, &why, now)).ok()
+    }
+
+    /// Does everything that is due after a change or after some time.
+    pub(crate) fn advance(&mut self, node: &mut Node, now: Now) {
+        self.succession.watch_lease(node, now);
+        self.watch_disk(node, now);
+        let may_hand_over = self.tiebreaker.may_leave_it_to_another(node);
+        let leads =
+            self.lead(node, now, |leading, node, succession| leading.advance(node, succession, may_hand_over, now));
+        if leads.is_none() {
+            witness::watch(node, false);
+        }
+        self.advance_claim(node, now);
+        tiebreaker::advance(node, self, now);
+    }
+
+    /// Tells the others and the driver what has changed.
+    pub(crate) fn report(&mut self, node: &mut Node, now: Now) {
+        self.releases.repeat(node, now);
+        self.follow_leader(node, now);
+    }
+
+    pub(crate) fn poll_timeout(&self, node: &Node) -> Option<(Duration, &'static str)> {
+        let of_role = match &self.role {
+            Role::PreClaiming(asking) => Some(asking.poll_timeout()),
+            Role::Claiming(claiming) => claiming.poll_timeout(),
+            Role::Leading(leading) => leading.poll_timeout(node),
+            Role::Follower => self.succession.poll_timeout(node),
+        };
+        let follows = self.leader.id.is_some() && self.leading().is_none();
+        let of_leader = follows.then(|| (node.acceptor.lease_until(), "lease of the leader ends"));
+        earliest([of_role, self.releases.poll_timeout(), of_leader, self.tiebreaker.poll_timeout(node, self)])
+    }
+
+    /// Notes the process of a message.
+    pub(crate) fn note_process(&mut self, node: &mut Node, from: &Process) {
+        node.processes.note(from);
+        self.succession.note_process(from);
+        if let Role::Leading(leading) = &mut self.role {
+            leading.note_process(from);
+        }
+    }
+
+    /// Reports a change of the leader that this agent knows.
+    fn follow_leader(&mut self, node: &mut Node, now: Now) {
+        let leader = match &self.role {
+            Role::Leading(leading) => leading.is_active().then(|| node.me.id.clone()),
+            Role::Follower | Role::PreClaiming(_) | Role::Claiming(_) => {
+                let held = node.acceptor.lease_until() > now.mono;
+                let holder = node.acceptor.holder().filter(|_| held).map(|p| p.id.clone());
+                holder.filter(|id| *id != node.me.id)
+            }
+        };
+        if leader == self.leader.id {
+            return;
+        }
+        let gap = self.leader.replace(leader.clone(), now);
+        if let Some(leader) = &leader {
+            self.releases.forget_reason_of(leader);
+            self.succession.note_leader();
+        }
+
+        node.outputs.event(Event::LeaderChanged { leader, epoch: node.acceptor.highest(), gap });
+    }
+
+    // The voter.
+
+    pub(crate) fn handle_pre_claim(
+        &mut self,
+        node: &mut Node,
+        addr: SocketAddr,
+        header: &Header,
+        epoch: Epoch,
+        round: Round,
+        now: Now,
+    ) {
+        let verdict = check_claimant(node, header, epoch, now);
+        match verdict {
+            Ok(()) => {
+                self.let_go_first(node, &header.from.id, epoch, now);
+                node.send(addr, Body::PreGrant { epoch, round });
+            }
+            Err(refusal) => node.refuse(addr, epoch, round, refusal),
+        }
+    }
+
+    pub(crate) fn handle_claim(
+        &mut self,
+        node: &mut Node,
+        addr: SocketAddr,
+        header: &Header,
+        (epoch, round): (Epoch, Round),
+        asked: Duration,
+        now: Now,
+    ) {
+        if may_claim(node, header) && !version::is_too_old(node, &header.from.id) {
+            self.give_way_to(node, &header.from.id, epoch, now);
+        }
+        if let Err(refusal) = check_claimant(node, header, epoch, now) {
+            node.refuse(addr, epoch, round, refusal);
+            return;
+        }
+        let claimant = header.from.clone();
+        match node.acceptor.promise(epoch, &claimant, asked, now.mono) {
+            Ok((_, changes)) => {
+                self.yield_to(node, epoch, now);
+                let after = vec![node.promised(), AfterPersist::Grant { to: addr, claimant, epoch, round, asked }];
+                if node.persist_then(changes, after, now).is_some() {
+                    self.grant(node, addr, &header.from, (epoch, round), asked, now);
+                }
+            }
+            Err(refusal) => node.refuse(addr, epoch, round, refusal),
+        }
+    }
+
+    /// The promise is durable, so the grant may be sent. The lease counts from now (R12).
+    pub(crate) fn grant(
+        &mut self,
+        node: &mut Node,
+        to: SocketAddr,
+        claimant: &Process,
+        (epoch, round): (Epoch, Round),
+        asked: Duration,
+        now: Now,
+    ) {
+        if !node.acceptor.is_bound_to(epoch, claimant) {
+            return; // A newer promise came meanwhile.
+        }
+        self.tiebreaker.decide_together(node);
+        let lease_ms = millis(node.acceptor.extend(asked, now.mono));
+        let index = registers::index_hash(node.acceptor.registers());
+        node.send(to, Body::Grant { epoch, round, lease_ms, index });
+        node.outputs.event(Event::GrantGiven { epoch, to: claimant.id.clone() });
+    }
+
+    /// Renews the lease of the leader to which this voter is bound. Returns its length.
+    pub(crate) fn renew_grant(&mut self, node: &mut Node, now: Now) -> Duration {
+        self.tiebreaker.decide_together(node);
+        node.acceptor.extend(node.timing.grant, now.mono)
+    }
+
+    /// Another agent leads under this epoch. Returns whether this one may follow it.
+    pub(crate) fn hear_leader(
+        &mut self,
+        node: &mut Node,
+        addr: SocketAddr,
+        from: &Process,
+        epoch: Epoch,
+        now: Now,
+    ) -> bool {
+        if node.voting.mode == LeadershipMode::Alive && self.contend(node, addr, from, epoch, now) {
+            return false;
+        }
+        node.acceptor.hear(epoch);
+        node.note_leadership(epoch, now);
+        true
+    }
+
+    /// This agent has just promised `epoch` to another one. That ends its own older claim or leadership (R10).
+    pub(crate) fn yield_to(&mut self, node: &mut Node, epoch: Epoch, now: Now) {
+        self.tiebreaker.decide_together(node);
+        let below = match &self.role {
+            Role::Leading(l) => l.epoch() < epoch,
+            // Another agent has won an equal one.
+            Role::Claiming(c) => c.epoch <= epoch,
+            Role::PreClaiming(_) => true,
+            Role::Follower => false,
+        };
+        if !below {
+            return;
+        }
+        let why = format!("this agent has promised epoch {epoch} to another");
+        if matches!(self.role, Role::Leading(_)) {
+            self.lose(node, &why, now);
+        } else {
+            self.role = Role::Follower;
+            node.outputs.event(Event::ClaimFailed { epoch, why });
+        }
+    }
+
+    /// Two leaders met in mode `alive`. The lower id stays and needs the higher epoch. True: do not follow `from`.
+    fn contend(&mut self, node: &mut Node, addr: SocketAddr, from: &Process, epoch: Epoch, now: Now) -> bool {
+        let lower = node.me.id < from.id;
+        let Role::Leading(leading) = &self.role else { return false };
+        let mine = leading.epoch();
+        if lower {
+            if epoch >= mine {
+                node.acceptor.hear(epoch);
+                self.lose(node, &format!("{} led under epoch {epoch} meanwhile: a higher one is needed", from.id), now);
+                self.succession.hurry(now);
+            } else {
+                let refusal = Refusal { reason: RefuseReason::Promised, remaining: Duration::ZERO };
+                node.refuse(addr, epoch, Round(0), refusal);
+            }
+            return true;
+        }
+        if epoch < mine {
+            // The lower id leads under an older epoch. The refusal names the newer epoch, so it claims a higher one.
+            let refusal = Refusal { reason: RefuseReason::Promised, remaining: Duration::ZERO };
+            node.refuse(addr, epoch, Round(0), refusal);
+        }
+        self.lose(node, &format!("{} is alive and has the lower id", from.id), now);
+        let me = node.me.clone();
+        node.acceptor.release(mine, &me, now.mono);
+        true
+    }
+
+    // The end of a leadership.
+
+    /// Stops leading at once (R10). Leases granted to this agent run out by themselves.
+    pub(crate) fn lose(&mut self, node: &mut Node, why: &str, now: Now) {
+        let Role::Leading(leading) = std::mem::replace(&mut self.role, Role::Follower) else { return };
+        for id in leading.writes().proposals() {
+            node.outputs.event(Event::Unknown(id));
+        }
+        self.succession.back_off(node, Duration::ZERO, now);
+        if leading.is_active() {
+            self.releases.lost = Some(leading.epoch());
+            node.outputs.event(Event::LeaseLost { epoch: leading.epoch(), why: why.to_owned() });
+        } else {
+            node.outputs.event(Event::ClaimFailed { epoch: leading.epoch(), why: why.to_owned() });
+        }
+    }
+
+    /// This process stops leading at once, and never claims again.
+    pub(crate) fn retire(&mut self, node: &mut Node, why: &str, now: Now) {
+        self.succession.retired = true;
+        self.lose(node, why, now);
+        self.role = Role::Follower;
+    }
+
+    /// Hands the leadership to the next candidate, if this agent leads. With `leaving`, it never claims again.
+    pub(crate) fn step_down(&mut self, node: &mut Node, why: &str, leaving: bool, now: Now) {
+        self.succession.retired |= leaving;
+        if leaving && !matches!(self.role, Role::Leading(_)) {
+            // Releases an unfinished claim, if there is one. Never the epoch of the present leader, nor an earlier one
+            // of this agent whose runs may still be ending (R16).
+            let claimed = match &self.role {
+                Role::Claiming(claiming) if claiming.is_sent() => claiming.epoch,
+                Role::Claiming(_) | Role::Follower | Role::PreClaiming(_) | Role::Leading(_) => Epoch(0),
+            };
+            self.role = Role::Follower;
+            self.releases.send(node, &mut self.succession, claimed, None, true, now);
+        }
+        self.lead(node, now, |leading, node, succession| leading.begin_hand_over(node, succession, why));
+    }
+
+    /// No run of this agent is left, so the hand-over can be completed (R16).
+    pub(crate) fn finish_hand_over(&mut self, node: &mut Node, now: Now) {
+        let Some((epoch, hand_over)) = self.leading().and_then(|it| Some((it.epoch(), it.hand_over()?))) else {
+            return;
+        };
+        let successor = hand_over.successor.clone().filter(|id| node.peers.has(id));
+        self.lose(node, "it was handed over", now);
+        self.releases.lost = None;
+        let retired = self.succession.retired;
+        if !retired {
+            self.succession.withdraw(node, &node.me, Some(now.mono + node.timing.settle));
+        }
+        self.releases.send(node, &mut self.succession, epoch, successor, retired, now);
+    }
+
+    /// Gives the lease up while runs may still be ending. This process never leads again. The others need not wait for
+    /// the lease. `runs_ended` follows when nothing runs.
+    pub(crate) fn end_lease(&mut self, node: &mut Node, why: &str, now: Now) {
+        self.succession.retired = true;
+        match &self.role {
+            Role::Leading(leading) => {
+                let (epoch, holder) = (leading.epoch(), node.me.clone());
+                self.lose(node, why, now);
+                node.acceptor.release(epoch, &holder, now.mono);
+                self.succession.withdraw(node, &holder, None);
+                self.releases.begin_sending(node, Body::LeaseEnded { epoch, holder, dead: false }, now);
+            }
+            Role::PreClaiming(_) | Role::Claiming(_) => self.fail(node, why, Duration::ZERO, now),
+            Role::Follower => {}
+        }
+    }
+
+    /// The runs of an epoch that this agent has lost have ended, so the present leader need not wait for them (R16).
+    pub(crate) fn runs_ended(&mut self, node: &mut Node, epoch: Epoch, now: Now) {
+        let leads = matches!(&self.role, Role::Leading(leading) if leading.epoch() >= epoch);
+        if !leads && epoch > Epoch(0) && epoch <= node.acceptor.highest() && self.releases.lost == Some(epoch) {
+            self.releases.lost = None;
+            self.releases.send_own(node, &mut self.succession, epoch, now);
+        }
+    }
+
+    /// The disk is full. Writes that are under way wait.
+    pub(crate) fn handle_disk_full(&mut self, node: &mut Node, now: Now) {
+        match self.role {
+            // Runs can end in order: their results only need the disks of the others.
+            Role::Leading(_) => {
+                self.lead(node, now, |leading, node, succession| {
+                    leading.begin_hand_over(node, succession, "its disk is full")
+                });
+            }
+            Role::PreClaiming(_) | Role::Claiming(_) => self.fail(node, "the disk is full", node.timing.grant, now),
+            Role::Follower => {}
+        }
+    }
+
+    /// A disk that hangs longer than a lease cannot hold a leader (docs/protocol.md, "Special cases"). While it is
+    /// full, the leadership is being handed over. That waits for writes, so it ends here if the others cannot store
+    /// them without this disk.
+    fn watch_disk(&mut self, node: &mut Node, now: Now) {
+        let is_late = |leading: &&Leading| leading.poll_disk_timeout(node).is_some_and(|(at, _)| now.mono >= at);
+        let Some(leading) = self.leading().filter(is_late) else { return };
+        let (epoch, acted) = (leading.epoch(), leading.is_active());
+        if node.disk.is_full() {
+            self.lose(node, "its disk is full, and no majority can store its writes", now);
+        } else {
+            self.lose(node, "the disk did not answer for longer than a lease", now);
+            // If the disk answers too late, the lowest id would claim again and again.
+            self.succession.step_back(node, now);
+        }
+        if !acted {
+            self.releases.send_own(node, &mut self.succession, epoch, now);
+        } // Else `runs_ended` sends it, when no run is left.
+    }
+}
+
+/// Whether a claim of this sender is worth considering: it is a voter here, or knows a newer voter set (R7).
+fn may_claim(node: &Node, header: &Header) -> bool {
+    node.voting.mode == LeadershipMode::Alive
+        || header.voters > node.acceptor.voters_stamp()
+        || node.voters().iter().any(|v| v.id == header.from.id && v.instance == header.from.instance)
+}
+
+fn check_claimant(node: &Node, header: &Header, epoch: Epoch, now: Now) -> Result<(), Refusal> {
+    if node.disk.is_full() {
+        return Err(Refusal { reason: RefuseReason::Disk, remaining: Duration::ZERO });
+    }
+    if !may_claim(node, header) {
+        return Err(Refusal { reason: RefuseReason::NotAVoter, remaining: Duration::ZERO });
+    }
+    version::check_claimant(node, &header.from.id)?;
+    node.acceptor.would_promise(epoch, &header.from, now.mono)
+}

@@ -1,0 +1,369 @@
+//! One claim: it counts the grants (R7) and merges the registers of the voters that granted (R8).
+//!
+//! A new leader compares and writes back all keys, so a take-over costs more with each task, and the comparison must fit into
+//! one lease.
+//!
+//! Many registers can take longer than a lease. A claim that a majority has granted then goes on as long as data arrives,
+//! and is repeated to get new grants. To a voter, a repeated claim is the same as a late one: it grants again only while its
+//! promise stands. Nobody has acted under the epoch yet, so only the grants at the moment of the win must be live.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use quorate_proto::message::{Body, Process, Register, Round, VOTERS_KEY};
+use quorate_proto::{BlobHash, BootNonce, Epoch, Instance, MemberId, Stamp};
+
+use super::window::{Rounds, Window, holder_length, millis};
+use crate::Now;
+use crate::leadership::node::Node;
+use crate::leadership::quorum::Quorum;
+use crate::leadership::registers::Registers;
+use crate::leadership::{Rule, Rules, registers};
+use crate::lease::Lease;
+use crate::output::Event;
+use crate::settings::{LeadershipMode, LeaseTiming};
+
+/// A claim fails when no missing data has arrived for this many leases.
+const DATA_TIMEOUT_LEASES: u32 = 6;
+
+/// One answer to a claim.
+#[derive(Debug, Clone, Hash)]
+pub(crate) struct Answer {
+    /// When the round it answers was sent.
+    pub(crate) sent: Now,
+    /// The granted length of the lease (D).
+    pub(crate) lease: Duration,
+    /// The part of its registers that was requested last. `None`: all of them are merged.
+    requested: Option<Part>,
+    /// Its voter set's stamp.
+    pub(crate) voters: Stamp,
+    pub(crate) instance: Instance,
+    pub(crate) boot: BootNonce,
+    pub(crate) addr: SocketAddr,
+}
+
+impl Answer {
+    pub(crate) fn is_merged(&self) -> bool {
+        self.requested.is_none()
+    }
+}
+
+/// One part of a pull.
+#[derive(Debug, Clone, Hash)]
+struct Part {
+    pub(crate) round: Round,
+    /// The bucket at which it begins.
+    pub(crate) first: u8,
+    /// The parts before it. They are merged only with the last one, because a part may have half of a batch (R9).
+    pub(crate) received: Registers,
+}
+
+/// This agent has promised itself an epoch and asks the other voters for their grants.
+#[derive(Debug, Clone, Hash)]
+pub(crate) struct Claiming {
+    pub(crate) epoch: Epoch,
+    pub(crate) rounds: Rounds,
+    pub(crate) answers: BTreeMap<MemberId, Answer>,
+    pub(crate) merged: Registers,
+    pub(super) refused: BTreeMap<MemberId, Duration>,
+    /// `None` until the own promise is durable.
+    pub(crate) started: Option<Now>,
+    /// Set when a majority has granted and data is missing: the claim may go on until then.
+    pub(crate) data_deadline: Option<Duration>,
+    next_pull: Duration,
+    next_send: Duration,
+}
+
+/// A voter's grant, as its message has it.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Grant {
+    pub(crate) epoch: Epoch,
+    pub(crate) round: Round,
+    pub(crate) lease: Duration,
+    /// The hash of its registers.
+    pub(crate) index: [u8; 16],
+    /// Its voter set's stamp.
+    pub(crate) voters: Stamp,
+}
+
+/// The end of a claim that has all grants and all data.
+pub(super) enum Verdict {
+    /// This quorum has granted it.
+    Won(Quorum),
+    /// The newest voter set does not have this agent.
+    NotAVoter,
+}
+
+impl Claiming {
+    /// A claim that waits for the own promise. It begins with the own registers.
+    pub(super) fn new(node: &Node, epoch: Epoch, now: Now) -> Self {
+        Self {
+            epoch,
+            rounds: Rounds::default(),
+            answers: BTreeMap::new(),
+            merged: own_registers(node),
+            refused: BTreeMap::new(),
+            started: None,
+            data_deadline: None,
+            next_pull: Duration::ZERO,
+            next_send: now.mono,
+        }
+    }
+
+    pub(super) fn poll_timeout(&self) -> Option<(Duration, &'static str)> {
+        self.started.map(|_| (self.next_send, "repeat claim"))
+    }
+
+    /// Whether the claim was sent. That happens when the own promise is durable (R4).
+    pub(crate) fn is_sent(&self) -> bool {
+        self.started.is_some()
+    }
+
+    /// Whether the claim goes on beyond its first lease, because it had to wait for data. It ends when no other voter
+    /// has granted it for two leases: a claimant that can only send would keep the others from electing.
+    fn is_extended(&self, now: Now) -> bool {
+        let recent = self.answers.values().filter(|answer| now.since(answer.sent) < answer.lease * 2);
+        self.data_deadline.is_some_and(|deadline| now.mono < deadline) && recent.count() > 1
+    }
+
+    /// Whether the claim has had its time.
+    pub(super) fn is_late(&self, node: &Node, now: Now) -> bool {
+        let length = holder_length(node.timing.grant, node.rules);
+        self.started.is_some_and(|started| now.since(started) >= length) && !self.is_extended(now)
+    }
+
+    /// Whether no other voter has answered within the usual time of an answer, or none has sent its registers within
+    /// half a grant. Registers are larger than the answer and may take another way.
+    pub(crate) fn is_unanswered(&self, retry: Duration, grant: Duration, now: Now) -> bool {
+        let max_wait = if self.answers.len() == 1 { retry } else { grant / 2 };
+        let long = self.started.is_some_and(|started| now.since(started) >= max_wait);
+        long && self.refused.is_empty() && self.answers.values().filter(|answer| answer.is_merged()).count() == 1
+    }
+
+    /// The lease that this quorum has granted so far (R13).
+    pub(crate) fn lease(&self, quorum: &Quorum, rules: Rules, now: Now) -> Option<Lease> {
+        let window = quorum.reached_by(|voter| {
+            let answer = self.answers.get(&voter.id).filter(|a| a.instance == voter.instance)?;
+            Some(Window::new(Lease::new(self.epoch, answer.sent, holder_length(answer.lease, rules)), now))
+        });
+        window.map(|window| window.lease)
+    }
+
+    /// The own promise is durable: counts the own vote and sends the claim.
+    pub(super) fn start(&mut self, node: &mut Node, now: Now) {
+        self.started = Some(now);
+        // The own vote counts from now, so the lease that this agent grants itself must do so too.
+        node.acceptor.extend(node.timing.grant, now.mono);
+        let own = Answer {
+            sent: now,
+            lease: node.timing.grant,
+            requested: None,
+            voters: node.acceptor.voters_stamp(),
+            instance: node.me.instance,
+            boot: node.me.boot,
+            addr: SocketAddr::from(([0, 0, 0, 0], 0)),
+        };
+        self.answers.insert(node.me.id.clone(), own);
+        self.send(node, now);
+    }
+
+    /// Sends the claim to the voters that have not answered, and repeats pulls. While the claim waits for data, it also
+    /// goes to the voters whose grants are getting old. They grant it again, which renews their leases.
+    pub(crate) fn send(&mut self, node: &mut Node, now: Now) {
+        let round = node.outputs.next_round();
+        let LeaseTiming { grant, renew, retry, .. } = node.timing;
+        let targets = node.voter_addrs(&self.electorate(node));
+        let renews = self.is_extended(now);
+        let is_old = |answer: &Answer| renews && now.since(answer.sent) >= renew.min(answer.lease / 4);
+        let comparison = registers::comparison_time(&self.merged);
+        self.next_send = now.mono + retry.max(comparison.min(renew));
+        let repeats_pulls = now.mono >= self.next_pull;
+        if repeats_pulls {
+            self.next_pull = now.mono + retry + comparison;
+        }
+        self.rounds.sent(round, now);
+        if let Some(own) = self.answers.get_mut(&node.me.id).filter(|own| is_old(own)) {
+            own.sent = now;
+            node.acceptor.extend(grant, now.mono);
+        }
+        let claim = Body::Claim { epoch: self.epoch, lease_ms: millis(grant), round };
+        let asked: Vec<_> = targets.iter().filter(|(id, _)| self.answers.get(id).is_none_or(is_old)).collect();
+        for (_, addr) in asked {
+            node.send(*addr, claim.clone());
+        }
+        if repeats_pulls {
+            self.pull_from_voters(node, |voter| targets.iter().any(|(id, _)| id == voter));
+        }
+    }
+
+    /// All voters whose grants may count: those known here, and those of a newer set that came with a grant. Without
+    /// the latter, a set that only the grantors know could never elect a leader.
+    fn electorate(&self, node: &Node) -> Quorum {
+        match (node.voting.mode, node.acceptor.voters(), registers::voters(&self.merged, node.rules)) {
+            (LeadershipMode::Quorum, Some((_, known)), Some((_, newer, _))) => Quorum::joint(known, &newer),
+            _ => node.quorum(),
+        }
+    }
+
+    /// Counts a grant, and pulls the voter's registers if they differ. Returns whether the grant is for this claim.
+    pub(super) fn handle_grant(
+        &mut self,
+        node: &mut Node,
+        addr: SocketAddr,
+        from: &Process,
+        grant: Grant,
+        now: Now,
+    ) -> bool {
+        let Grant { epoch, round, lease, index, voters } = grant;
+        let Some(sent) = self.rounds.when(round).filter(|_| self.epoch == epoch) else { return false };
+        let sent = if node.keeps(Rule::CountFromSending) { sent } else { now };
+        let answer = Answer { sent, lease, requested: None, voters, instance: from.instance, boot: from.boot, addr };
+        if let Some(before) = self.answers.get_mut(&from.id).filter(|a| a.instance == from.instance) {
+            if before.sent.mono <= sent.mono {
+                *before = Answer { requested: before.requested.take(), ..answer };
+            }
+        } else {
+            let differs = node.keeps(Rule::MergeOverQuorum) && registers::index_hash(&self.merged) != index;
+            let requested =
+                differs.then(|| Part { round: node.outputs.next_round(), first: 0, received: Registers::new() });
+            self.answers.insert(from.id.clone(), Answer { requested, ..answer });
+            node.outputs.event(Event::Granted { epoch, by: from.id.clone() });
+            self.pull_from_voters(node, |id| *id == from.id);
+        }
+        true
+    }
+
+    /// Requests the next part from each chosen voter.
+    fn pull_from_voters(&self, node: &mut Node, is_chosen: impl Fn(&MemberId) -> bool) {
+        let chosen = self.answers.iter().filter(|(id, _)| is_chosen(id));
+        let parts: Vec<_> = chosen.filter_map(|(_, answer)| Some((answer.addr, answer.requested.as_ref()?))).collect();
+        if parts.is_empty() {
+            return;
+        }
+        let index = registers::index(&self.merged);
+        let pull = |(addr, part): (SocketAddr, &Part)| {
+            let have = registers::with_cursor(registers::with_buckets(index.clone(), &part.received), part.first);
+            (addr, Body::Pull { epoch: self.epoch, round: part.round, have })
+        };
+        for (addr, body) in parts.into_iter().map(pull).collect::<Vec<_>>() {
+            node.send(addr, body);
+        }
+    }
+
+    /// R8: takes a part of a voter's registers. After the last part, merges them by the highest stamp per key. `next`: the
+    /// first bucket of the next part. Returns whether the claim has made progress.
+    pub(crate) fn merge_values(
+        &mut self,
+        node: &mut Node,
+        from: &Process,
+        round: Round,
+        values: Vec<Register>,
+        next: Option<u8>,
+        now: Now,
+    ) -> bool {
+        let Some(answer) = self.answers.get_mut(&from.id).filter(|a| a.instance == from.instance) else { return false };
+        let Some(mut part) = answer.requested.take_if(|part| part.round == round) else { return false };
+        registers::merge(&mut part.received, values.into_iter().map(|it| (it.key, (it.stamp, it.value))));
+        match next {
+            // An older agent may send earlier buckets again. That is no progress, so the timer repeats the pull.
+            Some(first) if first <= part.first => {
+                answer.requested = Some(part);
+                return false;
+            }
+            Some(first) => answer.requested = Some(Part { round: node.outputs.next_round(), first, ..part }),
+            None => {
+                registers::merge(&mut self.merged, part.received);
+                registers::delete_below_horizon(&mut self.merged, node.rules);
+            }
+        }
+        self.note_data(node, now);
+        self.pull_from_voters(node, |id| *id == from.id);
+        true
+    }
+
+    /// Forgets the data of the other voters, and their grants.
+    pub(super) fn go_on_alone(&mut self, node: &Node) {
+        self.merged = own_registers(node);
+        self.answers.retain(|id, _| *id == node.me.id);
+    }
+
+    /// The contents that the merged registers name and that are not here.
+    fn lacks(&self, node: &Node) -> Vec<(BlobHash, u32)> {
+        if node.keeps(Rule::ContentsFirst) { node.lacks_of(&self.merged) } else { Vec::new() }
+    }
+
+    /// The data that the claim still lacks, as the reason of a failure.
+    pub(crate) fn missing_data(&self, node: &Node) -> Option<&'static str> {
+        if !self.answers.values().all(Answer::is_merged) {
+            return Some("the data of other voters did not arrive in time");
+        }
+        (!self.lacks(node).is_empty()).then_some("large values of other voters did not arrive in time")
+    }
+
+    /// Missing data has arrived, so a claim that waits for data gets more time.
+    pub(super) fn note_data(&mut self, node: &Node, now: Now) {
+        if let Some(deadline) = &mut self.data_deadline {
+            *deadline = now.mono + node.timing.grant * DATA_TIMEOUT_LEASES;
+        }
+    }
+
+    /// Starts the wait for data when a majority has granted and data is missing.
+    fn begin_data_wait(&mut self, node: &Node, now: Now) {
+        let is_granted = || self.lease(&node.quorum(), node.rules, now).is_some();
+        if self.data_deadline.is_none() && is_granted() && self.missing_data(node).is_some() {
+            self.data_deadline = Some(now.mono + node.timing.grant * DATA_TIMEOUT_LEASES);
+        }
+    }
+
+    /// R7: a majority, counted by distinct voter with the instance named in the highest-stamped voter set seen.
+    pub(super) fn verdict(&mut self, node: &mut Node, now: Now) -> Option<Verdict> {
+        self.begin_data_wait(node, now);
+        let missing = self.lacks(node);
+        if !missing.is_empty() {
+            let from: Vec<_> = self.answers.iter().filter(|(id, _)| **id != node.me.id).map(|(_, a)| a.addr).collect();
+            node.want(missing, &from, now);
+            return None; // Contents come before leadership (R8): a leader has complete values.
+        }
+        let quorum = self.deciding_quorum(node, now)?;
+        let newest = self.merged.get(VOTERS_KEY).map_or(Stamp::default(), |(stamp, _)| *stamp);
+        let counts = |(id, a): &(&MemberId, &Answer)| {
+            a.is_merged()
+                && (a.voters <= newest || !node.keeps(Rule::HighestVoterSet))
+                && quorum.contains(id, a.instance)
+        };
+        let merged: BTreeSet<MemberId> = self.answers.iter().filter(counts).map(|(id, _)| id.clone()).collect();
+        if !quorum.is_met_by(&merged) {
+            return None;
+        }
+        if !quorum.contains(&node.me.id, node.me.instance) {
+            return Some(Verdict::NotAVoter);
+        }
+        // The grants got old while the data arrived. New ones leave time for the first renewal.
+        let is_old = self.lease(&quorum, node.rules, now).is_some_and(|lease| lease.left(now) * 4 < lease.length());
+        (!is_old || !self.is_extended(now)).then_some(Verdict::Won(quorum))
+    }
+
+    /// The voters that decide about this claim. `None`: that is not known yet.
+    fn deciding_quorum(&self, node: &Node, now: Now) -> Option<Quorum> {
+        if node.voting.mode == LeadershipMode::Alive {
+            return Some(node.quorum());
+        }
+        if !node.keeps(Rule::HighestVoterSet) {
+            return node.acceptor.voters().map(|(_, voters)| node.majority(voters));
+        }
+        let (stamp, voters, _) = registers::voters(&self.merged, node.rules)?;
+        // A voter knows a newer set, and its registers are on the way. One that has sent all of them knows
+        // none. After half a grant this answer counts as lost. That is as safe as a lost message: if the newer set
+        // was committed, every majority has a voter that knows it.
+        let is_early = self.started.is_some_and(|started| now.since(started) < node.timing.grant / 2);
+        let waits = is_early && !node.is_alone && self.answers.values().any(|a| a.voters > stamp && !a.is_merged());
+        (!waits).then(|| node.majority(&voters))
+    }
+}
+
+fn own_registers(node: &Node) -> Registers {
+    let mut own = node.acceptor.registers().clone();
+    registers::delete_below_horizon(&mut own, node.rules);
+    own
+}

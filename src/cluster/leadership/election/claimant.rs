@@ -1,0 +1,375 @@
+//! The way of a claimant: it asks the voters first (R5), promises itself the epoch (R4), claims it, and wins or gives up.
+//!
+//! # Two claims of one epoch (docs/protocol.md, "Giving up a claim")
+//!
+//! Two claimants that have both promised an epoch to themselves cannot grant it to each other. If there is no majority
+//! without one of them, nobody wins, and both promises would have to expire. So the one with the higher id gives up as
+//! soon as it hears of the other claim: it releases its own lease, stores that, and grants the next epoch at once. The
+//! other one claims that epoch without a pause.
+//!
+//! # Proof obligation
+//!
+//! Nobody acts on a claim that was given up ([`Rule::GivenUpIsOver`]). Giving up frees the leases that other voters
+//! granted for the claim, so a leadership won by it could overlap with the next one (I6). The rule holds because the
+//! claim exists only in [`Role::Claiming`], which is dropped in the same step, and later grants find no claim. It also
+//! holds after a crash: the next process has another boot nonce, and grants name the process (R1).
+//!
+//! # Not here
+//!
+//! Two leaders that meet in mode `alive` (`Election::contend`).
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use quorate_proto::message::{Process, RefuseReason, Register, Round};
+use quorate_proto::{Epoch, MemberId};
+
+use super::claim::{Claiming, Grant, Verdict};
+use super::pre_claim::PreClaiming;
+use super::window::surely_over;
+use super::{Election, Role};
+use crate::Now;
+use crate::leadership::leading::Leading;
+use crate::leadership::node::{AfterPersist, Node};
+use crate::leadership::{Rule, restore, version};
+use crate::output::Event;
+
+/// A refusal delays the next claim by at most this many own lease lengths. Other agents may grant longer leases.
+const WAIT_MAX: u32 = 8;
+
+/// A voter's refusal, as its message has it.
+#[derive(Debug)]
+pub(crate) struct Refuse {
+    pub(crate) epoch: Epoch,
+    pub(crate) promised: Epoch,
+    pub(crate) holder: Option<MemberId>,
+    pub(crate) remaining: Duration,
+    pub(crate) reason: RefuseReason,
+}
+
+impl Election {
+    pub(super) fn advance_claim(&mut self, node: &mut Node, now: Now) {
+        match &mut self.role {
+            Role::Follower => {
+                let is_due = || self.succession.earliest_attempt(node).is_some_and(|at| at <= now.mono);
+                if node.acceptor.lease_until() <= now.mono && is_due() {
+                    self.begin_claim(node, now);
+                }
+            }
+            Role::PreClaiming(asking) if asking.is_over(now) => {
+                self.fail(node, "a majority of the voters did not answer", Duration::ZERO, now);
+            }
+            Role::PreClaiming(asking) => asking.repeat(node, now),
+            Role::Claiming(claiming) if claiming.is_late(node, now) => {
+                let missing = claiming.missing_data(node);
+                // Another agent may have the data already. With more claims, this one would keep it from leading.
+                if missing.is_some() {
+                    self.succession.step_back(node, now);
+                }
+                self.fail(
+                    node,
+                    missing.unwrap_or("a majority of the voters did not grant it in time"),
+                    Duration::ZERO,
+                    now,
+                );
+            }
+            Role::Claiming(claiming) if claiming.poll_timeout().is_some_and(|(at, _)| now.mono >= at) => {
+                claiming.send(node, now);
+                self.check_won(node, now);
+            }
+            Role::Claiming(_) | Role::Leading(_) => {}
+        }
+    }
+
+    fn begin_claim(&mut self, node: &mut Node, now: Now) {
+        let epoch = node.acceptor.highest().next();
+        let me = node.me.clone();
+        self.succession.is_removed = false;
+        if let Err(refusal) = node.acceptor.would_promise(epoch, &me, now.mono) {
+            self.succession.backoff_until = now.mono + refusal.remaining.max(node.timing.retry);
+            if refusal.reason == RefuseReason::Jump {
+                let text = format!(
+                    "this data directory has promised epoch {}, and no higher epoch is possible: it is damaged or \
+                     belongs to another cluster; move it away and start with an empty one",
+                    node.acceptor.promised()
+                );
+                node.outputs.alarm("epoch", text);
+            }
+            return;
+        }
+        let why = self.succession.why_claim(node);
+        let quorum = node.quorum();
+        let yes = BTreeSet::from([me.id.clone()]);
+        if quorum.is_met_by(&yes) || !node.keeps(Rule::PreClaimFirst) {
+            node.outputs.event(Event::Claiming { epoch, why });
+            self.claim(node, epoch, now);
+            return;
+        }
+        self.role = Role::PreClaiming(PreClaiming::begin(node, epoch, why, now));
+    }
+
+    pub(crate) fn handle_pre_grant(&mut self, node: &mut Node, from: &Process, epoch: Epoch, round: Round, now: Now) {
+        if let Role::PreClaiming(asking) = &mut self.role
+            && asking.handle_pre_grant(node, from, epoch, round)
+        {
+            self.claim_if_pregranted(node, now);
+        }
+    }
+
+    /// Claims the epoch when enough voters would grant it.
+    pub(crate) fn claim_if_pregranted(&mut self, node: &mut Node, now: Now) {
+        let Role::PreClaiming(p) = &mut self.role else { return };
+        if p.is_granted(node) {
+            let (epoch, why) = (p.epoch, std::mem::take(&mut p.why));
+            node.outputs.event(Event::Claiming { epoch, why });
+            self.claim(node, epoch, now);
+        }
+    }
+
+    /// R4: promises the epoch to this agent. The claim is sent when the promise is on disk.
+    pub(crate) fn claim(&mut self, node: &mut Node, epoch: Epoch, now: Now) {
+        let me = node.me.clone();
+        match node.acceptor.promise(epoch, &me, node.timing.grant, now.mono) {
+            Ok((_, changes)) => {
+                self.role = Role::Claiming(Claiming::new(node, epoch, now));
+                if node.persist_then(changes, vec![node.promised(), AfterPersist::Claim(epoch)], now).is_some() {
+                    self.start_claim(node, epoch, now);
+                }
+            }
+            Err(refusal) => self.fail(node, "this agent has made another promise meanwhile", refusal.remaining, now),
+        }
+    }
+
+    /// The own promise of this epoch is durable.
+    pub(crate) fn start_claim(&mut self, node: &mut Node, epoch: Epoch, now: Now) {
+        if let Role::Claiming(claiming) = &mut self.role
+            && claiming.epoch == epoch
+            && !claiming.is_sent()
+        {
+            claiming.start(node, now);
+            self.check_won(node, now);
+        }
+    }
+
+    pub(crate) fn handle_grant(&mut self, node: &mut Node, addr: SocketAddr, from: &Process, grant: Grant, now: Now) {
+        if let Role::Claiming(claiming) = &mut self.role
+            && claiming.handle_grant(node, addr, from, grant, now)
+        {
+            self.check_won(node, now);
+        }
+    }
+
+    /// A part of a voter's registers. `next`: the first bucket of the next part.
+    pub(crate) fn handle_values(
+        &mut self,
+        node: &mut Node,
+        from: &Process,
+        round: Round,
+        values: Vec<Register>,
+        next: Option<u8>,
+        now: Now,
+    ) {
+        if let Role::Claiming(claiming) = &mut self.role
+            && claiming.merge_values(node, from, round, values, next, now)
+        {
+            self.check_won(node, now);
+        }
+    }
+
+    /// The contents of a large value have arrived.
+    pub(crate) fn handle_blob(&mut self, node: &mut Node, now: Now) {
+        if let Role::Claiming(claiming) = &mut self.role {
+            claiming.note_data(node, now);
+            self.check_won(node, now);
+        }
+    }
+
+    pub(super) fn check_won(&mut self, node: &mut Node, now: Now) {
+        let Role::Claiming(claiming) = &mut self.role else { return };
+        let quorum = match claiming.verdict(node, now) {
+            Some(Verdict::Won(quorum)) => quorum,
+            Some(Verdict::NotAVoter) => {
+                return self.fail(node, "this agent is no longer a voter", node.timing.grant, now);
+            }
+            None => return,
+        };
+        let Some(lease) = claiming.lease(&quorum, node.rules, now) else {
+            self.role = Role::Follower;
+            return;
+        };
+        if !lease.is_live(Duration::ZERO, now) {
+            self.fail(node, "the grants came after the lease was over", Duration::ZERO, now);
+        } else if version::is_too_old_for(node, &claiming.merged) {
+            self.succession.step_back(node, now);
+            self.fail(node, "this agent is too old for the cluster version: upgrade it", node.timing.grant, now);
+        } else if restore::needs_higher_epoch(node, claiming.epoch, &claiming.merged) {
+            self.fail(node, "a restored snapshot needs a higher epoch", Duration::ZERO, now);
+        } else {
+            let merged = std::mem::take(&mut claiming.merged);
+            self.role = Role::Leading(Box::new(Leading::new(node, claiming, quorum, lease, now)));
+            self.tiebreaker.distrust_reads(node);
+            self.lead(node, now, |leading, node, _| leading.recover(node, merged, now));
+        }
+    }
+
+    // Refusals.
+
+    pub(crate) fn handle_refuse(
+        &mut self,
+        node: &mut Node,
+        addr: SocketAddr,
+        from: &Process,
+        mut refuse: Refuse,
+        now: Now,
+    ) {
+        // Asking again too early does no harm, but believing any number would.
+        refuse.remaining = refuse.remaining.min(node.timing.grant * WAIT_MAX);
+        let Refuse { epoch, promised, reason, .. } = refuse;
+        node.acceptor.hear(promised);
+        match &mut self.role {
+            Role::Leading(leading) if leading.epoch() == epoch && promised > epoch => {
+                self.lose(node, &format!("{} has promised the newer epoch {promised}", from.id), now);
+            }
+            Role::Leading(_) | Role::Follower => {}
+            Role::PreClaiming(asking) => {
+                let waits = matches!(reason, RefuseReason::LeaseRuns | RefuseReason::Quiet);
+                let missed = self.releases.that_ended(promised).filter(|_| waits);
+                if !missed.is_some_and(|release| asking.pass_release_on(node, addr, &from.id, release)) {
+                    self.count_refusal(node, from, &refuse, now);
+                }
+            }
+            Role::Claiming(_) => {
+                if !self.settle_contention(node, from, &refuse, now) {
+                    self.count_refusal(node, from, &refuse, now);
+                }
+            }
+        }
+    }
+
+    fn count_refusal(&mut self, node: &mut Node, from: &Process, refuse: &Refuse, now: Now) {
+        let Refuse { epoch, promised, remaining, reason, .. } = *refuse;
+        // A voter whose quiet period lasts so long restarts again and again.
+        let long = self.succession.leaderless_since.is_some_and(|since| now.mono >= since + node.timing.grant * 3);
+        let is_away = reason == RefuseReason::Disk || reason == RefuseReason::Quiet && long;
+        if is_away && node.is_tiebreaker_in_use() {
+            return; // The witness in Consul decides.
+        }
+        if let Role::PreClaiming(p) = &mut self.role
+            && p.epoch == epoch
+            && reason == RefuseReason::LeaseRuns
+            && p.wait_for_lease(node, remaining, now)
+        {
+            return;
+        }
+        let quorum = node.quorum();
+        let refusals = match &mut self.role {
+            Role::PreClaiming(p) if p.epoch == epoch => &mut p.no,
+            Role::Claiming(c) if c.epoch == epoch => &mut c.refused,
+            Role::PreClaiming(_) | Role::Claiming(_) | Role::Follower | Role::Leading(_) => return,
+        };
+        refusals.insert(from.id.clone(), remaining);
+        self.succession.is_removed |= reason == RefuseReason::NotAVoter;
+        let refused = refusals.clone();
+        let others: BTreeSet<MemberId> =
+            quorum.voters().iter().filter(|v| !refused.contains_key(&v.id)).map(|v| v.id.clone()).collect();
+        let overtaken = promised > epoch;
+        if overtaken || !quorum.is_met_by(&others) {
+            let wait = refused.values().min().copied().unwrap_or_default();
+            let why = match reason {
+                RefuseReason::Promised => "a voter has promised a newer epoch",
+                RefuseReason::LeaseRuns => "a lease granted to another agent still runs",
+                RefuseReason::Quiet => "a voter restarted and waits until all old leases have ended",
+                RefuseReason::NotAVoter => "this agent is not in the voters' set",
+                RefuseReason::Jump => {
+                    "the epoch in this data directory is far above that of the other agents, so they refuse it; if \
+                     this continues, move the data directory away and start with an empty one"
+                }
+                RefuseReason::Disk => "a voter cannot write to its disk",
+            };
+            self.fail(node, why, wait, now);
+        }
+    }
+
+    /// Ends the claim. The next attempt comes after `wait` and a random time.
+    pub(crate) fn fail(&mut self, node: &mut Node, why: &str, wait: Duration, now: Now) {
+        let epoch = match &self.role {
+            Role::PreClaiming(p) => p.epoch,
+            Role::Claiming(c) => c.epoch,
+            Role::Follower | Role::Leading(_) => node.acceptor.highest(),
+        };
+        let claimed = matches!(self.role, Role::Claiming(_));
+        let sent = matches!(&self.role, Role::Claiming(claiming) if claiming.is_sent());
+        self.role = Role::Follower;
+        self.succession.back_off(node, surely_over(wait), now);
+        // A voter has a voter set without this agent. Its claims would keep others from leading, and they may be able to.
+        if std::mem::take(&mut self.succession.is_removed) {
+            self.succession.step_back(node, now);
+        }
+        if claimed {
+            self.releases.drop_claim(node, &mut self.succession, epoch, sent, now);
+        }
+        if self.succession.note_failure(why) || claimed {
+            node.outputs.event(Event::ClaimFailed { epoch, why: why.to_owned() });
+        }
+    }
+
+    // Contention.
+
+    /// A voter with a lower id claims `epoch`. This agent gives up its own claim, unless that has a higher epoch.
+    pub(crate) fn give_way_to(&mut self, node: &mut Node, competitor: &MemberId, epoch: Epoch, now: Now) {
+        let Role::Claiming(claiming) = &self.role else { return };
+        let (given_up, sent) = (claiming.epoch, claiming.is_sent());
+        if *competitor >= node.me.id || epoch < given_up {
+            return;
+        }
+        if node.keeps(Rule::GivenUpIsOver) {
+            self.role = Role::Follower;
+        }
+        let me = node.me.clone();
+        let changes = node.acceptor.give_up(given_up, &me);
+        node.persist(changes, vec![node.promised()], now);
+        self.releases.drop_claim(node, &mut self.succession, given_up, sent, now);
+        self.succession.hold_back_for(node, competitor.clone(), now);
+        let why = format!("{competitor} also claims it and has the lower id: this agent gave up its claim");
+        node.outputs.event(Event::ClaimGivenUp { epoch: given_up, why });
+    }
+
+    /// A lower id asks for an epoch that would be granted. This agent does not compete with it, but only once for each
+    /// epoch: a member that can send but gets no answers must not hold others back for ever.
+    pub(crate) fn let_go_first(&mut self, node: &Node, competitor: &MemberId, epoch: Epoch, now: Now) {
+        let competes = match &self.role {
+            Role::PreClaiming(asking) => asking.epoch <= epoch,
+            Role::Follower => true,
+            Role::Claiming(_) | Role::Leading(_) => false,
+        };
+        if *competitor < node.me.id && competes && self.succession.went_first < epoch {
+            self.succession.went_first = epoch;
+            self.role = Role::Follower;
+            self.succession.hold_back_for(node, competitor.clone(), now);
+        }
+    }
+
+    /// Handles an answer from another claimant of the same epoch. Returns whether this ended the own claim.
+    fn settle_contention(&mut self, node: &mut Node, from: &Process, refuse: &Refuse, now: Now) -> bool {
+        let Refuse { epoch, promised, remaining, reason, .. } = *refuse;
+        let both = matches!(&self.role, Role::Claiming(c) if c.epoch == epoch)
+            && reason == RefuseReason::Promised
+            && promised == epoch
+            && refuse.holder.as_ref() == Some(&from.id);
+        if !both {
+            return false;
+        }
+        if from.id < node.me.id {
+            self.give_way_to(node, &from.id, epoch, now);
+            return true;
+        }
+        if !remaining.is_zero() {
+            return false; // It has not given up its claim, so it may have won.
+        }
+        let why = format!("{} also claimed this epoch and gave up; this agent claims the next one now", from.id);
+        self.fail(node, &why, Duration::ZERO, now);
+        self.succession.hurry(now);
+        true
+    }
+}

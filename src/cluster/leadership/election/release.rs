@@ -1,0 +1,240 @@
+//! Ends a lease early: the messages of a holder that stops acting, or of its guardian (R16).
+//!
+//! There are two messages. *Lease ended* says that the holder does not act any more, but its runs may still be ending.
+//! *Release* says that its runs are over too. Both free the leases of the voters; only a release ends the wait for
+//! unfinished runs.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use quorate_proto::message::{Body, Message, Process};
+use quorate_proto::{Epoch, MemberId};
+
+use super::succession::Succession;
+use crate::Now;
+use crate::leadership::node::Node;
+use crate::output::Event;
+
+/// How many times a release is sent. It is not acknowledged, since the other side may be gone.
+const RELEASE_TRANSMISSIONS: u8 = 3;
+
+/// Released epochs that are remembered.
+const RELEASED_MAX: usize = 64;
+
+/// How a leadership ended, for people: its process is gone.
+const PROCESS_ENDED: &str = "its process has ended";
+
+/// Released epochs, with the agent that released each. No run of this agent is left under this epoch. The agent is part
+/// of the entry, because a failed claim is released as well, while the runs of the agent that won the same epoch go on.
+pub type Released = BTreeSet<(Epoch, MemberId)>;
+
+/// The messages that a guardian may send for its dead agent (docs/protocol.md, "Runs and fencing").
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct DeathNotice {
+    /// Sent as soon as the agent is dead: it no longer acts.
+    pub lease_ended: Message,
+    /// Sent when no process of its runs is left.
+    pub release: Message,
+    /// The addresses that get the messages.
+    pub to: Vec<SocketAddr>,
+}
+
+impl DeathNotice {
+    /// The messages for this process, which leads under this epoch.
+    pub(crate) fn new(node: &Node, epoch: Epoch) -> Self {
+        let message = |body| Message { header: node.header(), body };
+        Self {
+            lease_ended: message(Body::LeaseEnded { epoch, holder: node.me.clone(), dead: true }),
+            release: message(Body::Release { epoch, holder: node.me.clone(), successor: None, leaving: true }),
+            to: node.reachable(),
+        }
+    }
+}
+
+/// The releases that this agent knows, and the one that it sends.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Releases {
+    pub(crate) known: Released,
+    /// The last release that ended a lease granted here. It is passed on to voters that missed it.
+    pub(crate) heard: Option<Body>,
+    /// The member that released last, and how its leadership ended.
+    pub(crate) last: Option<(MemberId, &'static str)>,
+    /// A release that is repeated a few times.
+    pub(crate) sending: Option<Releasing>,
+    /// The epoch of this process's last leadership that ended without a release.
+    pub(crate) lost: Option<Epoch>,
+}
+
+/// A message that is sent a few times.
+#[derive(Debug, Clone, Hash)]
+pub(crate) struct Releasing {
+    body: Body,
+    next: Duration,
+    left: u8,
+}
+
+impl Releases {
+    pub(crate) fn poll_timeout(&self) -> Option<(Duration, &'static str)> {
+        self.sending.as_ref().map(|releasing| (releasing.next, "repeat release"))
+    }
+
+    /// Remembers that no run of this agent is left under this epoch. Only the newest releases are kept. Nobody ever had
+    /// epoch 0. Returns whether the release is new.
+    fn note(&mut self, epoch: Epoch, holder: &MemberId) -> bool {
+        if epoch == Epoch(0) {
+            return false;
+        }
+        let is_new = self.known.insert((epoch, holder.clone()));
+        if self.known.len() > RELEASED_MAX {
+            self.known.pop_first();
+        }
+        is_new
+    }
+
+    /// The release that ended the lease of this epoch here.
+    pub(super) fn that_ended(&self, ended: Epoch) -> Option<&Body> {
+        self.heard.as_ref().filter(
+            |body| matches!(body, Body::Release { epoch, .. } | Body::LeaseEnded { epoch, .. } if *epoch == ended),
+        )
+    }
+
+    /// This agent leads again, so the reason why its last leadership ended is out of date.
+    pub(crate) fn forget_reason_of(&mut self, leader: &MemberId) {
+        self.last.take_if(|(holder, _)| holder == leader);
+    }
+
+    /// Releases an epoch of this agent.
+    pub(crate) fn send(
+        &mut self,
+        node: &mut Node,
+        succession: &mut Succession,
+        epoch: Epoch,
+        successor: Option<MemberId>,
+        leaving: bool,
+        now: Now,
+    ) {
+        let holder = node.me.clone();
+        self.note(epoch, &holder.id);
+        node.acceptor.release(epoch, &holder, now.mono);
+        if leaving {
+            succession.withdraw(node, &holder, None);
+        }
+        self.begin_sending(node, Body::Release { epoch, holder, successor, leaving }, now);
+    }
+
+    /// The same for an agent that stays. It names a successor only if it has left the leadership to others.
+    pub(super) fn send_own(&mut self, node: &mut Node, succession: &mut Succession, epoch: Epoch, now: Now) {
+        let successor = succession.successor(node);
+        self.send(node, succession, epoch, successor, false, now);
+    }
+
+    /// Drops a claim that was not won. Nothing was done under it, so the leases granted for it need not block others.
+    /// The other agents do not know a claim that was not sent, and must not be told: its promise may not be durable
+    /// yet. After a crash another process could win the same epoch, and its runs would be taken for ended.
+    pub(crate) fn drop_claim(
+        &mut self,
+        node: &mut Node,
+        succession: &mut Succession,
+        epoch: Epoch,
+        sent: bool,
+        now: Now,
+    ) {
+        if sent {
+            self.send_own(node, succession, epoch, now);
+        } else {
+            let me = node.me.clone();
+            node.acceptor.release(epoch, &me, now.mono);
+        }
+    }
+
+    pub(crate) fn begin_sending(&mut self, node: &mut Node, body: Body, now: Now) {
+        self.sending = Some(Releasing { body, next: now.mono, left: RELEASE_TRANSMISSIONS });
+        self.repeat(node, now);
+    }
+
+    pub(crate) fn repeat(&mut self, node: &mut Node, now: Now) {
+        let Some(releasing) = &mut self.sending else { return };
+        if now.mono < releasing.next {
+            return;
+        }
+        releasing.left -= 1;
+        releasing.next = now.mono + node.timing.retry;
+        let body = releasing.body.clone();
+        if releasing.left == 0 {
+            self.sending = None;
+        }
+        for addr in node.reachable() {
+            node.send(addr, body.clone());
+        }
+    }
+
+    /// Handles the release of another agent. Its lease is over, none of its runs is left, and it may name a successor.
+    /// `leads`: this agent is an active leader.
+    pub(crate) fn handle_release(
+        &mut self,
+        node: &mut Node,
+        succession: &mut Succession,
+        body: Body,
+        leads: bool,
+        now: Now,
+    ) {
+        let Body::Release { epoch, ref holder, successor, leaving } = body else { return };
+        if holder.id == node.me.id {
+            return;
+        }
+
+        if self.note(epoch, &holder.id) && leads {
+            node.outputs.event(Event::Released { epoch, by: holder.id.clone() });
+        }
+        let how = match (leaving, &successor) {
+            (true, None) => PROCESS_ENDED,
+            (true, Some(_)) => "it was stopped and handed over",
+            (false, _) => "it handed over",
+        };
+        let body = Body::Release { epoch, holder: holder.clone(), successor: successor.clone(), leaving };
+        if !self.end_lease_of(node, epoch, holder, body, how, now) {
+            return;
+        }
+        if let Some(successor) = successor {
+            if !leaving {
+                succession.withdraw(node, holder, Some(now.mono + node.timing.settle));
+            }
+            if successor == node.me.id {
+                succession.hurry(now);
+            }
+            succession.hold_back_for(node, successor, now);
+        }
+    }
+
+    /// The lease of another agent is over, but its runs may still be ending. The next leader waits for them.
+    pub(crate) fn handle_lease_ended(&mut self, node: &mut Node, epoch: Epoch, holder: &Process, dead: bool, now: Now) {
+        if holder.id != node.me.id {
+            let body = Body::LeaseEnded { epoch, holder: holder.clone(), dead };
+            let how = if dead { PROCESS_ENDED } else { "it gave its lease up" };
+            self.end_lease_of(node, epoch, holder, body, how, now);
+        }
+    }
+
+    /// Ends the lease granted here, if this agent granted it to this holder. Returns whether it did.
+    fn end_lease_of(
+        &mut self,
+        node: &mut Node,
+        epoch: Epoch,
+        holder: &Process,
+        said: Body,
+        how: &'static str,
+        now: Now,
+    ) -> bool {
+        if !node.acceptor.release(epoch, holder, now.mono) {
+            return false;
+        }
+        self.heard = Some(said);
+        self.last = Some((holder.id.clone(), how));
+        let known = !node.processes.is_past(holder);
+        if how == PROCESS_ENDED && known && node.processes.is_newest(holder) {
+            node.outputs.event(Event::ProcessEnded { id: holder.id.clone() });
+        }
+        true
+    }
+}

@@ -1,0 +1,271 @@
+//! This agent's view of the witness in Consul, and the request that follows from it.
+
+use std::time::Duration;
+
+use quorate_proto::Stamp;
+use quorate_proto::message::{Round, Voter};
+
+use super::{REFRESH_INTERVAL_GRANTS, REQUEST_TIMEOUT_GRANTS};
+use crate::Now;
+use crate::leadership::Rule;
+use crate::leadership::election::{Election, Role};
+use crate::leadership::node::Node;
+use crate::member::MemberState;
+use crate::settings::{LeadershipMode, Settings};
+use crate::tiebreaker::{Found, Record, Request};
+
+/// See the module.
+#[derive(Debug, Clone, Hash)]
+pub(crate) struct Tiebreaker {
+    /// This agent can ask the register.
+    pub(super) configured: bool,
+
+    pub(super) known: Option<Known>,
+    pub(super) asked: Option<PendingRequest>,
+    pub(super) next_id: u64,
+    pub(super) failed: Option<Failure>,
+    /// When this agent last failed to take the register, because its read was old.
+    pub(super) refused: Option<Duration>,
+    /// Since when the register has unexpected contents.
+    pub(super) odd_since: Option<Duration>,
+    /// The generation that this agent has agreed on and for which it has not created a record yet.
+    pub(super) unused: Option<Stamp>,
+}
+
+/// The newest read.
+#[derive(Debug, Clone, Hash)]
+pub(super) struct Known {
+    pub(super) index: u64,
+    pub(super) found: Found,
+    pub(super) at: Duration,
+    /// Rounds up to this one were sent before the answer to the read.
+    pub(super) round: Round,
+}
+
+#[derive(Debug, Clone, Hash)]
+pub(super) struct PendingRequest {
+    pub(super) id: u64,
+    pub(super) purpose: Purpose,
+    pub(super) until: Duration,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(super) enum Purpose {
+    Read,
+    /// Change the register so that it names only this agent.
+    Take,
+    /// Change the register so that it names every voter.
+    Name,
+}
+
+#[derive(Debug, Clone, Hash)]
+pub(super) struct Failure {
+    pub(super) at: Duration,
+    pub(super) why: String,
+}
+
+impl Tiebreaker {
+    pub(crate) fn new(settings: &Settings) -> Self {
+        Self {
+            configured: settings.tiebreaker && settings.mode == LeadershipMode::Quorum,
+
+            known: None,
+            asked: None,
+            next_id: 0,
+            failed: None,
+            refused: None,
+            odd_since: None,
+            unused: None,
+        }
+    }
+
+    pub(crate) fn poll_timeout(&self, node: &Node, election: &Election) -> Option<(Duration, &'static str)> {
+        let Tiebreaker { configured, known, asked, failed, .. } = self;
+        if !configured || !node.is_formed() {
+            return None;
+        }
+        let again = known.as_ref().map(|known| known.at + self.refresh(node, election));
+        let retry = failed.as_ref().map(|failed| failed.at + node.timing.grant * REQUEST_TIMEOUT_GRANTS);
+        let next = asked.as_ref().map(|asked| asked.until).or(again.max(retry))?;
+        Some((next, "ask the witness"))
+    }
+
+    /// The register has changed, or may have changed.
+    pub(crate) fn read_again(&mut self) {
+        (self.known, self.unused) = (None, None);
+    }
+
+    /// K4: this agent answers another process that leads or claims.
+    pub(crate) fn decide_together(&mut self, node: &mut Node) {
+        if !node.keeps(Rule::AloneEnds) {
+            return;
+        }
+        node.is_alone = false;
+        if self.asked.take_if(|asked| asked.purpose != Purpose::Read).is_some() {
+            self.read_again();
+        }
+    }
+
+    /// A new leader that needs the other voter cannot trust its earlier reads: the other voter may have taken the
+    /// register.
+    pub(crate) fn distrust_reads(&mut self, node: &Node) {
+        self.known.take_if(|_| !node.is_alone);
+    }
+
+    /// Whether the leadership may go to the other voter without need. That voter could not continue alone while the
+    /// register does not name it.
+    pub(crate) fn may_leave_it_to_another(&self, node: &Node) -> bool {
+        !self.configured || !node.is_tiebreaker_in_use() || self.names_all(node) && !node.is_alone
+    }
+
+    /// K8: a read has shown that the register has no record of the generation on which the cluster has agreed.
+    pub(crate) fn needs_generation(&self, node: &Node) -> bool {
+        let generation = node.acceptor.tiebreaker_generation();
+        let lacks = self.known.as_ref().is_some_and(|known| match &known.found {
+            Found::Nothing => true,
+            Found::Record(record) => {
+                Some(record.cluster) == node.acceptor.durable.cluster && Some(record.generation) != generation
+            }
+            Found::Unreadable(_) => false,
+        });
+        lacks && self.unused != generation && node.keeps(Rule::OneRegister)
+    }
+
+    pub(super) fn next_request(&self, node: &Node, election: &Election, now: Now) -> Option<(Purpose, Request)> {
+        let aim = self.aim(node, election, now);
+        let (urgent, calm) = (node.timing.renew, node.timing.grant * REQUEST_TIMEOUT_GRANTS);
+        let pause = if aim == Some(Purpose::Take) { urgent } else { calm };
+        if self.failed.as_ref().is_some_and(|failed| now.mono < failed.at + pause) {
+            return None;
+        }
+        let read = Some((Purpose::Read, Request::Read));
+        let Some(known) = &self.known else { return read };
+        if aim == Some(Purpose::Take) {
+            // Another voter may have taken the register earlier; it may name both by now.
+            let may = may_take(node, &known.found);
+            return if may { self.swap(node, Purpose::Take) } else { read.filter(|_| now.mono >= known.at + urgent) };
+        }
+        if now.mono >= known.at + self.refresh(node, election) {
+            return read;
+        }
+        (aim == Some(Purpose::Name) && self.may_name(node, election, known, now))
+            .then(|| self.swap(node, Purpose::Name))
+            .flatten()
+    }
+
+    /// The time between two reads of the register. It is short while the register does not name all voters, because it
+    /// will change soon, and a voter that knows the newest index can take it with a single request.
+    fn refresh(&self, node: &Node, election: &Election) -> Duration {
+        let rests = !node.is_tiebreaker_in_use() || self.names_all(node);
+        if election.succession.retired && self.leader_needs_me(node, election) {
+            return node.timing.renew; // This agent stops as soon as the register names its successor.
+        }
+        node.timing.grant * if rests { REFRESH_INTERVAL_GRANTS } else { REQUEST_TIMEOUT_GRANTS }
+    }
+
+    fn names_all(&self, node: &Node) -> bool {
+        let (voters, generation) = (node.voters(), node.acceptor.tiebreaker_generation());
+        self.known.as_ref().is_some_and(|known| {
+            matches!(&known.found, Found::Record(r) if Some(r.generation) == generation && same(&r.members, &voters))
+        })
+    }
+
+    /// Whether the other agent leads and the register does not name it yet, so that it cannot continue alone.
+    pub(crate) fn leader_needs_me(&self, node: &Node, election: &Election) -> bool {
+        let generation = node.acceptor.tiebreaker_generation();
+        let Some(leader) = election.leader.id.as_ref().filter(|leader| **leader != node.me.id) else {
+            return false;
+        };
+        let named = self.known.as_ref().is_some_and(|known| {
+            matches!(&known.found, Found::Record(record) if Some(record.generation) == generation
+                && record.members.iter().any(|voter| voter.id == *leader))
+        });
+        self.configured && generation.is_some() && node.is_voter() && !named
+    }
+
+    fn swap(&self, node: &Node, purpose: Purpose) -> Option<(Purpose, Request)> {
+        let voters = node.voters();
+        let named = |voter: &&Voter| purpose == Purpose::Name || voter.id == node.me.id;
+        let record = Record {
+            cluster: node.acceptor.durable.cluster?,
+            generation: node.acceptor.tiebreaker_generation()?,
+            members: voters.iter().filter(named).cloned().collect(),
+            epoch: node.acceptor.highest(),
+            writer: (node.me.boot, self.next_id),
+        };
+        let index = self.known.as_ref()?.index;
+        Some((purpose, Request::Swap { index, record }))
+    }
+
+    /// The change that the register needs now; `None`: no change.
+    fn aim(&self, node: &Node, election: &Election, now: Now) -> Option<Purpose> {
+        let voters = node.voters();
+        if !node.is_tiebreaker_in_use() || voters.len() > 2 || !node.is_voter() || node.disk.is_full() {
+            return None;
+        }
+        if node.is_alone && node.keeps(Rule::AloneEnds) {
+            return None;
+        }
+        let take = match &election.role {
+            Role::Leading(leading) => {
+                let silent = voters.len() == 2 && leading.lacks_the_other(node, now);
+                // A register that this agent may not take must name it first.
+                let may = self.known.as_ref().is_none_or(|known| may_take(node, &known.found));
+                silent
+                    || may
+                        && leading.is_settled()
+                        && leading.selection(node, &election.succession).wanted_pair(now).is_some()
+            }
+            // K2: the voter of this agent would promise itself that epoch.
+            Role::PreClaiming(asking) => {
+                let may = node.acceptor.would_promise(asking.epoch, &node.me, now.mono).is_ok();
+                may && (asking.is_unanswered(node.timing.retry, now) || asking.no.is_empty() && is_alone_here(node))
+            }
+            Role::Claiming(claiming) => claiming.is_unanswered(node.timing.retry, node.timing.grant, now),
+            Role::Follower => !node.keeps(Rule::TakeWaits) && !node.is_alone,
+        };
+        if take {
+            return Some(Purpose::Take);
+        }
+        (matches!(election.role, Role::Leading(_)) && !self.names_all(node)).then_some(Purpose::Name)
+    }
+
+    /// K5.
+    fn may_name(&self, node: &Node, election: &Election, known: &Known, now: Now) -> bool {
+        let Role::Leading(leading) = &election.role else { return false };
+        let ours = match &known.found {
+            Found::Nothing => true,
+            Found::Record(record) => Some(record.cluster) == node.acceptor.durable.cluster,
+            Found::Unreadable(_) => false,
+        };
+        let ours = ours && !self.needs_generation(node);
+        let voters = node.voters();
+        let others = voters.iter().filter(|voter| voter.id != node.me.id);
+        let answered =
+            |voter: &Voter| leading.followers().answered_after(voter, known.round) || !node.keeps(Rule::ReadFirst);
+        let has_everything =
+            |voter: &Voter| leading.is_caught_up(node, &voter.id, voter.instance, now) || !node.keeps(Rule::CopyFirst);
+        ours && leading.writes().has_committed_all()
+            && others.into_iter().all(|voter| answered(voter) && has_everything(voter))
+    }
+}
+
+/// Whether membership says that the other voter is not alive, so that nobody waits for its answer. This only
+/// decides when to ask; safety does not depend on it.
+fn is_alone_here(node: &Node) -> bool {
+    let away = |voter: &Voter| node.peers.get(&voter.id).is_none_or(|peer| peer.state != MemberState::Alive);
+    node.voters().iter().all(|voter| voter.id == node.me.id || away(voter))
+}
+
+fn same(one: &[Voter], other: &[Voter]) -> bool {
+    one.len() == other.len() && one.iter().all(|voter| other.contains(voter))
+}
+
+/// K3 and K7.
+pub(super) fn may_take(node: &Node, found: &Found) -> bool {
+    let Found::Record(record) = found else { return false };
+    let named = record.members.iter().any(|v| v.id == node.me.id && v.instance == node.me.instance);
+    Some(record.cluster) == node.acceptor.durable.cluster
+        && Some(record.generation) == node.acceptor.tiebreaker_generation()
+        && (named || !node.keeps(Rule::NamedTakes))
+}

@@ -1,0 +1,291 @@
+//! Two machines, a register outside, and what happens when one of the three is lost.
+
+mod pair;
+
+use quorate_proto::{ClusterId, MemberId, Stamp};
+
+use self::pair::{Pair, voter};
+use super::*;
+use crate::durable::Durable;
+use crate::leadership::fixtures::{leaders, peers, process};
+use crate::member::MemberState;
+use crate::tiebreaker::Record;
+
+fn ids(numbers: &[u8]) -> Vec<MemberId> {
+    numbers.iter().map(|number| process(*number).id).collect()
+}
+
+fn settled() -> Pair {
+    let mut pair = Pair::new();
+    pair.pass(2_000);
+    assert_eq!((pair.leader(), pair.names()), (Some(1), ids(&[1, 2])), "{:?}", pair.events);
+    pair
+}
+
+#[test]
+fn the_first_leader_that_both_elect_names_both() {
+    let pair = settled();
+    assert!(pair.machines.values().all(|machine| machine.alarms().count() == 0 && machine.node.is_tiebreaker_in_use()));
+}
+
+#[test]
+fn a_leader_whose_follower_is_lost_leads_on_under_its_epoch_and_names_both_when_it_is_back() {
+    let mut pair = settled();
+    pair.stop(2);
+    assert!(pair.writes(1, "alone"));
+    assert_eq!((pair.leader(), pair.names()), (Some(1), ids(&[1])));
+    pair.start(2);
+    pair.pass(3_000);
+    assert_eq!((pair.leader(), pair.names()), (Some(1), ids(&[1, 2])), "{:?}", pair.events);
+    assert!(pair.has(2, "alone"));
+    assert_eq!(leaders(&pair.events).len(), 1, "it never stopped: {:?}", pair.events);
+    // The opposite case: writes that one agent acknowledged alone are not lost with the other disk.
+    pair.stop(1);
+    pair.pass(3_000);
+    assert_eq!((pair.leader(), pair.names()), (Some(2), ids(&[2])), "{:?}", pair.events);
+}
+
+#[test]
+fn a_follower_takes_over_from_a_dead_leader_when_its_lease_is_over_and_not_before() {
+    let mut pair = settled();
+    pair.stop(1);
+    pair.pass(600);
+    assert_eq!((pair.leader(), pair.names()), (None, ids(&[1, 2])), "the lease may run");
+    pair.pass(600);
+    assert_eq!((pair.leader(), pair.names()), (Some(2), ids(&[2])), "{:?}", pair.events);
+    assert!(pair.writes(2, "alone"));
+}
+
+#[test]
+fn one_agent_leads_on_when_the_two_do_not_hear_each_other() {
+    let mut pair = settled();
+    pair.cut(2);
+    pair.pass(5_000);
+    assert_eq!((pair.leader(), pair.names()), (Some(1), ids(&[1])));
+    assert!(pair.writes(1, "alone"));
+    let why = pair.machines[&2].reason(pair.now());
+    assert!(why.contains("names a1, which may have newer data than this agent"), "{why}");
+    pair.heal();
+    pair.pass(3_000);
+    assert_eq!(pair.names(), ids(&[1, 2]));
+    assert!(pair.has(2, "alone"));
+    // The leader does not reach Consul, the follower does.
+    pair.without_consul.insert(1);
+    pair.cut(2);
+    pair.pass(5_000);
+    assert_eq!((pair.leader(), pair.names()), (Some(2), ids(&[2])), "{:?}", pair.events);
+}
+
+#[test]
+fn an_agent_that_lacks_what_the_other_wrote_alone_never_leads() {
+    let mut pair = settled();
+    pair.stop(2);
+    assert!(pair.writes(1, "alone"));
+    pair.stop(1);
+    pair.start(2);
+    pair.pass(60_000);
+    assert_eq!((pair.leader(), pair.names()), (None, ids(&[1])));
+    // Both are there: a majority knows everything.
+    pair.start(1);
+    pair.pass(5_000);
+    assert!(pair.leader().is_some() && pair.has(2, "alone"), "{:?}", pair.events);
+    assert_eq!(pair.names(), ids(&[1, 2]));
+}
+
+#[test]
+fn a_consul_that_is_away_costs_nothing_until_an_agent_is_lost_too_and_is_an_alarm() {
+    let mut pair = settled();
+    pair.without_consul.extend([1, 2]);
+    pair.pass(60_000);
+    assert_eq!(leaders(&pair.events).len(), 1);
+    assert!(pair.writes(1, "both"));
+    let alarms: Vec<&String> = pair.machines[&1].alarms().collect();
+    assert!(alarms.len() == 1 && alarms[0].contains("does not answer"), "{alarms:?}");
+    pair.stop(1);
+    pair.pass(10_000);
+    assert_eq!(pair.leader(), None);
+    let why = pair.machines[&2].reason(pair.now());
+    assert!(why.contains("the witness in Consul does not answer"), "{why}");
+    pair.without_consul.clear();
+    pair.pass(3_000);
+    assert_eq!(pair.leader(), Some(2), "{:?}", pair.events);
+    assert_eq!(pair.machines[&2].alarms().count(), 0);
+}
+
+#[test]
+fn a_missing_or_foreign_register_elects_no_leader() {
+    for strange in [None, Some(ClusterId([8; 16]))] {
+        let mut pair = settled();
+        let before = pair.record.clone().unwrap();
+        pair.index += 1;
+        pair.record = strange.map(|cluster| Record { cluster, ..before.clone() });
+        pair.stop(1);
+        pair.pass(30_000);
+        assert_eq!(pair.leader(), None, "{strange:?}");
+        assert_eq!(pair.machines[&2].alarms().count(), 1, "{strange:?}");
+        // An earlier use of the register by this cluster.
+        pair.index += 1;
+        pair.record = Some(Record { generation: Stamp::default(), ..before.clone() });
+        pair.pass(30_000);
+        assert_eq!(pair.leader(), None);
+        pair.start(1);
+        pair.pass(20_000);
+        assert_eq!((pair.leader().is_some(), pair.names()), (true, ids(&[1, 2])), "{:?}", pair.events);
+    }
+}
+
+#[test]
+fn an_agent_that_lost_its_disk_is_a_voter_again_after_it_has_copied_everything() {
+    let mut pair = settled();
+    pair.stop(2);
+    assert!(pair.writes(1, "alone"));
+    let fresh = quorate_proto::Instance([99; 16]);
+    let mut durable = Durable::fresh(process(2).id, fresh);
+    durable.cluster = Some(ClusterId([7; 16]));
+    pair.disks.insert(2, durable);
+    pair.start(2);
+    let mut seen = peers(&[(2, MemberState::Alive)]);
+    seen.get_mut(&process(2).id).unwrap().instance = fresh;
+    let now = pair.now();
+    pair.machines.get_mut(&1).unwrap().handle_members(seen, now);
+    pair.pass(20_000);
+    let new = Voter { id: process(2).id, instance: fresh };
+    assert_eq!(pair.machines[&1].voters().to_vec(), [voter(1), new.clone()]);
+    assert_eq!(pair.record.as_ref().unwrap().members, [voter(1), new], "{:?}", pair.events);
+    pair.stop(1);
+    pair.pass(3_000);
+    assert!(pair.leader() == Some(2) && pair.has(2, "alone"), "{:?}", pair.events);
+}
+
+#[test]
+fn a_voter_that_leaves_for_good_is_removed_and_a_third_agent_only_takes_the_place_of_a_second() {
+    let mut pair = settled();
+    let now = pair.now();
+    assert_eq!(pair.machines.get_mut(&1).unwrap().remove_voter(&process(2).id, now), Ok(()));
+    pair.pass(1_000);
+    assert_eq!((pair.machines[&1].voters().to_vec(), pair.names()), (vec![voter(1)], ids(&[1])));
+    assert_eq!(pair.leader(), Some(1));
+}
+
+#[test]
+fn two_agents_with_different_keys_never_lead_at_the_same_time() {
+    for hand_overs in 0..4 {
+        // a2 gets another path first, and a1 keeps the old one.
+        let mut pair = settled();
+        pair.stop(2);
+        pair.second = Some((0, None));
+        pair.start(2);
+        pair.pass(3_000);
+        for _ in 0..hand_overs {
+            let leader = pair.leader().unwrap();
+            pair.step_down(leader, false);
+            pair.pass(3_000);
+            assert_eq!(pair.leader(), Some(3 - leader), "{:?}", pair.events);
+        }
+        // `pass` finds two leaders.
+        let leader = pair.leader();
+        pair.cut(2);
+        pair.pass(10_000);
+        assert_eq!(pair.leader(), leader, "after {hand_overs} hand-overs: {:?}", pair.events);
+        pair.heal();
+        pair.pass(5_000);
+        assert!(pair.leader().is_some(), "after {hand_overs} hand-overs: {:?}", pair.events);
+    }
+}
+
+#[test]
+fn a_leader_that_waits_for_its_runs_before_it_stops_names_the_other_agent_again() {
+    let mut pair = settled();
+    let now = pair.now();
+    pair.machines.get_mut(&1).unwrap().step_down("it stops", true, now);
+    pair.stop(2);
+    pair.pass(1_000);
+    assert_eq!((pair.leader(), pair.names()), (Some(1), ids(&[1])));
+    pair.start(2);
+    pair.pass(3_000);
+    assert_eq!((pair.leader(), pair.names()), (Some(1), ids(&[1, 2])), "{:?}", pair.events);
+    pair.stop_orderly(1);
+    pair.pass(3_000);
+    assert_eq!((pair.leader(), pair.names()), (Some(2), ids(&[2])), "{:?}", pair.events);
+}
+
+#[test]
+fn an_agent_that_stops_waits_until_the_key_names_its_successor() {
+    for (has_consul, asked_before) in [(true, false), (true, true), (false, false), (false, true)] {
+        let mut pair = settled();
+        pair.stop(2);
+        pair.pass(1_000);
+        if !has_consul {
+            pair.without_consul.insert(1);
+        }
+        pair.start(2);
+        pair.pass(100);
+        assert_eq!((pair.leader(), pair.names()), (Some(1), ids(&[1])));
+        if asked_before {
+            pair.step_down(1, false);
+            pair.pass(100);
+        }
+        pair.stop_orderly(1);
+        pair.pass(5_000);
+        assert_eq!((pair.leader(), pair.names()), (Some(2), ids(&[2])), "{has_consul} {:?}", pair.events);
+    }
+}
+
+#[test]
+fn an_agent_that_only_the_key_names_can_leave() {
+    let mut pair = settled();
+    pair.stop(2);
+    pair.pass(1_000);
+    pair.without_consul.insert(1);
+    pair.start(2);
+    pair.pass(2_000);
+    assert_eq!((pair.leader(), pair.names()), (Some(1), ids(&[1])));
+    pair.step_down(1, false);
+    while pair.leader() != Some(2) {
+        pair.pass(10);
+    }
+    let now = pair.now();
+    assert_eq!(pair.machines.get_mut(&2).unwrap().remove_voter(&process(1).id, now), Ok(()));
+    pair.pass(5_000);
+    assert_eq!((pair.machines[&2].voters().to_vec(), pair.names()), (vec![voter(2)], ids(&[2])), "{:?}", pair.events);
+}
+
+#[test]
+fn a_voter_that_grants_but_whose_registers_do_not_arrive_counts_as_away() {
+    let mut pair = settled();
+    pair.stop(2);
+    assert!(pair.writes(1, "alone"));
+    pair.stop(1);
+    pair.narrow = true;
+    for number in [1, 2] {
+        pair.start(number);
+    }
+    pair.pass(5_000);
+    assert_eq!(pair.leader(), Some(1), "{:?}", pair.events);
+    assert!(pair.has(1, "alone"));
+}
+
+#[test]
+fn an_agent_that_restarts_again_and_again_does_not_keep_the_other_one_from_leading() {
+    let mut pair = settled();
+    for _ in 0..30 {
+        pair.crash(1);
+        pair.pass(300);
+    }
+    assert_eq!(pair.leader(), Some(2), "{:?}", pair.events);
+}
+
+#[test]
+fn old_reads_cause_no_fast_loop_of_requests() {
+    let mut pair = settled();
+    pair.stale = true;
+    pair.pass(20_000);
+    pair.cut(2);
+    let before = pair.requests;
+    pair.pass(5_000);
+    let requests = pair.requests - before;
+    assert!(requests < 150, "{requests} requests of two agents in 5 s");
+    pair.stale = false;
+    pair.pass(5_000);
+    assert!(pair.leader().is_some(), "{:?}", pair.events);
+}

@@ -1,0 +1,74 @@
+//! The time in which a leader may act, and the margins for clocks whose rates differ.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use quorate_proto::message::Round;
+
+use crate::Now;
+use crate::leadership::{Rule, Rules};
+use crate::lease::{Lease, RATE_BOUND};
+
+/// How many rounds are remembered to recognise their answers.
+const ROUNDS_MAX: usize = 64;
+
+/// When each round was sent, newest last.
+#[derive(Debug, Clone, Default, Hash)]
+pub(crate) struct Rounds(VecDeque<(Round, Now)>);
+
+impl Rounds {
+    pub(crate) fn sent(&mut self, round: Round, now: Now) {
+        if self.0.len() == ROUNDS_MAX {
+            self.0.pop_front();
+        }
+        self.0.push_back((round, now));
+    }
+
+    pub(crate) fn when(&self, round: Round) -> Option<Now> {
+        self.0.iter().rev().find(|(r, _)| *r == round).map(|(_, at)| *at)
+    }
+
+    pub(crate) fn newest(&self) -> Option<Now> {
+        self.0.back().map(|(_, at)| *at)
+    }
+}
+
+/// The window that the grant of one voter gives. Ordered by its rest, on the clock that advanced further (R14).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Window {
+    pub(crate) left: Duration,
+    pub(crate) lease: Lease,
+}
+
+impl Window {
+    pub(crate) fn new(lease: Lease, now: Now) -> Self {
+        Self { left: lease.left(now), lease }
+    }
+}
+
+impl PartialOrd for Window {
+    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl Ord for Window {
+    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
+        self.left.cmp(&other.left)
+    }
+}
+
+/// The length of a grant (D) as its holder counts it: L = D (1 - ρ) / (1 + ρ) (R13).
+pub(crate) fn holder_length(grant: Duration, rules: Rules) -> Duration {
+    if rules.keep(Rule::RateMargin) { grant.mul_f64((1.0 - RATE_BOUND) / (1.0 + RATE_BOUND)) } else { grant }
+}
+
+/// The time on this clock after which `length` has certainly passed on another clock.
+pub(crate) fn surely_over(length: Duration) -> Duration {
+    length.mul_f64((1.0 + RATE_BOUND) / (1.0 - RATE_BOUND))
+}
+
+/// A length as messages carry it.
+pub(crate) fn millis(duration: Duration) -> u32 {
+    u32::try_from(duration.as_millis()).unwrap_or(u32::MAX)
+}

@@ -1,0 +1,168 @@
+//! The other members as the leader sees them: what they have answered, how their clocks run, and which of them decide.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use quorate_proto::message::{Process, Round, Voter};
+use quorate_proto::{BootNonce, Epoch, Instance, MemberId, Seq};
+
+use crate::Now;
+use crate::leadership::Peer;
+use crate::leadership::node::Node;
+use crate::leadership::quorum::Quorum;
+use crate::leadership::replication::relay;
+use crate::lease::RATE_BOUND;
+use crate::member::MemberState;
+
+/// Time over which two clocks are compared before anything is concluded.
+const CLOCK_SAMPLE: Duration = Duration::from_mins(1);
+
+/// One other member, as the leader sees it.
+#[derive(Debug, Clone, Hash)]
+pub(crate) struct Follower {
+    pub(crate) instance: Instance,
+    pub(crate) boot: BootNonce,
+    /// When the newest round that it answered was sent, and the lease length (D) that it granted.
+    pub(crate) answered: Option<(Now, Duration)>,
+    /// The newest renewal that the member answered.
+    pub(crate) round: Round,
+    pub(crate) heard_at: Duration,
+    pub(crate) applied: Seq,
+    pub(crate) clock: Option<(Duration, u64)>,
+    /// Its clock and ours run at rates that differ by more than the bound.
+    pub(crate) clock_differs: bool,
+}
+
+impl Follower {
+    /// Of a new process nothing is known yet.
+    fn new(process: &Process, now: Now) -> Self {
+        Self {
+            instance: process.instance,
+            boot: process.boot,
+            answered: None,
+            round: Round(0),
+            heard_at: now.mono,
+            applied: Seq(0),
+            clock: None,
+            clock_differs: false,
+        }
+    }
+
+    /// Compares how fast a follower's clock and ours run (docs/protocol.md, "Special cases"). Returns whether the
+    /// sample was long enough for a result.
+    pub(crate) fn compare_clocks(&mut self, node: &mut Node, id: &MemberId, theirs: u64, now: Now) -> bool {
+        let rtt = node.timing.retry;
+
+        let Some((ours_then, theirs_then)) = self.clock else {
+            self.clock = Some((now.mono, theirs));
+            return false;
+        };
+        let ours = now.mono.saturating_sub(ours_then);
+        if ours < CLOCK_SAMPLE {
+            return false;
+        }
+        self.clock = Some((now.mono, theirs));
+        let theirs = Duration::from_millis(theirs.saturating_sub(theirs_then));
+        let off = ours.abs_diff(theirs).saturating_sub(rtt * 2).as_secs_f64() / ours.as_secs_f64();
+        self.clock_differs = off > RATE_BOUND;
+        let key = format!("clock:{id}");
+        if off > RATE_BOUND / 2.0 {
+            let text = format!(
+                "the clocks of {} and {id} run at rates that differ by {:.1} %: leases are safe up to {:.0} %",
+                node.me.id,
+                off * 100.0,
+                RATE_BOUND * 100.0
+            );
+            node.outputs.passing_alarm(&key, text, now);
+        } else {
+            node.outputs.clear_alarm(&key);
+        }
+        true
+    }
+}
+
+/// See the module.
+#[derive(Debug, Clone, Hash)]
+pub(crate) struct Followers {
+    members: BTreeMap<MemberId, Follower>,
+    /// The learners that relays serve in this round.
+    distant: BTreeSet<MemberId>,
+    /// The voters that decide.
+    pub(super) quorum: Quorum,
+    /// The old and the new voters, while a change of them waits until both cover the window. Until then the lease is
+    /// extended only as far as both sets allow.
+    pub(super) next_quorum: Option<Quorum>,
+}
+
+impl Followers {
+    pub(super) fn new(quorum: Quorum) -> Self {
+        Self { members: BTreeMap::new(), distant: BTreeSet::new(), quorum, next_quorum: None }
+    }
+
+    /// The process of this member that was heard last.
+    pub(super) fn get(&self, id: &MemberId) -> Option<&Follower> {
+        self.members.get(id)
+    }
+
+    /// Exactly this voter, and not another data directory with its id.
+    pub(super) fn voter(&self, voter: &Voter) -> Option<&Follower> {
+        self.get(&voter.id).filter(|follower| follower.instance == voter.instance)
+    }
+
+    /// Notes that a member was heard.
+    pub(super) fn hear(&mut self, from: &Process, now: Now) -> &mut Follower {
+        let follower = self.members.entry(from.id.clone()).or_insert_with(|| Follower::new(from, now));
+        if follower.instance != from.instance || follower.boot != from.boot {
+            *follower = Follower::new(from, now);
+        }
+        follower.heard_at = now.mono;
+        follower
+    }
+
+    /// Names the relays of the next round: learners that have answered the last one and have this batch.
+    pub(super) fn appoint_relays(&mut self, node: &mut Node, epoch: Epoch, upto: Seq, now: Now) {
+        let within = node.timing.renew * 3 / 2;
+        let decides =
+            |id: &MemberId| self.next_quorum.iter().chain([&self.quorum]).flat_map(Quorum::ids).any(|it| it == id);
+        self.distant = relay::appoint(node, epoch, decides, |id, peer| self.has(id, peer.instance, upto, within, now));
+    }
+
+    /// The members that get renewals and batches from the leader itself.
+    pub(crate) fn audience(&self, node: &Node) -> Vec<(MemberId, SocketAddr)> {
+        let is_served = |(id, peer): &(&MemberId, &Peer)| {
+            **id != node.me.id && peer.state != MemberState::Left && !self.distant.contains(*id)
+        };
+        node.peers.iter().filter(is_served).map(|(id, peer)| (id.clone(), peer.addr)).collect()
+    }
+
+    pub(super) fn forget_answers(&mut self) {
+        for follower in self.members.values_mut() {
+            follower.answered = None;
+        }
+    }
+
+    /// Whether exactly this voter has answered a renewal that was sent after this one.
+    pub(crate) fn answered_after(&self, voter: &Voter, round: Round) -> bool {
+        self.voter(voter).is_some_and(|follower| follower.round > round)
+    }
+
+    /// Whether exactly this voter was heard within that time.
+    pub(crate) fn hears(&self, voter: &Voter, within: Duration, now: Now) -> bool {
+        self.has(&voter.id, voter.instance, Seq(0), within, now)
+    }
+
+    /// Whether this member was heard within that time, and has all batches up to this one.
+    pub(crate) fn has(&self, id: &MemberId, instance: Instance, upto: Seq, within: Duration, now: Now) -> bool {
+        self.get(id).is_some_and(|f| f.instance == instance && now.mono < f.heard_at + within && f.applied >= upto)
+    }
+
+    /// When two clocks differ, it is unknown which one is wrong. But one that differs from those of most voters is
+    /// wrong, and such an agent does not lead (docs/protocol.md, "Special cases"). A wrong clock of a follower is no
+    /// reason to give up.
+    pub(super) fn doubt_own_clock(&self, node: &Node) -> bool {
+        let voters = node.voters();
+        let differs = |voter: &&Voter| self.get(&voter.id).is_some_and(|follower| follower.clock_differs);
+        voters.iter().filter(differs).count() * 2 > voters.len()
+    }
+}

@@ -1,0 +1,165 @@
+//! The window is the time in which the leader may act. Rounds that a majority answers extend it (R13 to R15).
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use quorate_proto::message::{Body, Round};
+use quorate_proto::{Epoch, MemberId, Seq};
+
+use super::followers::Follower;
+use super::followers::Followers;
+use crate::Now;
+use crate::clock::earliest;
+use crate::leadership::Rule;
+use crate::leadership::election::window::{Rounds, Window, holder_length};
+use crate::leadership::node::Node;
+use crate::leadership::quorum::Quorum;
+use crate::leadership::replication::writes::Writes;
+use crate::lease::Lease;
+use crate::settings::LeadershipMode;
+
+/// A member's answer to a renewal, as its message has it.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Renewed {
+    pub(crate) epoch: Epoch,
+    pub(crate) round: Round,
+    pub(crate) lease: Duration,
+    pub(crate) clock_ms: u64,
+    pub(crate) applied: Seq,
+}
+
+/// The lease, and the rounds that renew it.
+#[derive(Debug, Clone, Hash)]
+pub(super) struct Renewals {
+    pub(super) lease: Lease,
+    /// The clock jumped: no effect may start until the lease is renewed.
+    pub(super) suspended: bool,
+    rounds: Rounds,
+    round: Round,
+    next_round: Duration,
+    next_retry: Duration,
+    unanswered: BTreeSet<MemberId>,
+}
+
+impl Renewals {
+    /// `rounds`: those of the claim.
+    pub(super) fn new(lease: Lease, rounds: Rounds, now: Now) -> Self {
+        Self {
+            lease,
+            suspended: false,
+            rounds,
+            round: Round(0),
+            next_round: now.mono,
+            next_retry: now.mono,
+            unanswered: BTreeSet::new(),
+        }
+    }
+
+    pub(super) fn poll_timeout(&self) -> Option<(Duration, &'static str)> {
+        let retry = (!self.unanswered.is_empty()).then_some((self.next_retry, "repeat renewal"));
+        earliest([Some((self.lease.ends_mono(), "lease ends")), Some((self.next_round, "renew the lease")), retry])
+    }
+
+    /// Begins a round or repeats one, when that is due. Returns whether it did.
+    pub(super) fn send_due(&mut self, node: &mut Node, followers: &mut Followers, writes: &Writes, now: Now) -> bool {
+        let (first, again) = (now.mono >= self.next_round, now.mono >= self.next_retry);
+        if !first && (!again || self.unanswered.is_empty()) {
+            return false;
+        }
+        let length = self.shortest_window(node, followers, now);
+        if node.voting.mode == LeadershipMode::Alive {
+            followers.quorum = node.quorum();
+        }
+        if first {
+            followers.appoint_relays(node, self.lease.epoch(), writes.nearly_committed(), now);
+        }
+        let mut receivers = followers.audience(node);
+        if first {
+            self.round = node.outputs.next_round();
+            self.rounds.sent(self.round, now);
+            // Voters may grant shorter leases than this agent would: R = D / 4 counts from the granted length.
+            self.next_round = now.mono + node.timing.renew.min(length / 4);
+            // Only voters are asked again. The answer of a learner does not extend the lease.
+            self.unanswered = followers.quorum.ids().filter(|id| **id != node.me.id).cloned().collect();
+        } else {
+            receivers.retain(|(id, _)| self.unanswered.contains(id));
+        }
+        self.next_retry = now.mono + node.timing.retry;
+        // The lease depends only on the voters, so they do not wait behind the learners.
+        receivers.sort_by_key(|(id, _)| !self.unanswered.contains(id));
+        // This agent is a grantor as well, and extends its own grant with each round.
+        node.acceptor.extend(node.timing.grant, now.mono);
+        for (_, addr) in receivers {
+            node.send(addr, Body::Renew { epoch: self.lease.epoch(), round: self.round, committed: writes.committed });
+        }
+        true
+    }
+
+    /// Notes an answer. Returns whether it came promptly; `None` if it is for no known round. An answer that was long
+    /// under way, or waited for a paused process, says nothing about clocks.
+    pub(super) fn handle_renewed(
+        &mut self,
+        node: &Node,
+        id: &MemberId,
+        follower: &mut Follower,
+        renewed: Renewed,
+        now: Now,
+    ) -> Option<bool> {
+        let Renewed { epoch, round, lease, applied, .. } = renewed;
+        let sent = self.rounds.when(round).filter(|_| epoch == self.lease.epoch())?;
+        let sent = if node.keeps(Rule::CountFromSending) { sent } else { now };
+        if round == self.round {
+            self.unanswered.remove(id);
+        }
+        if follower.answered.is_none_or(|(had, _)| had.mono < sent.mono) {
+            follower.answered = Some((sent, lease));
+        }
+        follower.applied = follower.applied.max(applied);
+        follower.round = follower.round.max(round);
+        Some(round == self.round && now.since(sent) <= node.timing.retry)
+    }
+
+    /// R13: extends the window as far as the grants of a majority reach, with the own vote. Returns whether it did.
+    pub(super) fn extend_window(&mut self, node: &Node, followers: &Followers, now: Now) -> bool {
+        // A new voter that stops answering must not end the leadership, so the change waits at most half a window.
+        let can_wait = self.lease.left(now) * 2 > self.shortest_window(node, followers, now);
+        let quorum = followers.next_quorum.as_ref().filter(|_| can_wait).unwrap_or(&followers.quorum);
+        let Some(Window { left, lease }) = self.window_of(node, followers, quorum, now) else { return false };
+        if left <= self.lease.left(now) || !self.lease.is_live(Duration::ZERO, now) {
+            return false;
+        }
+        (self.lease, self.suspended) = (lease, false);
+        true
+    }
+
+    /// The length of the present window, or of the one after the waiting change of voters if that is shorter. New voters
+    /// with much shorter grants cover the window only when it has run down to their length.
+    fn shortest_window(&self, node: &Node, followers: &Followers, now: Now) -> Duration {
+        let next = followers.next_quorum.as_ref().and_then(|quorum| self.window_of(node, followers, quorum, now));
+        // Nobody could keep a window that is shorter than two retries.
+        let next = next.map(|window| window.lease.length()).filter(|length| *length >= node.timing.retry * 2);
+        self.lease.length().min(next.unwrap_or(Duration::MAX))
+    }
+
+    /// The window that this quorum has granted with its answers so far.
+    fn window_of(&self, node: &Node, followers: &Followers, quorum: &Quorum, now: Now) -> Option<Window> {
+        let own = self.rounds.newest().map(|sent| (sent, node.timing.grant));
+        quorum.reached_by(|voter| {
+            let (sent, granted) = if voter.id == node.me.id { own } else { followers.voter(voter)?.answered }?;
+            Some(Window::new(Lease::new(self.lease.epoch(), sent, holder_length(granted, node.rules)), now))
+        })
+    }
+
+    /// Whether this quorum has granted all of the present window. The voters may only change to a set that has done so.
+    /// Otherwise a majority of the new set without a grantor of the window could elect another leader within it (I6).
+    pub(crate) fn is_covered_by(&self, node: &Node, followers: &Followers, quorum: &Quorum, now: Now) -> bool {
+        self.window_of(node, followers, quorum, now).is_some_and(|window| window.left >= self.lease.left(now))
+    }
+
+    /// Forgets the rounds so far, and begins a new one at once.
+    pub(super) fn suspend(&mut self, now: Now) {
+        self.suspended = true;
+        self.rounds = Rounds::default();
+        self.next_round = now.mono;
+    }
+}

@@ -1,0 +1,52 @@
+//! R23: an uncommitted batch that a recovery has missed does not return in part.
+//!
+//! A recovery (R8) writes every key that it finds. If it misses a batch, it thereby undoes that batch's changes, but not
+//! its *new* keys. These leftovers wait on a voter that was away, and a later claimant would merge them: a revision without
+//! its task, for example.
+//!
+//! So each recovery ends with a mark, and a claimant that finds the mark deletes all registers of earlier epochs.
+//!
+//! # Why no committed value is lost
+//!
+//! The leader of the mark's epoch has found each committed value of an earlier epoch (I4), and has written it again. That
+//! write is in the batch of the mark, or was committed before it. So a merge that has the mark has that write or a newer one.
+//! A later recovery may copy the mark ahead of those writes. The mark names its epoch, so such a copy does not count.
+
+use quorate_proto::message::{Put, Value};
+use quorate_proto::{Epoch, codec};
+
+use super::Rule;
+use super::node::Node;
+use super::registers::{self, RECOVERED_KEY, Registers};
+use crate::Feature;
+use crate::settings::LeadershipMode;
+
+/// Mode `alive` has no majorities, so the proof does not hold there.
+fn applies(node: &Node, registers: &Registers) -> bool {
+    node.voting.mode == LeadershipMode::Quorum
+        && registers::version(registers) >= Some(Feature::RecoveryMark.since())
+        && node.keeps(Rule::NoLeftovers)
+}
+
+fn marked(registers: &Registers) -> Option<Epoch> {
+    let (stamp, value) = registers.get(RECOVERED_KEY)?;
+    codec::decode_frame(value.as_ref()?.inline()?).ok().filter(|epoch| *epoch == stamp.epoch)
+}
+
+/// Deletes the leftovers in the merged registers of a majority.
+pub(crate) fn delete(node: &Node, merged: &mut Registers) {
+    let Some(epoch) = marked(merged).filter(|_| applies(node, merged)) else { return };
+    for (_, value) in merged.values_mut().filter(|(stamp, _)| stamp.epoch < epoch) {
+        *value = None;
+    }
+}
+
+/// The mark for the recovery of this epoch, if the registers lack it.
+pub(crate) fn mark(node: &Node, registers: &Registers, epoch: Epoch) -> Option<Put> {
+    let value = Value::Inline(codec::encode(&epoch).ok()?);
+    let is_due = applies(node, registers) && marked(registers) != Some(epoch);
+    is_due.then(|| Put { key: RECOVERED_KEY.to_owned(), value: Some(value) })
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,492 @@
+//! The voter: promises, grants, leases as their grantor, stored registers (rules R1 to R3, R12).
+//!
+//! It decides about requests and has the durable state. It changes its copy of that state at once and returns the
+//! [`Change`]s to store. The caller must hold back every reply that depends on them until they are on disk.
+
+use std::time::Duration;
+
+use quorate_proto::identity::AgentRole;
+use quorate_proto::message::{Horizon, Process, Put, RefuseReason, Register, VOTERS_KEY, Value, Voters};
+use quorate_proto::{BlobHash, Epoch, Seq, Stamp};
+
+use crate::durable::{Change, Durable, Promise};
+use crate::leadership::registers::{self, Registers};
+use crate::leadership::restore::{self, RESTORED_EPOCHS, Restore};
+use crate::leadership::rules::{Rule, Rules};
+
+/// A voter refuses epochs more than this above its newest promise (R5). One claim a second takes 136 years to get
+/// there.
+const JUMP_MAX: u64 = 1 << 32;
+/// Epochs in messages raise the next own claim to at most this much above the newest promise: others accept it.
+const OBSERVED_JUMP_MAX: u64 = 1 << 20;
+/// No epoch may come near the end of the number (docs/protocol.md, R5).
+const EPOCH_MAX: u64 = 1 << 63;
+
+/// A refusal: nothing changed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Refusal {
+    pub(crate) reason: RefuseReason,
+    /// The rest of the lease or quiet period that prevents the grant.
+    pub(crate) remaining: Duration,
+}
+
+/// See the module.
+#[derive(Debug, Clone, Hash)]
+pub(crate) struct Acceptor {
+    pub(crate) durable: Durable,
+    lease: GrantedLease,
+    rules: Rules,
+    agent_role: AgentRole,
+    summary: Summary,
+    /// Promises recorded by this process, and how many of them are on disk.
+    promises: u64,
+    durable_promises: u64,
+    applied: Applied,
+    /// Highest epoch heard of in any message.
+    heard: Epoch,
+    /// Contents whose name was replaced in a register.
+    replaced: Vec<BlobHash>,
+}
+
+/// The batches of the promised epoch that are on this disk.
+#[derive(Debug, Clone, Default, Hash)]
+struct Applied {
+    /// Batches of the promised epoch applied without a gap.
+    upto: Seq,
+    /// Applied batches after a gap.
+    beyond: std::collections::BTreeSet<Seq>,
+}
+
+/// The lease that this voter grants.
+#[derive(Debug, Clone, Hash)]
+struct GrantedLease {
+    /// The length of a lease (D), as configured here.
+    length: Duration,
+    /// End, on the monotonic clock, of the lease granted to the holder of `durable.promised`.
+    until: Duration,
+    /// The holder whose lease ended early. Messages that were on the way then do not extend it.
+    ended: Option<(Epoch, Process)>,
+    /// R12: until then only the recorded holder gets a grant, and only if it is the same process.
+    quiet_until: Duration,
+}
+
+/// Facts derived from the registers. They are cached, because they are needed after every input.
+#[derive(Debug, Clone, Default, Hash)]
+struct Summary {
+    /// The register of the voters, decoded once.
+    voters: Option<(Stamp, Voters)>,
+    /// The horizon in that register (R22).
+    horizon: Horizon,
+    /// The register of the tiebreaker, decoded once.
+    tiebreaker: Option<Stamp>,
+    /// The register of the cluster version, decoded once.
+    version: Option<u8>,
+    /// The registers of the pending and the last restore, decoded once.
+    pending_restore: Option<(Stamp, Restore)>,
+    last_restore: Option<Restore>,
+    /// Registers up to this stamp have been removed.
+    removed: Stamp,
+    /// How many registers are tombstones.
+    deleted: usize,
+}
+
+impl Acceptor {
+    pub(crate) fn new(durable: Durable, grant: Duration, rules: Rules, now: Duration) -> Self {
+        let epoch = durable.promised.as_ref().map_or(Epoch(0), |p| p.epoch);
+        let recorded = durable.promised.as_ref().map_or(Duration::ZERO, |p| p.lease);
+        let quiet = if rules.keep(Rule::QuietPeriod) { recorded } else { Duration::ZERO };
+        let mut acceptor = Self {
+            durable,
+            summary: Summary::default(),
+            rules,
+            agent_role: AgentRole::Agent,
+            lease: GrantedLease { length: grant, until: Duration::ZERO, ended: None, quiet_until: now + quiet },
+            promises: 0,
+            durable_promises: 0,
+            applied: Applied::default(),
+            heard: epoch,
+            replaced: Vec::new(),
+        };
+        acceptor.decode_registers();
+        acceptor.count_deleted();
+        acceptor
+    }
+
+    /// Sets the role of this agent.
+    pub(crate) fn of(self, agent_role: AgentRole) -> Self {
+        Self { agent_role, ..self }
+    }
+
+    /// Epoch of the newest promise.
+    pub(crate) fn promised(&self) -> Epoch {
+        self.durable.promised.as_ref().map_or(Epoch(0), |p| p.epoch)
+    }
+
+    /// Holder of the newest promise.
+    pub(crate) fn holder(&self) -> Option<&Process> {
+        self.durable.promised.as_ref().map(|p| &p.holder)
+    }
+
+    /// Highest epoch promised or heard of.
+    pub(crate) fn highest(&self) -> Epoch {
+        self.heard.max(self.promised())
+    }
+
+    /// Notes an epoch from a message, unless it is too high to be believed.
+    pub(crate) fn hear(&mut self, epoch: Epoch) {
+        if RESTORED_EPOCHS.contains(&epoch.0) {
+            self.heard = self.heard.max(epoch);
+        } else if self.is_plausible(epoch) {
+            let most = Epoch(self.promised().0.saturating_add(OBSERVED_JUMP_MAX));
+            self.heard = self.heard.max(epoch.min(most));
+        }
+    }
+
+    /// The next claim is for this epoch of a restore, or a higher one.
+    pub(crate) fn hear_restore(&mut self, epoch: Epoch) {
+        self.heard = self.heard.max(Epoch(epoch.0.saturating_sub(1)));
+    }
+
+    /// Stamp of the voter set stored here.
+    pub(crate) fn voters_stamp(&self) -> Stamp {
+        self.summary.voters.as_ref().map_or(Stamp::default(), |(stamp, _)| *stamp)
+    }
+
+    /// The voter set stored here.
+    pub(crate) fn voters(&self) -> Option<&(Stamp, Voters)> {
+        self.summary.voters.as_ref()
+    }
+
+    /// Changes the copy of the durable state. Every change of a register goes through this function or `note`.
+    pub(crate) fn apply(&mut self, changes: &[Change]) {
+        for change in changes {
+            change.clone().apply(&mut self.durable);
+        }
+        self.note(changes);
+        self.count_deleted();
+    }
+
+    /// Contents whose name was replaced since the last call.
+    pub(crate) fn take_replaced(&mut self) -> Vec<BlobHash> {
+        std::mem::take(&mut self.replaced)
+    }
+
+    fn note(&mut self, changes: &[Change]) {
+        let is_decoded = |change: &Change| match change {
+            Change::Register { key, .. } | Change::Forget { key } => {
+                [VOTERS_KEY, registers::TIEBREAKER_KEY, registers::VERSION_KEY, restore::PENDING_KEY, restore::DONE_KEY]
+                    .contains(&key.as_str())
+            }
+            _ => false,
+        };
+        if changes.iter().any(is_decoded) {
+            self.decode_registers();
+        }
+    }
+
+    fn decode_registers(&mut self) {
+        let read = registers::voters(&self.durable.registers, self.rules);
+        self.summary.horizon = read.as_ref().map_or(Horizon::default(), |(_, _, horizon)| *horizon);
+        self.summary.voters = read.map(|(stamp, voters, _)| (stamp, voters));
+        self.summary.tiebreaker = registers::tiebreaker_generation(&self.durable.registers);
+        self.summary.version = registers::version(&self.durable.registers);
+        self.summary.pending_restore = Restore::read(&self.durable.registers, restore::PENDING_KEY);
+        self.summary.last_restore = Restore::read(&self.durable.registers, restore::DONE_KEY).map(|(_, last)| last);
+    }
+
+    fn count_deleted(&mut self) {
+        self.summary.deleted = self.durable.registers.values().filter(|(_, value)| value.is_none()).count();
+    }
+
+    /// The horizon in the register of the voters (R22).
+    pub(crate) fn horizon(&self) -> Horizon {
+        self.summary.horizon
+    }
+
+    /// Since when the register outside of the cluster counts (K7).
+    pub(crate) fn tiebreaker_generation(&self) -> Option<Stamp> {
+        self.summary.tiebreaker
+    }
+
+    /// The cluster version stored here.
+    pub(crate) fn version(&self) -> Option<u8> {
+        self.summary.version
+    }
+
+    /// The restore that is decided and not complete, with the stamp of its register.
+    pub(crate) fn pending_restore(&self) -> Option<&(Stamp, Restore)> {
+        self.summary.pending_restore.as_ref()
+    }
+
+    /// The last complete restore.
+    pub(crate) fn last_restore(&self) -> Option<&Restore> {
+        self.summary.last_restore.as_ref()
+    }
+
+    /// How many registers are tombstones.
+    pub(crate) fn deleted(&self) -> usize {
+        self.summary.deleted
+    }
+
+    /// Stores one register, if it is newer than the stored one and above the horizon.
+    fn take(&mut self, key: &str, stamp: Stamp, value: Option<&Value>, always: bool) -> Option<Change> {
+        if self.agent_role == AgentRole::Witness && key != VOTERS_KEY && !self.rules.keep(Rule::WitnessKeeps) {
+            return None;
+        }
+        let had = self.durable.registers.get(key);
+        let buried = stamp <= self.summary.horizon.upto
+            && key != VOTERS_KEY
+            && self.rules.knows_horizon()
+            && self.rules.keep(Rule::BelowIsDeleted);
+        if !always && (buried || had.is_some_and(|(had, _)| *had >= stamp)) {
+            return None;
+        }
+        let old = self.durable.registers.insert(key.to_owned(), (stamp, value.cloned()));
+        let was_deleted = matches!(old, Some((_, None)));
+        self.summary.deleted =
+            (self.summary.deleted + usize::from(value.is_none())).saturating_sub(usize::from(was_deleted));
+        self.replaced.extend(old.and_then(|(_, old)| old?.blob()).map(|(hash, _)| hash));
+        Some(Change::Register { key: key.to_owned(), stamp, value: value.cloned() })
+    }
+
+    /// R22: removes the registers that are forgotten, in the transaction that stores the new register of the voters.
+    fn forget(&mut self, changes: &mut Vec<Change>) {
+        let upto = self.summary.horizon.forgotten;
+        if upto <= self.summary.removed || !self.rules.knows_horizon() {
+            return;
+        }
+        self.summary.removed = upto;
+        let replaced = &mut self.replaced;
+        self.durable.registers.retain(|key, (stamp, value)| {
+            let stays = *stamp > upto || key == VOTERS_KEY;
+            if !stays {
+                replaced.extend(value.as_ref().and_then(Value::blob).map(|(hash, _)| hash));
+                changes.push(Change::Forget { key: key.clone() });
+            }
+            stays
+        });
+        self.note(changes);
+        self.count_deleted();
+    }
+
+    pub(crate) fn registers(&self) -> &Registers {
+        &self.durable.registers
+    }
+
+    /// End of the lease granted here, if it still runs.
+    pub(crate) fn lease_until(&self) -> Duration {
+        self.lease.until
+    }
+
+    /// End of the quiet period.
+    pub(crate) fn quiet_until(&self) -> Duration {
+        self.lease.quiet_until
+    }
+
+    /// Highest batch of the promised epoch applied without a gap.
+    pub(crate) fn applied(&self) -> Seq {
+        self.applied.upto
+    }
+
+    /// Whether a correct member can have reached this epoch. A new data directory without a promise and a voter set has
+    /// nothing to compare it with, so it believes the leader of the cluster that it joins.
+    pub(crate) fn is_plausible(&self, epoch: Epoch) -> bool {
+        let is_new = self.durable.promised.is_none() && self.summary.voters.is_none();
+        let is_near = epoch.0 <= self.promised().0.saturating_add(JUMP_MAX);
+        epoch.0 < EPOCH_MAX && (is_new || is_near || RESTORED_EPOCHS.contains(&epoch.0))
+    }
+
+    /// R1 and R12: would `epoch` be promised to `claimant` now? Changes nothing.
+    pub(crate) fn would_promise(&self, epoch: Epoch, claimant: &Process, now: Duration) -> Result<(), Refusal> {
+        let refuse = |reason, until: Duration| Err(Refusal { reason, remaining: until.saturating_sub(now) });
+        if !self.is_plausible(epoch) {
+            return refuse(RefuseReason::Jump, now);
+        }
+        let same = self.holder().is_some_and(|holder| self.is_same(holder, claimant));
+        let again = self.rules.keep(Rule::OneClaimantPerEpoch);
+        let newer = epoch > self.promised() || (epoch == self.promised() && (same || !again));
+        if !newer {
+            return refuse(RefuseReason::Promised, now.max(self.lease.until));
+        }
+        if !same && self.lease.until > now {
+            return refuse(RefuseReason::LeaseRuns, self.lease.until);
+        }
+        if !same && self.lease.quiet_until > now {
+            return refuse(RefuseReason::Quiet, self.lease.quiet_until);
+        }
+        Ok(())
+    }
+
+    /// R1: promises the epoch and starts the lease. The change must be durable before the reply is sent (R2).
+    pub(crate) fn promise(
+        &mut self,
+        epoch: Epoch,
+        claimant: &Process,
+        asked: Duration,
+        now: Duration,
+    ) -> Result<(Duration, Vec<Change>), Refusal> {
+        self.would_promise(epoch, claimant, now)?;
+        if self.is_ended() && self.promised() == epoch && self.holder() == Some(claimant) {
+            return Ok((Duration::ZERO, Vec::new()));
+        }
+        let lease = self.lease.length.min(asked);
+        // A late claim may ask for less time than a renewal has granted since. It does not shorten the lease.
+        self.lease.until = self.lease.until.max(now + lease);
+        if self.promised() == epoch && self.holder() == Some(claimant) {
+            return Ok((lease, Vec::new()));
+        }
+        Ok((lease, vec![self.record(epoch, claimant, lease)]))
+    }
+
+    fn is_same(&self, one: &Process, other: &Process) -> bool {
+        let boot = one.boot == other.boot || !self.rules.keep(Rule::BootNonce);
+        one.id == other.id && one.instance == other.instance && boot
+    }
+
+    fn record(&mut self, epoch: Epoch, holder: &Process, lease: Duration) -> Change {
+        let promise = Promise { epoch, holder: holder.clone(), lease };
+        self.durable.promised = Some(promise.clone());
+        self.promises += 1;
+        self.heard = self.heard.max(epoch);
+        self.applied.upto = Seq(0);
+        self.applied.beyond.clear();
+        Change::Promise(promise)
+    }
+
+    /// Number of the newest promise, for `handle_durable`.
+    pub(crate) fn promise_number(&self) -> u64 {
+        self.promises
+    }
+
+    /// The promises up to this number are on disk.
+    pub(crate) fn handle_durable(&mut self, number: u64) {
+        self.durable_promises = self.durable_promises.max(number);
+    }
+
+    /// Whether the promise of exactly this epoch to exactly this process stands and is on disk.
+    pub(crate) fn is_bound_to(&self, epoch: Epoch, holder: &Process) -> bool {
+        let durable = self.durable_promises == self.promises || !self.rules.keep(Rule::PromiseIsDurable);
+        durable && self.promised() == epoch && self.holder() == Some(holder)
+    }
+
+    /// R12: the lease counts from sending the grant or renewal. Returns its length: at most the recorded one, because
+    /// this voter waits only that long after a restart.
+    pub(crate) fn extend(&mut self, asked: Duration, now: Duration) -> Duration {
+        if self.is_ended() {
+            return Duration::ZERO;
+        }
+        let recorded = self.durable.promised.as_ref().map_or(Duration::ZERO, |p| p.lease);
+        let lease = self.lease.length.min(asked).min(recorded);
+        self.lease.until = self.lease.until.max(now + lease);
+        lease
+    }
+
+    /// Whether the holder of the newest promise has said that it no longer acts.
+    pub(crate) fn is_ended(&self) -> bool {
+        let newest = self.durable.promised.as_ref();
+        self.lease
+            .ended
+            .as_ref()
+            .is_some_and(|(epoch, holder)| newest.is_some_and(|p| p.epoch == *epoch && p.holder == *holder))
+    }
+
+    /// Gives up the own claim of this epoch. Nothing waits for its lease any more, not even after a restart. Other
+    /// promises stay.
+    pub(crate) fn give_up(&mut self, epoch: Epoch, me: &Process) -> Vec<Change> {
+        let ours = self.promised() == epoch && self.holder() == Some(me);
+        if ours { vec![self.record(epoch, me, Duration::ZERO)] } else { Vec::new() }
+    }
+
+    /// Used only without `Rule::TakeWaits`.
+    pub(crate) fn forget_lease(&mut self) {
+        (self.lease.until, self.lease.quiet_until) = (Duration::ZERO, Duration::ZERO);
+    }
+
+    /// The holder no longer acts: its lease is over (R16). Returns whether this voter had granted that lease.
+    pub(crate) fn release(&mut self, epoch: Epoch, holder: &Process, now: Duration) -> bool {
+        let ours = self.promised() == epoch && self.holder() == Some(holder);
+        if ours {
+            self.lease.ended = Some((epoch, holder.clone()));
+            self.lease.until = self.lease.until.min(now);
+            self.lease.quiet_until = self.lease.quiet_until.min(now);
+        }
+        ours
+    }
+
+    /// R3: accepts a batch from the holder of the promised epoch, or of a newer one (which is then also promised).
+    pub(crate) fn write(
+        &mut self,
+        epoch: Epoch,
+        seq: Seq,
+        entries: &[Put],
+        leader: &Process,
+    ) -> Result<Vec<Change>, Refusal> {
+        let mut changes = self.follow(epoch, leader)?;
+        let stamp = Stamp { epoch, seq };
+        for Put { key, value } in entries {
+            changes.extend(self.take(key, stamp, value.as_ref(), !self.rules.keep(Rule::StaleEpochIsRefused)));
+        }
+        self.note(&changes);
+        self.forget(&mut changes);
+        Ok(changes)
+    }
+
+    /// Takes over registers from the leader of `epoch` (catch-up). Stamps are kept.
+    pub(crate) fn catch_up(
+        &mut self,
+        epoch: Epoch,
+        incoming: Vec<Register>,
+        leader: &Process,
+    ) -> Result<Vec<Change>, Refusal> {
+        let mut changes = self.follow(epoch, leader)?;
+        for Register { key, stamp, value } in incoming {
+            changes.extend(self.take(&key, stamp, value.as_ref(), false));
+        }
+        self.note(&changes);
+        self.forget(&mut changes);
+        Ok(changes)
+    }
+
+    /// R3: refuses an older epoch and promises a newer one. It also promises an equal one that it had promised to
+    /// another claimant: only the winner of an epoch writes, so that claimant has lost, and this voter would be stuck
+    /// with it.
+    fn follow(&mut self, epoch: Epoch, leader: &Process) -> Result<Vec<Change>, Refusal> {
+        let refuse = |reason| Err(Refusal { reason, remaining: Duration::ZERO });
+        if !self.is_plausible(epoch) {
+            return refuse(RefuseReason::Jump);
+        }
+        if epoch == self.promised() && self.holder() == Some(leader) {
+            return Ok(Vec::new());
+        }
+        if epoch >= self.promised() {
+            return Ok(vec![self.record(epoch, leader, self.lease.length)]);
+        }
+        if self.rules.keep(Rule::StaleEpochIsRefused) { refuse(RefuseReason::Promised) } else { Ok(Vec::new()) }
+    }
+
+    /// A batch of the promised epoch is on disk.
+    pub(crate) fn handle_applied(&mut self, epoch: Epoch, seq: Seq) {
+        if epoch == self.promised() {
+            self.applied.beyond.insert(seq);
+            self.close_gaps();
+        }
+    }
+
+    /// Everything up to this batch of the promised epoch is on disk.
+    pub(crate) fn handle_caught_up(&mut self, epoch: Epoch, upto: Seq) {
+        if epoch == self.promised() {
+            self.applied.upto = self.applied.upto.max(upto);
+            self.close_gaps();
+        }
+    }
+
+    fn close_gaps(&mut self) {
+        while self.applied.beyond.remove(&self.applied.upto.next()) {
+            self.applied.upto = self.applied.upto.next();
+        }
+        self.applied.beyond = self.applied.beyond.split_off(&self.applied.upto.next());
+    }
+}
+
+#[cfg(test)]
+mod tests;

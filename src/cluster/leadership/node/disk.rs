@@ -1,0 +1,108 @@
+//! Full and hanging disks.
+//!
+//! With a full disk an agent can neither promise nor acknowledge, so it neither votes nor leads until there is free
+//! space (docs/protocol.md, "Special cases"). Its stored data stays readable. It still answers renewals, which store
+//! nothing.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use quorate_proto::message::Commits;
+
+use super::AfterPersist;
+use super::outputs::Outputs;
+use crate::Now;
+use crate::output::{Event, Ticket};
+
+/// The key of the alarm.
+const ALARM: &str = "disk";
+
+/// The own disk, and what waits for it.
+#[derive(Debug, Clone)]
+pub(crate) struct Disk {
+    /// Transactions on it.
+    pub(crate) commits: Commits,
+    /// Why nothing can be written, while it is full.
+    pub(crate) full: Option<String>,
+    pub(crate) next_ticket: u64,
+    /// The writes that are not on disk yet.
+    pub(crate) waiting: BTreeMap<Ticket, Waiting>,
+    /// Until then a large recovery may keep it busy, so it does not count as hanging.
+    pub(crate) busy_until: Duration,
+}
+
+/// A write that was requested.
+#[derive(Debug, Clone, Hash)]
+pub(crate) struct Waiting {
+    since: Duration,
+    /// The steps that follow when it is on disk.
+    after: Vec<AfterPersist>,
+}
+
+impl Disk {
+    /// `commits`: the transactions on the disk at the start of the process.
+    pub(crate) fn new(commits: u64) -> Self {
+        let commits = Commits { started: commits, now: commits };
+        Self { commits, full: None, next_ticket: 0, waiting: BTreeMap::new(), busy_until: Duration::ZERO }
+    }
+
+    /// Gives the disk more time for the writes that follow.
+    pub(crate) fn allow(&mut self, time: Duration, now: Now) {
+        if !time.is_zero() {
+            self.busy_until = now.mono + time;
+        }
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.full.is_some()
+    }
+
+    /// Notes a new write, and what follows it.
+    pub(crate) fn request(&mut self, after: Vec<AfterPersist>, now: Now) -> Ticket {
+        let ticket = Ticket(self.next_ticket);
+        self.next_ticket += 1;
+        self.waiting.insert(ticket, Waiting { since: now.mono, after });
+        ticket
+    }
+
+    /// The steps that follow the newest write, while it is not on disk.
+    pub(crate) fn after_newest(&mut self) -> Option<&mut Vec<AfterPersist>> {
+        self.waiting.values_mut().next_back().map(|write| &mut write.after)
+    }
+
+    /// A write is on disk. Returns the steps that follow.
+    pub(crate) fn finish(&mut self, ticket: Ticket) -> Vec<AfterPersist> {
+        let Some(write) = self.waiting.remove(&ticket) else { return Vec::new() };
+        self.commits.now += 1;
+        if self.waiting.is_empty() {
+            self.busy_until = Duration::ZERO;
+        }
+        write.after
+    }
+
+    /// The disk is full; `why` is for people. Returns whether that is new.
+    pub(crate) fn fill(&mut self, why: &str, outputs: &mut Outputs) -> bool {
+        let is_new = self.full.replace(why.to_owned()).is_none();
+        if is_new {
+            outputs.alarms.insert(ALARM.to_owned(), why.to_owned());
+            outputs.event(Event::DiskFull { why: why.to_owned() });
+        }
+        is_new
+    }
+
+    /// The disk has free space again.
+    pub(crate) fn free(&mut self, outputs: &mut Outputs, now: Now) {
+        if self.full.take().is_some() {
+            outputs.clear_alarm(ALARM);
+            outputs.event(Event::DiskOk);
+            for write in self.waiting.values_mut() {
+                write.since = now.mono; // The disk was full, it did not hang.
+            }
+        }
+    }
+
+    /// When the oldest write that is not on disk was requested.
+    pub(crate) fn oldest(&self) -> Option<Duration> {
+        self.waiting.values().map(|write| write.since).min()
+    }
+}

@@ -1,0 +1,109 @@
+//! The current voter set, its majorities, and the addresses of its members.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use quorate_proto::message::{Voter, Voters};
+use quorate_proto::{Instance, MemberId};
+
+use super::Node;
+use super::peer::is_here;
+use crate::Now;
+use crate::leadership::Rule;
+use crate::leadership::quorum::Quorum;
+use crate::member::MemberState;
+use crate::settings::LeadershipMode;
+
+impl Node {
+    /// Whether the founding is over.
+    pub(crate) fn is_formed(&self) -> bool {
+        self.acceptor.durable.cluster.is_some()
+    }
+
+    /// The voters as this agent knows them.
+    pub(crate) fn voters(&self) -> Cow<'_, [Voter]> {
+        match self.voting.mode {
+            LeadershipMode::Quorum => {
+                self.acceptor.voters().map_or(Cow::default(), |(_, voters)| Cow::Borrowed(voters.0.as_slice()))
+            }
+            LeadershipMode::Alive => Cow::Owned(self.alive_as_voters().0),
+        }
+    }
+
+    /// The voters that this agent knows, and how many of them are enough.
+    pub(crate) fn quorum(&self) -> Quorum {
+        match self.voting.mode {
+            LeadershipMode::Alive => Quorum::at_least(&self.alive_as_voters(), 1),
+            LeadershipMode::Quorum => {
+                let nobody = Voters(Vec::new());
+                self.majority(self.acceptor.voters().map_or(&nobody, |(_, voters)| voters))
+            }
+        }
+    }
+
+    pub(crate) fn majority(&self, voters: &Voters) -> Quorum {
+        let me = |voter: &&Voter| voter.id == self.me.id && voter.instance == self.me.instance;
+        if self.is_alone
+            && let ([one, other], Some(me)) = (voters.0.as_slice(), voters.0.iter().find(me))
+        {
+            debug_assert_ne!(one, other, "a voter counts once");
+            return Quorum::majority(&Voters(vec![me.clone()]));
+        }
+        if self.keeps(Rule::Majority) { Quorum::majority(voters) } else { Quorum::at_least(voters, voters.0.len() / 2) }
+    }
+
+    pub(crate) fn voter_ids(&self) -> Vec<&MemberId> {
+        match self.voting.mode {
+            LeadershipMode::Quorum => self
+                .acceptor
+                .voters()
+                .map_or(Vec::new(), |(_, voters)| voters.0.iter().map(|voter| &voter.id).collect()),
+            LeadershipMode::Alive => {
+                let others = self.peers.iter().filter(|(id, peer)| **id != self.me.id && is_here(peer.state));
+                others.map(|(id, _)| id).chain([&self.me.id]).collect()
+            }
+        }
+    }
+
+    fn alive_as_voters(&self) -> Voters {
+        let mut all: BTreeMap<&MemberId, Instance> =
+            self.peers.iter().filter(|(_, peer)| is_here(peer.state)).map(|(id, peer)| (id, peer.instance)).collect();
+        all.insert(&self.me.id, self.me.instance);
+        Voters(all.into_iter().map(|(id, instance)| Voter { id: id.clone(), instance }).collect())
+    }
+
+    pub(crate) fn is_voter(&self) -> bool {
+        self.voters().iter().any(|v| v.id == self.me.id && v.instance == self.me.instance)
+    }
+
+    /// Whether only `wanted_pair` changes the voters (K7).
+    pub(crate) fn is_tiebreaker_in_use(&self) -> bool {
+        self.acceptor.tiebreaker_generation().is_some()
+    }
+
+    /// Notes since when each missing voter is away, also if this process has never seen it.
+    pub(crate) fn note_voters(&mut self, now: Now) {
+        if let (LeadershipMode::Quorum, Some((_, voters))) = (self.voting.mode, self.acceptor.voters()) {
+            self.peers.note_voters(&voters.0, &self.me.id, now.mono);
+        }
+    }
+
+    /// Whether this member is here in the own view. Used for explanations.
+    pub(crate) fn sees(&self, id: &MemberId) -> bool {
+        *id == self.me.id || self.peers.has(id)
+    }
+
+    /// Every member that may be reached: known to membership and not gone for good.
+    pub(crate) fn reachable(&self) -> Vec<SocketAddr> {
+        let others = self.peers.iter().filter(|(id, _)| **id != self.me.id);
+        others.filter(|(_, peer)| peer.state != MemberState::Left).map(|(_, peer)| peer.addr).collect()
+    }
+
+    /// The known addresses of the other voters, also of those that gossip considers down.
+    pub(crate) fn voter_addrs(&self, quorum: &Quorum) -> Vec<(MemberId, SocketAddr)> {
+        let known = |v: &&Voter| Some((v.id.clone(), self.peers.get(&v.id)?.addr));
+        let voters = quorum.voters();
+        voters.iter().filter(|v| v.id != self.me.id).filter_map(known).collect()
+    }
+}

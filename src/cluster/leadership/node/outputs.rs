@@ -1,0 +1,147 @@
+//! The outputs of the machine in order, and its alarms.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use quorate_proto::message::{Message, Round};
+use quorate_proto::{BlobHash, MemberId};
+
+use crate::Now;
+use crate::durable::Change;
+use crate::output::{Event, Ticket, WriteId};
+use crate::tiebreaker::Request;
+
+/// The requests of this state machine; the router turns them into `cluster::Output`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Output {
+    /// Send a message.
+    Send {
+        /// The peer's gossip address.
+        to: SocketAddr,
+        /// The message.
+        message: Message,
+    },
+    /// Store, then call `handle_persisted`.
+    Persist {
+        /// The number of the request.
+        ticket: Ticket,
+        /// The changes to store.
+        changes: Vec<Change>,
+    },
+    /// Fetch these contents from a peer, then call `handle_blob` or `handle_blob_failed`.
+    Fetch {
+        /// The hash of the contents.
+        hash: BlobHash,
+        /// The length in bytes.
+        len: u32,
+        /// The gossip address of the peer.
+        from: SocketAddr,
+    },
+    /// No register uses these contents any more.
+    DropBlob {
+        /// The hash of the contents.
+        hash: BlobHash,
+    },
+    /// Ask the witness in Consul, then call `handle_tiebreaker`. The newest request replaces the one before.
+    Ask {
+        /// The number of the request.
+        id: u64,
+        /// The request.
+        request: Request,
+    },
+    /// Report an event.
+    Event(Event),
+}
+
+/// How long an alarm about another agent is shown after its last cause. Clocks are compared once a minute.
+const ALARM_TTL: Duration = Duration::from_mins(2);
+
+/// The machine's outputs and alarms, and the numbers of its messages and writes.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Outputs {
+    /// The driver takes them in this order.
+    pub(crate) queue: VecDeque<Output>,
+    /// `Event::Fatal` was sent. Nothing follows it.
+    pub(crate) ended: bool,
+    pub(crate) last_round: Round,
+    pub(crate) next_write: u64,
+    /// The present alarms by their keys.
+    pub(crate) alarms: BTreeMap<String, String>,
+    /// When alarms end whose cause can end without a message, by their keys.
+    pub(crate) ends: BTreeMap<String, Duration>,
+}
+
+impl Outputs {
+    pub(crate) fn new(last_round: Round) -> Self {
+        Self { last_round, ..Self::default() }
+    }
+
+    pub(crate) fn next_round(&mut self) -> Round {
+        self.last_round.0 += 1;
+        self.last_round
+    }
+
+    pub(crate) fn next_write(&mut self) -> WriteId {
+        let id = WriteId(self.next_write);
+        self.next_write += 1;
+        id
+    }
+
+    pub(crate) fn push(&mut self, output: Output) {
+        if !self.ended {
+            self.queue.push_back(output);
+        }
+    }
+
+    pub(crate) fn event(&mut self, event: Event) {
+        let last = matches!(event, Event::Fatal { .. });
+        self.push(Output::Event(event));
+        self.ended |= last;
+    }
+
+    pub(crate) fn alarm(&mut self, key: &str, text: String) {
+        if self.alarms.insert(key.to_owned(), text.clone()).as_ref() != Some(&text) {
+            self.event(Event::Alarm { text });
+        }
+    }
+
+    /// An alarm about another agent, which may be gone without a word. Every further message of that agent repeats it.
+    pub(crate) fn passing_alarm(&mut self, key: &str, text: String, now: Now) {
+        self.ends.insert(key.to_owned(), now.mono + ALARM_TTL);
+        self.alarm(key, text);
+    }
+
+    /// Clears the alarm whose key is `prefix` and the id. Every message leads here, and usually there is no alarm.
+    pub(crate) fn clear_alarm_about(&mut self, prefix: &str, id: &MemberId) {
+        if !self.alarms.is_empty() {
+            self.clear_alarm(&format!("{prefix}{id}"));
+        }
+    }
+
+    #[inline]
+    pub(crate) fn clear_alarm(&mut self, key: &str) {
+        if !self.alarms.is_empty() {
+            self.alarms.remove(key);
+            self.ends.remove(key);
+        }
+    }
+
+    pub(crate) fn poll_alarm_timeout(&self) -> Option<(Duration, &'static str)> {
+        self.ends.values().min().map(|at| (*at, "an alarm ends"))
+    }
+
+    pub(crate) fn end_alarms(&mut self, now: Now) {
+        let Self { alarms, ends, .. } = self;
+        if ends.is_empty() {
+            return;
+        }
+        ends.retain(|key, end| {
+            let goes_on = *end > now.mono;
+            if !goes_on {
+                alarms.remove(key);
+            }
+            goes_on
+        });
+    }
+}

@@ -1,0 +1,165 @@
+//! The other members, as `membership` describes them.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::hash::{Hash, Hasher};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use quorate_proto::identity::{AgentRole, Versions};
+use quorate_proto::message::Voter;
+use quorate_proto::{Generation, Instance, MemberId};
+
+use crate::member::MemberState;
+
+/// How many failures of one member are remembered. `settle` is not doubled more often than this.
+const FAILURES_MAX: usize = 16;
+
+/// Membership's view of one other member. No safety rule depends on it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub struct Peer {
+    /// Its data directory.
+    pub instance: Instance,
+    /// Its gossip address.
+    pub addr: SocketAddr,
+    /// Number of its process in gossip: a later start has a higher one.
+    pub generation: Generation,
+    /// Its state.
+    pub state: MemberState,
+    /// Since when it has been alive without interruption (monotonic clock).
+    pub alive_since: Duration,
+    /// The versions that it announces.
+    pub versions: Versions,
+    /// Its purpose.
+    pub role: AgentRole,
+}
+
+/// The other members as membership knows them now, and what was noted when that changed.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Peers {
+    known: BTreeMap<MemberId, Peer>,
+    /// The recent failures of each member. They double `settle`.
+    failures: BTreeMap<MemberId, VecDeque<Duration>>,
+    /// Voters that are not here, and since when.
+    absent: BTreeMap<MemberId, Duration>,
+    /// Where each voter was seen last.
+    places: BTreeMap<MemberId, (Instance, SocketAddr)>,
+    /// The voters for which `absent` and `places` are up to date. Empty after a change of the members.
+    noted: Vec<Voter>,
+}
+
+impl Hash for Peers {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        // `noted` only saves work.
+        let Self { known, failures, absent, places, noted: _ } = self;
+        (known, failures, absent, places).hash(state);
+    }
+}
+
+impl Peers {
+    pub(crate) fn get(&self, id: &MemberId) -> Option<&Peer> {
+        self.known.get(id)
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&MemberId, &Peer)> {
+        self.known.iter()
+    }
+
+    /// Whether this member is here.
+    pub(crate) fn has(&self, id: &MemberId) -> bool {
+        self.get(id).is_some_and(|peer| is_here(peer.state))
+    }
+
+    /// Replaces the members by those that membership knows now, and notes new failures.
+    pub(crate) fn replace(&mut self, peers: BTreeMap<MemberId, Peer>, now: Duration) {
+        for (id, peer) in &peers {
+            if self.has(id) && !is_here(peer.state) && !self.has_failed_since_its_return(id) {
+                self.note_failure(id, now);
+            }
+        }
+        self.known = peers;
+        self.noted.clear();
+    }
+
+    /// The lease of a dead leader can end before gossip suspects it. That is one failure, not two.
+    fn has_failed_since_its_return(&self, id: &MemberId) -> bool {
+        self.get(id).is_some_and(|peer| self.failures(id).any(|at| *at > peer.alive_since))
+    }
+
+    pub(crate) fn note_failure(&mut self, id: &MemberId, now: Duration) {
+        let failures = self.failures.entry(id.clone()).or_default();
+        failures.push_back(now);
+        if failures.len() > FAILURES_MAX {
+            failures.pop_front();
+        }
+    }
+
+    /// When this member failed recently.
+    pub(crate) fn failures(&self, id: &MemberId) -> impl Iterator<Item = &Duration> {
+        self.failures.get(id).into_iter().flatten()
+    }
+
+    /// Whether exactly this voter is here, and not another data directory with its id.
+    pub(crate) fn has_voter(&self, voter: &Voter) -> bool {
+        self.has(&voter.id) && self.get(&voter.id).is_some_and(|peer| peer.instance == voter.instance)
+    }
+
+    /// Notes which voters are not here now, and where the others are. `me` is always here.
+    pub(crate) fn note_voters(&mut self, voters: &[Voter], me: &MemberId, now: Duration) {
+        if self.noted == voters {
+            return;
+        }
+        voters.clone_into(&mut self.noted);
+        let is_voter = |id: &MemberId| voters.iter().any(|voter| voter.id == *id);
+        self.absent.retain(|id, _| is_voter(id));
+        self.places.retain(|id, _| is_voter(id));
+        for voter in voters.iter().filter(|voter| voter.id != *me) {
+            if let Some(peer) = self.known.get(&voter.id).filter(|peer| peer.instance == voter.instance) {
+                self.places.insert(voter.id.clone(), (voter.instance, peer.addr));
+            }
+            if self.has_voter(voter) {
+                self.absent.remove(&voter.id);
+            } else {
+                self.absent.entry(voter.id.clone()).or_insert(now);
+            }
+        }
+    }
+
+    /// Whether another data directory has the id and the address of this voter. Only one process at a time has an
+    /// address, so the one of the voter has ended.
+    pub(crate) fn is_succeeded(&self, voter: &Voter) -> bool {
+        let place = self.places.get(&voter.id);
+        self.get(&voter.id).is_some_and(|peer| place == Some(&(voter.instance, peer.addr)))
+    }
+
+    /// Since when this voter is not here.
+    pub(crate) fn absent_since(&self, id: &MemberId) -> Option<Duration> {
+        self.absent.get(id).copied()
+    }
+}
+
+/// Whether the member may still answer.
+pub(crate) fn is_here(state: MemberState) -> bool {
+    matches!(state, MemberState::Alive | MemberState::Suspect)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::leadership::fixtures::{peers, process};
+
+    #[test]
+    fn each_death_counts_once_even_if_the_lease_ends_first() {
+        let (id, at) = (process(1).id, Duration::from_secs);
+        let mut known = Peers::default();
+        known.replace(peers(&[(1, MemberState::Alive)]), at(0));
+        known.note_failure(&id, at(1));
+        known.replace(peers(&[(1, MemberState::Down)]), at(2));
+        assert_eq!(known.failures(&id).count(), 1);
+
+        let mut returned = peers(&[(1, MemberState::Alive)]);
+        returned.get_mut(&id).unwrap().alive_since = at(3);
+        known.replace(returned, at(3));
+        known.replace(peers(&[(1, MemberState::Down)]), at(4));
+        assert_eq!(known.failures(&id).count(), 2);
+    }
+}

@@ -1,0 +1,84 @@
+//! Tracks the processes of the other members from their messages.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use quorate_proto::message::Process;
+use quorate_proto::{BootNonce, Instance, MemberId};
+
+use crate::leadership::admission::stale_copies::Directories;
+
+/// Members that are remembered; membership bounds them as well.
+const MEMBERS_MAX: usize = 1_024;
+/// The shortest time between two reports about impossible numbers of one member.
+const REPORT_INTERVAL: Duration = Duration::from_mins(1);
+
+/// See the module.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Processes {
+    pub(crate) directories: Directories,
+    /// The newest process of each member that sent a message to this agent.
+    pub(crate) newest: BTreeMap<MemberId, BootNonce>,
+    /// Instances that use a voter's name without being it.
+    pub(crate) other_instances: BTreeMap<MemberId, OtherInstance>,
+    /// When impossible numbers of each member were last reported.
+    pub(crate) odd: BTreeMap<MemberId, Duration>,
+}
+
+/// An agent with a voter's name and another instance.
+#[derive(Debug, Clone, Hash)]
+pub(crate) struct OtherInstance {
+    instance: Instance,
+    /// Since when it is known.
+    since: Duration,
+    /// When the voter was last heard, long after that.
+    voter_heard: Option<Duration>,
+}
+
+impl Processes {
+    /// Whether this process is known to have had a successor on its data directory.
+    pub(crate) fn is_past(&self, process: &Process) -> bool {
+        self.directories.is_past(process)
+    }
+
+    /// Notes the process of a message.
+    pub(crate) fn note(&mut self, from: &Process) {
+        if self.newest.get(&from.id) != Some(&from.boot) && self.newest.len() < MEMBERS_MAX {
+            self.newest.insert(from.id.clone(), from.boot);
+        }
+    }
+
+    /// Whether no other process of this member has sent a message since.
+    pub(crate) fn is_newest(&self, process: &Process) -> bool {
+        self.newest.get(&process.id).is_none_or(|boot| *boot == process.boot)
+    }
+
+    /// Notes that a voter itself was heard. If another instance has used its name for `echo`, both are alive.
+    pub(crate) fn note_voter(&mut self, id: &MemberId, echo: Duration, now: Duration) {
+        if let Some(other_instance) = self.other_instances.get_mut(id)
+            && now >= other_instance.since + echo
+        {
+            other_instance.voter_heard = Some(now);
+        }
+    }
+
+    /// Notes another instance. Returns whether the voter with its name is alive too.
+    pub(crate) fn note_other_instance(&mut self, from: &Process, echo: Duration, now: Duration) -> bool {
+        if let Some(known) = self.other_instances.get(&from.id).filter(|known| known.instance == from.instance) {
+            // The voter may have lost its disk since, and the other instance may be meant to take its place.
+            return known.voter_heard.is_some_and(|heard| now < heard + echo);
+        }
+        let other_instance = OtherInstance { instance: from.instance, since: now, voter_heard: None };
+        self.other_instances.insert(from.id.clone(), other_instance);
+        false
+    }
+
+    /// Notes an impossible number of this member. Returns whether to report it now.
+    pub(crate) fn note_odd(&mut self, from: &MemberId, now: Duration) -> bool {
+        let told = self.odd.get(from).is_some_and(|at| now < *at + REPORT_INTERVAL);
+        if !told && (self.odd.len() < MEMBERS_MAX || self.odd.contains_key(from)) {
+            self.odd.insert(from.clone(), now);
+        }
+        !told
+    }
+}

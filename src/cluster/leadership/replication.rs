@@ -1,0 +1,283 @@
+//! Replication: a member stores the batches of its leader, and [`pull`]s what it has missed. The leader's side is
+//! [`writes`] and [`forgetting`]. In a large cluster most members get their batches from a [`relay`].
+//!
+//! A register that names a large value is accepted only when the contents are on this disk. A message that names missing
+//! contents is *held*: a write is not acknowledged, a catch-up is not finished. When the contents are on disk, the held
+//! message continues. So a register on a majority always has its contents there (I4, I5).
+
+pub(super) mod forgetting;
+mod pull;
+pub(super) mod relay;
+pub(super) mod writes;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use quorate_proto::message::{Body, Process, Put, RefuseReason, Register, Round, Value};
+use quorate_proto::{BlobHash, Epoch, Seq, Stamp};
+
+use self::pull::{LargeAnswers, Pulling};
+use self::relay::Relay;
+use super::election::window::millis;
+use super::election::{Election, Role};
+use super::node::acceptor::Refusal;
+use super::node::{AfterPersist, Node};
+use super::{Output, registers};
+use crate::Now;
+
+/// Most writes held at once. Further ones are dropped: the leader repeats them, or this member catches up later.
+const HELD_MAX: usize = 256;
+
+/// A batch as it has arrived.
+#[derive(Debug, Clone, Hash)]
+pub(crate) struct Batch {
+    /// The address of the leader or its relay. That member has the large values.
+    pub(crate) addr: SocketAddr,
+    pub(crate) leader: Process,
+    pub(crate) epoch: Epoch,
+    pub(crate) seq: Seq,
+    pub(crate) entries: Vec<Put>,
+    pub(crate) is_relayed: bool,
+}
+
+/// The answer to a pull, or the rest of it.
+#[derive(Debug, Clone, Hash)]
+struct HeldValues {
+    addr: SocketAddr,
+    from: Process,
+    epoch: Epoch,
+    /// The last batch that the leader had committed when it was asked.
+    upto: Seq,
+    /// The bucket at which the next part begins. `None`: this is the last part.
+    next: Option<u8>,
+    /// The pull has no other part.
+    is_whole: bool,
+    /// The last batch that is known to be committed.
+    committed: Seq,
+    registers: Vec<Register>,
+}
+
+/// The replication of a member that follows.
+#[derive(Debug, Clone, Hash, Default)]
+pub(crate) struct Replication {
+    /// The batches that wait for contents.
+    writes: BTreeMap<(Epoch, Seq), Batch>,
+    /// The answer to a pull that waits for contents or a commit.
+    values: Option<HeldValues>,
+    /// The last pull that this agent sent as a follower.
+    pulling: Option<Pulling>,
+    large_answers: LargeAnswers,
+    pub(super) relay: Relay,
+}
+
+impl Replication {
+    /// Answers a renewal, and catches up if the leader has committed more than this member has.
+    pub(crate) fn handle_renew(
+        &mut self,
+        node: &mut Node,
+        election: &mut Election,
+        (addr, from): Sender<'_>,
+        (epoch, round): (Epoch, Round),
+        committed: Seq,
+        now: Now,
+    ) {
+        if !election.hear_leader(node, addr, from, epoch, now) {
+            return;
+        }
+        election.succession.repeat_farewell(node, addr);
+        if node.acceptor.is_bound_to(epoch, from) {
+            let lease_ms = millis(election.renew_grant(node, now));
+            let clock_ms = u64::try_from(now.mono.as_millis()).unwrap_or(u64::MAX);
+            let applied = node.acceptor.applied();
+            node.send(addr, Body::Renewed { epoch, round, lease_ms, clock_ms, applied });
+            self.relay.pass_on(node, epoch, || Body::RelayedRenew { leader: from.clone(), epoch, committed }, now);
+            self.take_committed_values(node, election, epoch, committed, now);
+            if applied < committed {
+                self.pull_from_leader(node, addr, from, epoch, committed, now);
+            }
+        } else if epoch < node.acceptor.promised() {
+            node.refuse(addr, epoch, round, Refusal { reason: RefuseReason::Promised, remaining: Duration::ZERO });
+        } else if node.acceptor.holder() != Some(from) || epoch > node.acceptor.promised() {
+            self.pull_from_leader(node, addr, from, epoch, committed, now);
+        }
+    }
+
+    /// A distant learner follows its leader as after a renewal, but answers nothing.
+    pub(crate) fn handle_relayed_renew(
+        &mut self,
+        node: &mut Node,
+        election: &mut Election,
+        leader: &Process,
+        epoch: Epoch,
+        committed: Seq,
+        now: Now,
+    ) {
+        let Some(addr) = node.peers.get(&leader.id).map(|peer| peer.addr) else { return };
+        if !election.hear_leader(node, addr, leader, epoch, now) || epoch < node.acceptor.promised() {
+            return;
+        }
+        let pulls = if node.acceptor.is_bound_to(epoch, leader) {
+            election.renew_grant(node, now);
+            self.take_committed_values(node, election, epoch, committed, now);
+            self.relay.stays_behind(node, epoch, committed, now)
+        } else {
+            node.acceptor.holder() != Some(leader) || epoch > node.acceptor.promised()
+        };
+        if pulls {
+            self.pull_from_leader(node, addr, leader, epoch, committed, now);
+        }
+    }
+
+    pub(crate) fn handle_write(&mut self, node: &mut Node, election: &mut Election, batch: Batch, now: Now) {
+        let Batch { addr, ref leader, epoch, seq, ref entries, is_relayed } = batch;
+        if !election.hear_leader(node, addr, leader, epoch, now) {
+            return;
+        }
+        if node.disk.is_full() {
+            return; // Neither stored nor refused: the leader repeats it, or this member catches up.
+        }
+        let missing = node.lacks(Stamp { epoch, seq }, entries);
+        if epoch >= node.acceptor.promised() && !missing.is_empty() {
+            if self.writes.len() < HELD_MAX || self.writes.contains_key(&(epoch, seq)) {
+                self.writes.insert((epoch, seq), batch);
+                node.want(missing, &[addr], now);
+            }
+            return;
+        }
+        match node.acceptor.write(epoch, seq, entries, leader) {
+            Ok(changes) if is_relayed => {
+                election.yield_to(node, epoch, now);
+                node.persist(changes, vec![node.promised(), AfterPersist::Applied { epoch, seq }], now);
+            }
+            Ok(changes) => {
+                election.yield_to(node, epoch, now);
+                node.persist(changes, vec![node.promised(), AfterPersist::Ack { to: addr, epoch, seq }], now);
+                let news = || Body::RelayedWrite { leader: leader.clone(), epoch, seq, entries: entries.clone() };
+                self.relay.pass_on_once(node, Stamp { epoch, seq }, news, now);
+            }
+            Err(_) if is_relayed => {}
+            Err(refusal) => node.refuse(addr, epoch, Round(0), refusal),
+        }
+    }
+
+    /// Stores those registers of an answer to a pull whose contents are here, and holds the rest.
+    ///
+    /// An answer that is stored in pieces may split a batch (R9). That does no harm if a majority has the whole batch. So
+    /// the registers of other batches are held too, until they are committed.
+    fn take_values(&mut self, node: &mut Node, election: &mut Election, mut values: HeldValues, now: Now) {
+        let all = std::mem::take(&mut values.registers);
+        let newer = |r: &Register| node.acceptor.registers().get(&r.key).is_none_or(|(had, _)| *had < r.stamp);
+        let lacks_contents = |r: &Register| !node.has_contents(r.value.as_ref()) && newer(r);
+        let missing: Vec<_> =
+            all.iter().filter(|r| lacks_contents(r)).filter_map(|r| r.value.as_ref()?.blob()).collect();
+        let committed = Stamp { epoch: values.epoch, seq: values.committed };
+        let may_split = |r: &Register| (!values.is_whole || !missing.is_empty()) && r.stamp > committed && newer(r);
+        let (waiting, ready): (Vec<_>, Vec<_>) = all.into_iter().partition(|r| lacks_contents(r) || may_split(r));
+        let HeldValues { addr, ref from, epoch, upto, next, .. } = values;
+        let Ok(changes) = node.acceptor.catch_up(epoch, ready, from) else { return };
+        election.yield_to(node, epoch, now);
+        let mut after = vec![node.promised()];
+        if waiting.is_empty() && next.is_none() {
+            after.push(AfterPersist::CaughtUp { epoch, upto });
+        }
+        node.persist(changes, after, now);
+        if waiting.is_empty() {
+            self.pull_next_part(node, values, now);
+        } else {
+            self.values = Some(HeldValues { registers: waiting, ..values });
+            node.want(missing, &[addr], now);
+        }
+    }
+
+    /// The leader has committed its batches up to this one. Stores the held registers that waited for that.
+    fn take_committed_values(
+        &mut self,
+        node: &mut Node,
+        election: &mut Election,
+        epoch: Epoch,
+        committed: Seq,
+        now: Now,
+    ) {
+        let has_space = !node.disk.is_full();
+        let waits = |held: &mut HeldValues| has_space && held.epoch == epoch && held.committed < committed;
+        if let Some(held) = self.values.take_if(waits) {
+            self.take_values(node, election, HeldValues { committed, ..held }, now);
+        }
+    }
+
+    /// These contents are now completely on disk.
+    pub(crate) fn handle_blob(&mut self, node: &mut Node, election: &mut Election, hash: BlobHash, now: Now) {
+        node.acceptor.durable.blobs.insert(hash);
+        node.blobs.note_arrival(hash, now);
+        let names = |put: &Put| put.value.as_ref().and_then(Value::blob).is_some_and(|(named, _)| named == hash);
+        let ready: Vec<(Epoch, Seq)> =
+            self.writes.iter().filter(|(_, w)| w.entries.iter().any(names)).map(|(at, _)| *at).collect();
+        for at in ready {
+            if let Some(batch) = self.writes.remove(&at) {
+                self.handle_write(node, election, batch, now);
+            }
+        }
+        if let Some(held) = self.values.take() {
+            self.take_values(node, election, held, now);
+        }
+    }
+
+    /// A request for contents to this address failed. `gone`: the member there does not have them.
+    pub(crate) fn handle_blob_failed(
+        &mut self,
+        node: &mut Node,
+        hash: BlobHash,
+        from: SocketAddr,
+        gone: bool,
+        now: Now,
+    ) {
+        let named = |r: &Register| r.value.as_ref().and_then(Value::blob).is_some_and(|(named, _)| named == hash);
+        if gone && self.values.as_ref().is_some_and(|held| held.addr == from && held.registers.iter().any(named)) {
+            // The leader has replaced that value since. The new one is pulled at its next renewal.
+            self.values = None;
+        }
+        let others = node.reachable();
+        node.blobs.note_failure(hash, &others, node.timing.retry, now);
+    }
+
+    /// Requests missing contents again, and deletes those that nothing needs.
+    pub(crate) fn advance(&mut self, node: &mut Node, role: &Role, now: Now) {
+        for hash in node.acceptor.take_replaced() {
+            node.blobs.loosen(hash, now);
+        }
+        if node.blobs.poll_timeout().is_none_or(|(at, _)| now.mono < at) {
+            return;
+        }
+        let promised = node.acceptor.promised();
+        self.writes.retain(|(epoch, _), _| *epoch >= promised);
+        self.values.take_if(|held| held.epoch < promised);
+        let kept = registers::blobs(node.acceptor.registers()).into_iter().map(|(hash, _)| hash).collect();
+        for hash in node.blobs.sweep(&kept, &self.named_on_the_way(role), node.disk.oldest(), now) {
+            if node.acceptor.durable.blobs.remove(&hash) {
+                node.outputs.push(Output::DropBlob { hash });
+            }
+        }
+        node.fetch_due(now);
+    }
+
+    /// Contents that are not named by a register here yet, but by a held or pending write or by a claim.
+    fn named_on_the_way(&self, role: &Role) -> BTreeSet<BlobHash> {
+        let held = self.writes.values().flat_map(|w| &w.entries);
+        let pending = match role {
+            Role::Leading(leading) => leading.writes().pending_puts().collect(),
+            Role::Follower | Role::PreClaiming(_) | Role::Claiming(_) => Vec::new(),
+        };
+        let puts = held.chain(pending).filter_map(|put| put.value.as_ref()?.blob());
+        let values = self.values.iter().flat_map(|held| &held.registers);
+        let values = values.filter_map(|register| register.value.as_ref()?.blob());
+        let claimed = match role {
+            Role::Claiming(claiming) => registers::blobs(&claiming.merged),
+            Role::Follower | Role::PreClaiming(_) | Role::Leading(_) => BTreeSet::new(),
+        };
+        puts.chain(values).chain(claimed).map(|(hash, _)| hash).collect()
+    }
+}
+
+/// The address and the process that a message came from.
+pub(crate) type Sender<'a> = (SocketAddr, &'a Process);

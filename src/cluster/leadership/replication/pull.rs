@@ -1,0 +1,145 @@
+//! Pulls: a claimant reads the registers of a voter (R8), or a follower catches up with the leader.
+//!
+//! An answer has a limited size, so a pull may have several parts. Each part begins at the bucket after the last one
+//! received. The asker's own hashes cannot do that: a bucket in which it has a newer register differs even after the merge.
+//!
+//! A repeated request keeps its round, so that a slow answer counts. The side that answers knows the size of its answer,
+//! and ignores repeats while a large one may be on its way.
+//!
+//! # Not here
+//!
+//! The use of the answers in a claim (`election::claim`). Answers that wait for large values (`replication`).
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use quorate_proto::message::{Body, Process, Register, Round};
+use quorate_proto::{BootNonce, Epoch, Seq};
+
+use super::{HeldValues, Replication, Sender};
+use crate::Now;
+use crate::leadership::election::{Election, Role};
+use crate::leadership::node::Node;
+use crate::leadership::registers;
+
+/// The answer to a pull may be large, so the wait for it is this many times longer than for other answers.
+const PULL_RETRIES: u32 = 4;
+
+/// An answer is at most as large as this many batches, unless one bucket alone is larger.
+const BATCHES_PER_ANSWER: usize = 4;
+
+/// The last large answer to each process: its round, and until when it may be on its way.
+pub(crate) type LargeAnswers = BTreeMap<BootNonce, (Round, Duration)>;
+
+/// A pull that waits for its answer. Only this answer counts as one from the leader.
+#[derive(Debug, Clone, Hash)]
+pub(super) struct Pulling {
+    from: Process,
+    epoch: Epoch,
+    round: Round,
+    /// The bucket at which this part begins.
+    first: u8,
+    /// The last batch that was committed when the first part was requested. The answer is complete up to there.
+    upto: Seq,
+    at: Duration,
+}
+
+impl Replication {
+    /// Catch-up: requests the registers that this member lacks. A voter that missed a claim joins the leader this way too.
+    pub(crate) fn pull_from_leader(
+        &mut self,
+        node: &mut Node,
+        addr: SocketAddr,
+        from: &Process,
+        epoch: Epoch,
+        committed: Seq,
+        now: Now,
+    ) {
+        if self.values.as_ref().is_some_and(|held| held.epoch == epoch) || node.disk.is_full() {
+            return;
+        }
+        let wait = node.timing.retry * PULL_RETRIES + registers::comparison_time(node.acceptor.registers());
+        let pulling = match self.pulling.as_ref().filter(|p| p.epoch == epoch) {
+            Some(open) if now.mono < open.at + wait => return,
+            Some(open) if open.from == *from => Pulling { at: now.mono, ..open.clone() },
+            Some(_) | None => {
+                let round = node.outputs.next_round();
+                Pulling { from: from.clone(), epoch, round, first: 0, upto: committed, at: now.mono }
+            }
+        };
+        self.send_pull(node, addr, pulling);
+    }
+
+    /// Requests the part after this answer, if there is one.
+    pub(super) fn pull_next_part(&mut self, node: &mut Node, values: HeldValues, now: Now) {
+        let HeldValues { addr, from, epoch, upto, next: Some(first), .. } = values else { return };
+        let round = node.outputs.next_round();
+        self.send_pull(node, addr, Pulling { from, epoch, round, first, upto, at: now.mono });
+    }
+
+    fn send_pull(&mut self, node: &mut Node, addr: SocketAddr, pulling: Pulling) {
+        let have = registers::with_cursor(registers::index(node.acceptor.registers()), pulling.first);
+        node.send(addr, Body::Pull { epoch: pulling.epoch, round: pulling.round, have });
+        self.pulling = Some(pulling);
+    }
+
+    pub(crate) fn handle_pull(
+        &mut self,
+        node: &mut Node,
+        election: &Election,
+        (addr, from): Sender<'_>,
+        (epoch, round): (Epoch, Round),
+        have: &[[u8; 12]],
+        now: Now,
+    ) {
+        let leads = election.leading().is_some_and(|leading| leading.is_active() && leading.epoch() == epoch);
+        if !leads && !node.acceptor.is_bound_to(epoch, from) {
+            return;
+        }
+        let large_answers = &mut self.large_answers;
+        large_answers.retain(|_, (_, until)| now.mono < *until);
+        if large_answers.get(&from.boot).is_some_and(|(answered, _)| *answered >= round) {
+            return;
+        }
+        let bytes_max = node.rules.batch_bytes() * BATCHES_PER_ANSWER;
+        let (registers, complete) = registers::differing(node.acceptor.registers(), have, bytes_max);
+        let bytes = registers.iter().map(|r| registers::weight(&r.key, r.value.as_ref())).sum();
+        let transfer = registers::transfer_time(bytes);
+        if !transfer.is_zero() {
+            large_answers.insert(from.boot, (round, now.mono + transfer));
+        }
+        node.send(addr, Body::Values { epoch, round, registers, complete });
+    }
+
+    pub(crate) fn handle_values(
+        &mut self,
+        node: &mut Node,
+        election: &mut Election,
+        (addr, from): Sender<'_>,
+        (epoch, round): (Epoch, Round),
+        (registers, complete): (Vec<Register>, bool),
+        now: Now,
+    ) {
+        let next = (!complete).then(|| registers::next_bucket(&registers));
+        if matches!(election.role(), Role::Claiming(c) if c.epoch == epoch) {
+            election.handle_values(node, from, round, registers, next, now);
+            return;
+        }
+        // Other values are late answers to a claim. They come from a voter, not from a leader.
+        let asked = |p: &mut Pulling| p.epoch == epoch && p.round == round && p.from == *from;
+        let Some(Pulling { upto, first, .. }) = self.pulling.take_if(asked) else { return };
+        if !node.disk.is_full() {
+            let (from, is_whole) = (from.clone(), first == 0 && complete);
+            self.take_values(
+                node,
+                election,
+                HeldValues { addr, from, epoch, upto, next, is_whole, committed: upto, registers },
+                now,
+            );
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,128 @@
+//! Relays keep the leader's work the same in a cluster of any size (docs/protocol.md, "Many learners").
+//!
+//! The leader talks only to the voters and to a few *near* learners, which can take the place of a voter. With each round
+//! it names some of the near learners as relays. A relay passes each renewal and each new batch on to its share of the other
+//! learners. These *distant* learners answer nothing. One that stays behind pulls from the leader.
+//!
+//! # Why this is safe
+//!
+//! To its receiver, a relayed message is a late message of the leader whose answer gets lost. So every behaviour with
+//! relays is possible without them.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use quorate_proto::identity::AgentRole;
+use quorate_proto::message::{Body, Share};
+use quorate_proto::{Epoch, MemberId, Seq, Stamp};
+
+use crate::leadership::node::Node;
+use crate::leadership::{Peer, version};
+use crate::member::MemberState;
+use crate::settings::LeadershipMode;
+use crate::{Feature, Now};
+
+/// The number of relays. Each one sends a quarter of what the leader would send.
+const RELAYS_MAX: usize = 4;
+/// A relay recognises this many batches when the leader repeats them.
+const PASSED_MAX: usize = 256;
+
+/// The members that could get their news from a relay.
+fn learners(node: &Node) -> impl Iterator<Item = (&MemberId, &Peer)> {
+    let voters = node.acceptor.voters().map_or(&[][..], |(_, voters)| &voters.0);
+    node.peers.iter().filter(move |(id, peer)| {
+        peer.state != MemberState::Left
+            && peer.versions.max >= Feature::Relays.since()
+            && **id != node.me.id
+            && voters.iter().all(|voter| voter.id != **id)
+    })
+}
+
+/// The leader's side: names the relays of a round, and returns the learners that they serve. Without a relay, the leader
+/// serves all. `decides`: the member counts in a quorum. `is_current`: it answers and has the data.
+pub(crate) fn appoint(
+    node: &mut Node,
+    epoch: Epoch,
+    decides: impl Fn(&MemberId) -> bool,
+    is_current: impl Fn(&MemberId, &Peer) -> bool,
+) -> BTreeSet<MemberId> {
+    let near_max = node.rules.near_learners();
+    let applies = node.voting.mode == LeadershipMode::Quorum && node.version >= Feature::Relays.since();
+    if !applies || node.peers.iter().nth(near_max).is_none() {
+        return BTreeSet::new();
+    }
+    let mut learners: Vec<_> = learners(node).filter(|(id, _)| !decides(id)).collect();
+    // The best future voters come first. The order changes only when one of them fails.
+    learners.sort_by_key(|(id, peer)| {
+        (
+            peer.state != MemberState::Alive,
+            version::is_too_old(node, id),
+            peer.role == AgentRole::Witness,
+            peer.alive_since,
+        )
+    });
+    let Some((near, distant)) = learners.split_at_checked(near_max) else { return BTreeSet::new() };
+    let relays = near.iter().filter(|(id, peer)| is_current(id, peer)).take(RELAYS_MAX.min(distant.len()));
+    let relays: Vec<_> = relays.map(|(_, peer)| peer.addr).collect();
+    let distant = distant.iter().filter(|_| !relays.is_empty()).map(|(id, _)| (*id).clone()).collect();
+    let of = u8::try_from(relays.len()).unwrap_or(u8::MAX);
+    for (index, addr) in (0..).zip(relays) {
+        node.send(addr, Body::Relay { epoch, share: Share { index, of } });
+    }
+    distant
+}
+
+/// A learner's side: its duty as a relay, and its lag as a distant learner.
+#[derive(Debug, Clone, Default, Hash)]
+pub(crate) struct Relay {
+    duty: Option<Duty>,
+    /// The newest batches that it has passed on.
+    passed: BTreeSet<Stamp>,
+    /// The committed batch that this member lacked, and since when.
+    lacked: Option<(Epoch, Seq, Duration)>,
+}
+
+#[derive(Debug, Clone, Copy, Hash)]
+struct Duty {
+    epoch: Epoch,
+    share: Share,
+    until: Duration,
+}
+
+impl Relay {
+    /// The leader names this member as a relay. The duty outlasts one lost round.
+    pub(crate) fn take_duty(&mut self, node: &Node, epoch: Epoch, share: Share, now: Now) {
+        self.duty = Some(Duty { epoch, share, until: now.mono + node.timing.grant * 5 / 8 });
+    }
+
+    /// Passes news of the leader of this epoch on, if this member is its relay.
+    pub(super) fn pass_on(&self, node: &mut Node, epoch: Epoch, news: impl FnOnce() -> Body, now: Now) {
+        let Some(duty) = self.duty.filter(|duty| duty.epoch == epoch && now.mono < duty.until) else { return };
+        let share = learners(node).filter(|(_, peer)| duty.share.contains(peer.instance));
+        let (receivers, news): (Vec<_>, _) = (share.map(|(_, peer)| peer.addr).collect(), news());
+        for addr in receivers {
+            node.send(addr, news.clone());
+        }
+    }
+
+    /// The same for a batch, which the leader may repeat.
+    pub(super) fn pass_on_once(&mut self, node: &mut Node, batch: Stamp, news: impl FnOnce() -> Body, now: Now) {
+        if self.duty.is_some() && self.passed.insert(batch) {
+            if self.passed.len() > PASSED_MAX {
+                self.passed.pop_first();
+            }
+            self.pass_on(node, batch.epoch, news, now);
+        }
+    }
+
+    /// Whether a distant learner has lacked a committed batch for a whole lease. Before that, the batch may still be on its
+    /// way through the relay, and all learners would pull from the leader at once.
+    pub(super) fn stays_behind(&mut self, node: &Node, epoch: Epoch, committed: Seq, now: Now) -> bool {
+        let applied = node.acceptor.applied();
+        self.lacked.take_if(|(of, seq, _)| *of != epoch || *seq <= applied);
+        applied < committed && now.mono >= self.lacked.get_or_insert((epoch, committed, now.mono)).2 + node.timing.grant
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,321 @@
+//! Tests of single machines. `tests/sim` has whole clusters.
+
+use std::time::Duration;
+
+use quorate_proto::message::{Body, Header, Message, Process, Put, Value};
+use quorate_proto::{BootNonce, Epoch, Generation};
+
+use super::fixtures::*;
+use super::*;
+use crate::durable::Promise;
+use crate::member::MemberState;
+use crate::output::Event;
+
+/// A single agent after its first start, as `quorate start` makes one without a cluster.
+fn single(number: u8) -> Durable {
+    let alone = Settings { name: format!("cts-{number}"), expect: 1, max_voters: 1, ..settings() };
+    let me = process(number);
+    let durable = Durable::fresh(me.id, me.instance);
+    let machine = Leadership::new(&alone, durable, me.boot, Rules::default(), [number; 32], at(Duration::ZERO));
+    let mut machines = [(number, machine)];
+    machines[0].1.handle_timeout(at(Duration::ZERO));
+    deliver_messages(&mut machines, at(Duration::ZERO));
+    assert!(machines[0].1.is_formed());
+    machines[0].1.durable().clone()
+}
+
+/// Three agents that should be one cluster, after some seconds. These have data of their own: `kept`.
+fn grown(kept: &[u8]) -> Vec<(u8, Leadership)> {
+    let one = |number| {
+        let me = Process { boot: BootNonce([number + 100; 16]), ..process(number) };
+        let durable = if kept.contains(&number) { single(number) } else { Durable::fresh(me.id, me.instance) };
+        (number, Leadership::new(&settings(), durable, me.boot, Rules::default(), [number; 32], at(Duration::ZERO)))
+    };
+    let mut three: Vec<_> = (1..=3).map(one).collect();
+    for millis in (0..5_000).step_by(50) {
+        let now = at(Duration::from_millis(millis));
+        for (number, machine) in &mut three {
+            let others: Vec<_> =
+                (1..=3).filter(|other| other != number).map(|other| (other, MemberState::Alive)).collect();
+            machine.handle_members(peers(&others), now);
+        }
+        deliver_messages(&mut three, now);
+    }
+    three
+}
+
+/// The leader if a1 sends nothing more, gossip does not suspect it, and the others wake up `late` after its lease.
+fn leaders_after_silence(late: Duration) -> Vec<u8> {
+    let mut others = led().split_off(1);
+    let now = at(settings().timing.lease.grant + late);
+    for (_, machine) in &mut others {
+        machine.handle_timeout(now);
+    }
+    leaders(&deliver_messages(&mut others, now)).iter().map(|(who, _)| *who).collect()
+}
+
+#[test]
+fn the_next_agent_leads_when_the_lease_ends_without_waiting_for_gossip() {
+    assert_eq!(leaders_after_silence(Duration::ZERO), [2]);
+}
+
+#[test]
+fn a_voter_whose_lease_ends_a_moment_later_is_asked_again_then() {
+    let mut others = led().split_off(1);
+    let (grant, moment) = (settings().timing.lease.grant, Duration::from_millis(3));
+    others[1].1.node.acceptor.extend(grant, at(moment).mono);
+    for (after, expected) in [(grant, 0), (grant + moment * 2, 1)] {
+        others[0].1.handle_timeout(at(after));
+        assert_eq!(leaders(&deliver_messages(&mut others, at(after))).len(), expected, "after {after:?}");
+    }
+}
+
+#[test]
+fn agents_that_were_paused_themselves_wait_for_the_old_leader() {
+    assert!(leaders_after_silence(Duration::from_millis(500)).is_empty());
+}
+
+#[test]
+fn new_agents_join_the_cluster_that_a_single_agent_founded_under_its_own_name() {
+    let three = grown(&[1]);
+    for (number, machine) in &three {
+        assert_eq!(machine.durable().cluster, three[0].1.durable().cluster, "a{number}");
+        assert_eq!(machine.leader(), Some(&id("a1")), "a{number}: {}", machine.reason(at(Duration::from_secs(5))));
+        assert_eq!(machine.reason(at(Duration::from_secs(5))), "");
+    }
+}
+
+#[test]
+fn single_agents_that_all_kept_their_data_say_that_they_are_no_cluster() {
+    let three = grown(&[1, 2]);
+    for (number, other) in [(0, "a2"), (1, "a1")] {
+        let reason = three[number].1.reason(at(Duration::from_secs(5)));
+        assert!(reason.contains(&format!("this agent and {other} were started with data of different")), "{reason}");
+    }
+}
+
+#[test]
+fn nothing_is_forgotten_while_a_voter_knows_no_horizon() {
+    let mut three = led();
+    let mut mixed = peers(&[(2, MemberState::Alive), (3, MemberState::Alive)]);
+    mixed.get_mut(&id("a3")).unwrap().versions.max = 2;
+    three[0].1.handle_members(mixed, at(Duration::ZERO));
+    write_all(&mut three, 0..6_000, Some(b"a task"));
+    write_all(&mut three, 0..6_000, None);
+    assert_eq!(three[0].1.deleted_keys(), 6_000);
+    let upgraded = peers(&[(2, MemberState::Alive), (3, MemberState::Alive)]);
+    three[0].1.handle_members(upgraded, at(Duration::ZERO));
+    deliver_messages(&mut three, at(Duration::ZERO));
+    assert!(three.iter().all(|(_, machine)| machine.deleted_keys() == 0));
+}
+
+#[test]
+fn a_voter_with_a_promise_from_the_far_future_ends_no_leadership() {
+    let mut three = led();
+    let refuse = Body::Refuse {
+        epoch: Epoch(1),
+        round: Round(0),
+        promised: Epoch(1 << 62),
+        holder: None,
+        remaining_ms: u32::MAX,
+        reason: quorate_proto::message::RefuseReason::Promised,
+    };
+    let header = three[2].1.node.header();
+    for _ in 0..3 {
+        three[0].1.handle_message(
+            address(3),
+            Message { header: header.clone(), body: refuse.clone() },
+            at(Duration::ZERO),
+        );
+    }
+    assert!(three[0].1.lease(at(Duration::ZERO)).is_some(), "it leads on");
+    let events = deliver_messages(&mut three, at(Duration::ZERO));
+    let odd = events.iter().filter_map(|(_, event)| match event {
+        Event::Odd { number, text, .. } => Some((*number, text.is_some())),
+        _ => None,
+    });
+    assert_eq!(odd.collect::<Vec<_>>(), [("epoch", true), ("epoch", false), ("epoch", false)], "told once a minute");
+}
+
+#[test]
+fn a_follower_that_stops_does_not_release_the_epoch_of_the_leader() {
+    let promise = Promise { epoch: Epoch(6), holder: process(1), lease: Duration::from_secs(1) };
+    let mut follower = machine(2, Some(promise));
+    follower.step_down("this agent stops", true, at(Duration::ZERO));
+    assert!(follower.released().is_empty(), "runs of epoch 6 may still be alive: {:?}", follower.released());
+}
+
+#[test]
+fn the_higher_id_gives_up_a_contested_claim_and_the_lower_id_leads_the_next_epoch_at_once() {
+    let mut both = [(1, machine(1, None)), (2, machine(2, None))];
+    // a3 is dead, and a2 takes itself for the lowest alive.
+    both[0].1.handle_members(peers(&[(2, MemberState::Alive), (3, MemberState::Down)]), at(Duration::ZERO));
+    both[1].1.handle_members(peers(&[(1, MemberState::Down), (3, MemberState::Down)]), at(Duration::ZERO));
+    // Neither hears the other until both have promised themselves epoch 1.
+    for (_, machine) in &mut both {
+        machine.election.claim(&mut machine.node, Epoch(1), at(Duration::ZERO));
+    }
+    let events = deliver_messages(&mut both, at(Duration::ZERO));
+    let given_up =
+        |(number, event): &(u8, Event)| matches!(event, Event::ClaimGivenUp { epoch: Epoch(1), .. }).then_some(*number);
+    assert_eq!(events.iter().filter_map(given_up).collect::<Vec<_>>(), [2], "{events:?}");
+    assert_eq!(leaders(&events), [(1, Epoch(2))], "no time passes: {events:?}");
+    let promised = both[1].1.durable().promised.clone().unwrap();
+    assert_eq!((promised.epoch, promised.holder), (Epoch(2), process(1)));
+}
+
+#[test]
+fn a_claim_is_not_given_up_for_a_higher_id_nor_once_it_is_won() {
+    let mut both = [(1, machine(1, None)), (2, machine(2, None))];
+    both[0].1.handle_members(peers(&[(2, MemberState::Alive), (3, MemberState::Down)]), at(Duration::ZERO));
+    both[1].1.handle_members(peers(&[(1, MemberState::Alive), (3, MemberState::Down)]), at(Duration::ZERO));
+    both[1].1.election.claim(&mut both[1].1.node, Epoch(1), at(Duration::ZERO));
+    let events = deliver_messages(&mut both, at(Duration::ZERO));
+    assert_eq!(leaders(&events), [(2, Epoch(1))], "{events:?}");
+    let claim = Body::Claim { epoch: Epoch(1), lease_ms: 1_000, round: Round(1) };
+    let header = both[0].1.node.header();
+    both[1].1.handle_message(address(1), Message { header, body: claim }, at(Duration::ZERO));
+    assert!(both[1].1.lease(at(Duration::ZERO)).is_some(), "it leads on");
+}
+
+#[test]
+fn a_voter_that_missed_a_release_is_told_by_the_claimant_and_asked_again_at_once() {
+    let dead = process(3);
+    let promise = Promise { epoch: Epoch(4), holder: dead.clone(), lease: Duration::from_secs(1) };
+    let mut both = [(1, machine(1, Some(promise.clone()))), (2, machine(2, Some(promise)))];
+    let later = at(Duration::from_millis(10));
+    for (number, machine) in &mut both {
+        let other = 3 - *number;
+        machine.handle_members(peers(&[(other, MemberState::Alive), (3, MemberState::Alive)]), later);
+    }
+    // The guardian's datagram to a2 is lost.
+    let header = Header { from: dead.clone(), ..both[0].1.node.header() };
+    let body = Body::LeaseEnded { epoch: Epoch(4), holder: dead, dead: true };
+    both[0].1.handle_message(address(3), Message { header, body }, later);
+    let events = deliver_messages(&mut both, later);
+    assert_eq!(leaders(&events), [(1, Epoch(5))], "{events:?}");
+}
+
+#[test]
+fn a_member_that_came_back_as_another_process_is_a_candidate_again_for_everybody() {
+    let dead = process(1);
+    let promise = Promise { epoch: Epoch(4), holder: dead.clone(), lease: Duration::from_secs(1) };
+    let mut survivor = machine(3, Some(promise));
+    let all = [(1, MemberState::Alive), (2, MemberState::Alive)];
+    survivor.handle_members(peers(&all), at(Duration::ZERO));
+    let header = Header { from: dead.clone(), ..survivor.node.header() };
+    let body = Body::Release { epoch: Epoch(4), holder: dead, successor: None, leaving: true };
+    survivor.handle_message(address(1), Message { header, body }, at(Duration::ZERO));
+    assert_eq!(survivor.election.succession.first_in_line(&survivor.node), Some(id("a2")), "a1 is dead");
+    // So far only gossip shows this.
+    let mut back = peers(&all);
+    back.get_mut(&id("a1")).unwrap().generation = Generation(2);
+    survivor.handle_members(back, at(Duration::from_secs(1)));
+    assert_eq!(survivor.election.succession.first_in_line(&survivor.node), Some(id("a1")));
+}
+
+#[test]
+fn a_leader_whose_disk_hangs_lets_another_agent_lead() {
+    let mut three = led();
+    let leader = &mut three[0].1;
+    let now = at(Duration::from_millis(500));
+    assert!(leader.lease(now).is_some());
+    let entry = Put { key: "k".to_owned(), value: Some(Value::Inline(vec![1])) };
+    assert!(leader.propose(&[entry], now).is_some());
+    let later = at(Duration::from_millis(500) + leader.node.timing.grant);
+    leader.handle_timeout(later);
+    assert!(leader.lease(later).is_none());
+    assert_eq!(leader.election.succession.first_in_line(&leader.node), Some(id("a2")));
+    let settled = at(later.mono + leader.node.timing.settle);
+    leader.handle_timeout(settled);
+    assert_eq!(leader.election.succession.first_in_line(&leader.node), Some(id("a1")), "it may try again");
+}
+
+/// Lets time pass for all machines, in steps that are shorter than a lease. Returns the events.
+fn pass(machines: &mut [(u8, Leadership)], from: Duration, length: Duration) -> Vec<(u8, Event)> {
+    let (mut events, mut after) = (Vec::new(), from);
+    while after < from + length {
+        after += Duration::from_millis(100);
+        for (_, machine) in machines.iter_mut() {
+            machine.handle_timeout(at(after));
+        }
+        events.extend(deliver_messages(machines, at(after)));
+    }
+    events
+}
+
+/// The hand-overs of the second agent, as whether each one waits for runs.
+fn hand_overs(events: &[(u8, Event)]) -> Vec<bool> {
+    let hand_over = |(number, event): &(u8, Event)| match event {
+        Event::HandOver { after_runs, .. } if *number == 2 => Some(*after_runs),
+        _ => None,
+    };
+    events.iter().filter_map(hand_over).collect()
+}
+
+/// Three voters, of which the second leads. The first one has just returned.
+fn led_by_the_second() -> Vec<(u8, Leadership)> {
+    let mut three: Vec<(u8, Leadership)> = (1..=3).map(|number| (number, machine(number, None))).collect();
+    for returned in [false, true] {
+        for (number, machine) in &mut three {
+            let state = |other| if other == 1 && !returned { MemberState::Down } else { MemberState::Alive };
+            let others: Vec<_> = (1..=3).filter(|other| other != number).map(|other| (other, state(other))).collect();
+            if *number != 1 || returned {
+                machine.handle_members(peers(&others), at(Duration::ZERO));
+            }
+        }
+        if !returned {
+            assert_eq!(leaders(&deliver_messages(&mut three[1..], at(Duration::ZERO))), [(2, Epoch(1))]);
+        }
+    }
+    three
+}
+
+#[test]
+fn a_lower_id_waits_until_the_leader_has_no_run() {
+    let mut three = led_by_the_second();
+    let second = Duration::from_secs(1);
+    assert_eq!(hand_overs(&pass(&mut three, Duration::ZERO, second * 15)), [true], "a1 has settled");
+    three[1].1.handle_active_runs(true, at(second * 15));
+    let events = pass(&mut three, second * 15, second * 60);
+    assert!(events.iter().all(|(_, event)| !matches!(event, Event::HandOver { .. } | Event::LeaseLost { .. })));
+    assert!(three[1].1.lease(at(second * 75)).is_some(), "a2 leads on");
+    three[1].1.handle_active_runs(false, at(second * 75));
+    assert_eq!(hand_overs(&deliver_messages(&mut three, at(second * 75))), [true]);
+    three[1].1.runs_stopped(at(second * 75));
+    assert_eq!(leaders(&deliver_messages(&mut three, at(second * 75))), [(1, Epoch(2))]);
+}
+
+#[test]
+fn a_leader_that_is_asked_to_step_down_does_not_wait_for_the_end_of_its_runs() {
+    let mut three = led_by_the_second();
+    let now = at(Duration::from_secs(15));
+    pass(&mut three, Duration::ZERO, Duration::from_secs(15));
+    // The request overtakes the answer to the hand-over for the lower id.
+    three[1].1.step_down("asked to", false, now);
+    three[1].1.handle_active_runs(true, now);
+    assert_eq!(hand_overs(&deliver_messages(&mut three, now)), [false]);
+    three[1].1.runs_stopped(now);
+    assert_eq!(leaders(&deliver_messages(&mut three, now)), [(1, Epoch(2))]);
+}
+
+#[test]
+fn a_follower_that_stops_is_no_candidate() {
+    let mut three = led();
+    let now = at(Duration::ZERO);
+    three[1].1.step_down("it stops", true, now);
+    deliver_messages(&mut three, now);
+    three[0].1.step_down("asked to", false, now);
+    three[0].1.runs_stopped(now);
+    assert_eq!(leaders(&deliver_messages(&mut three, now)), [(3, Epoch(2))], "no time passes");
+}
+
+#[test]
+fn a_leader_that_has_missed_a_farewell_does_not_hand_over_to_that_follower() {
+    let mut three = led_by_the_second();
+    three[0].1.step_down("it stops", true, at(Duration::ZERO));
+    let mut alone = [three.remove(0)];
+    pass(&mut alone, Duration::ZERO, Duration::from_millis(500));
+    three.extend(alone);
+    assert_eq!(hand_overs(&pass(&mut three, Duration::from_millis(500), Duration::from_secs(15))), [false; 0]);
+}

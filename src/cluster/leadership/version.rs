@@ -1,0 +1,148 @@
+//! Stores and raises the cluster version, and keeps older agents from leading (docs/protocol.md, V1 to V4).
+//!
+//! Members announce their versions in gossip, because the messages of released agents cannot get a new field. A wrong
+//! announcement cannot break I1 to I12: the version only decides who may claim, and what a leader may write.
+//!
+//! # Not here
+//!
+//! What a version allows (`cluster::version`).
+
+use std::time::Duration;
+
+use quorate_proto::message::{Put, RefuseReason, VOTERS_KEY, Value, Voter};
+use quorate_proto::{Epoch, MemberId, Stamp};
+
+use super::node::Node;
+use super::node::acceptor::Refusal;
+use super::node::peer::is_here;
+use super::registers::{Registers, VERSION_KEY};
+use super::{Rule, registers};
+use crate::member::MemberState;
+use crate::settings::LeadershipMode;
+use crate::version::{NEWEST, OLDEST};
+
+/// Every leader of version 5 writes a register with this prefix, and no leader of version 1 does. Neither stores a version.
+const MARK_OF_VERSION_5: &str = "epochs/";
+
+/// The version that an agent announces. The configuration can hold it down, but not below the stored one.
+pub(crate) fn announced(configured: u8, registers: &Registers) -> u8 {
+    configured.max(registers::version(registers).unwrap_or(OLDEST)).min(NEWEST)
+}
+
+/// The stored version. Mode `alive` stores none. `raising`: the version that stays in force until a raise is committed.
+pub(crate) fn stored(node: &Node, raising: Option<u8>) -> u8 {
+    if is_stored(node) { raising.unwrap_or_else(|| on_disk(node)) } else { of_members(node) }
+}
+
+/// V4: the version in force. Older voters that are a majority need no other grant, so their version counts then.
+pub(crate) fn in_force(node: &Node, raising: Option<u8>) -> u8 {
+    let stored = stored(node, raising);
+    let voters = node.acceptor.voters().map_or(&[][..], |(_, voters)| &voters.0);
+    let versions = || voters.iter().filter_map(|voter| of_voter(node, voter));
+    let is_majority = |version: &u8| versions().filter(|other| other <= version).count() > voters.len() / 2;
+    versions().filter(|version| *version < stored).filter(is_majority).min().unwrap_or(stored)
+}
+
+fn is_stored(node: &Node) -> bool {
+    node.voting.mode == LeadershipMode::Quorum && node.keeps(Rule::ClusterVersion)
+}
+
+fn on_disk(node: &Node) -> u8 {
+    node.acceptor.version().unwrap_or(OLDEST)
+}
+
+/// The lowest version of the members that have not left.
+fn of_members(node: &Node) -> u8 {
+    let members = node.peers.iter().filter(|(_, peer)| peer.state != MemberState::Left);
+    members.map(|(_, peer)| peer.versions.max).fold(node.version, u8::min)
+}
+
+fn of_member(node: &Node, id: &MemberId) -> Option<u8> {
+    if *id == node.me.id {
+        return Some(node.version);
+    }
+    node.peers.get(id).map(|peer| peer.versions.max)
+}
+
+/// The version that exactly this voter announced last, even if it is down now.
+fn of_voter(node: &Node, voter: &Voter) -> Option<u8> {
+    let is_another = node.peers.get(&voter.id).is_some_and(|peer| peer.instance != voter.instance);
+    of_member(node, &voter.id).filter(|_| !is_another)
+}
+
+/// V1: the highest version that these voters and all live members support. `unknown` stands for an unknown voter.
+fn common(node: &Node, voters: &[Voter], unknown: u8) -> u8 {
+    let voters = voters.iter().map(|voter| of_voter(node, voter).unwrap_or(unknown));
+    let live = node.peers.iter().filter(|(_, peer)| is_here(peer.state));
+    voters.chain(live.map(|(_, peer)| peer.versions.max)).fold(node.version, u8::min)
+}
+
+/// Whether this member is known to be older than the stored version.
+pub(crate) fn is_too_old(node: &Node, id: &MemberId) -> bool {
+    is_stored(node) && of_member(node, id).is_some_and(|version| version < on_disk(node))
+}
+
+/// V3: a voter grants an older agent no epoch. The reasons are those that every release understands.
+pub(crate) fn check_claimant(node: &Node, claimant: &MemberId) -> Result<(), Refusal> {
+    if is_too_old(node, claimant) {
+        return Err(Refusal { reason: RefuseReason::NotAVoter, remaining: Duration::ZERO });
+    }
+    if is_stored(node) && on_disk(node) > OLDEST && of_member(node, claimant).is_none() {
+        // Gossip names it in a moment.
+        return Err(Refusal { reason: RefuseReason::Quiet, remaining: node.timing.retry });
+    }
+    Ok(())
+}
+
+/// Whether the registers that a claim has merged have a version that this agent does not support.
+pub(crate) fn is_too_old_for(node: &Node, merged: &Registers) -> bool {
+    is_stored(node) && registers::version(merged).is_some_and(|version| version > node.version)
+}
+
+/// The first leader of a new cluster waits a moment until gossip names all founders. It would otherwise begin at the
+/// oldest version, and store its first values without encryption.
+pub(crate) fn first_claim_at(node: &Node, leaderless_since: Option<Duration>) -> Duration {
+    let is_new = is_stored(node) && node.acceptor.promised() == Epoch(0);
+    let waits = is_new && node.voters().iter().any(|voter| of_member(node, &voter.id).is_none());
+    let since = leaderless_since.filter(|_| waits);
+    since.map_or(Duration::ZERO, |since| since + node.timing.grant)
+}
+
+/// V2: a new leader raises the version with its recovery, so that it acts under that version from the start.
+pub(crate) fn raise_in(node: &Node, merged: &mut Registers) {
+    let Some((_, voters, _)) = registers::voters(merged, node.rules) else { return };
+    let stored = registers::version(merged);
+    // A cluster of version 5 must not lose its features because a voter is away during the upgrade.
+    let was_5 = || merged.keys().any(|key| key.starts_with(MARK_OF_VERSION_5));
+    let common = common(node, &voters.0, stored.unwrap_or_else(|| if was_5() { 5 } else { OLDEST }));
+    if is_stored(node) && stored < Some(common) {
+        let stamp = merged.get(VOTERS_KEY).map_or(Stamp::default(), |(stamp, _)| *stamp);
+        merged.insert(VERSION_KEY.to_owned(), (stamp, Some(Value::Inline(vec![common]))));
+    }
+}
+
+/// V1: the stored version and the higher one that all support now, if there is one.
+pub(crate) fn possible_raise(node: &Node) -> Option<(u8, u8)> {
+    let from = on_disk(node);
+    if from >= node.version || !is_stored(node) {
+        return None;
+    }
+    Some((from, common(node, &node.voters(), from))).filter(|(from, to)| to > from)
+}
+
+/// The write that raises the version.
+pub(crate) fn put(version: u8) -> Put {
+    Put { key: VERSION_KEY.to_owned(), value: Some(Value::Inline(vec![version])) }
+}
+
+/// Explains that the voters that are here are too old to lead.
+pub(crate) fn explain_too_old(node: &Node) -> Option<String> {
+    let voters = node.voters();
+    let old = voters.iter().filter(|voter| node.sees(&voter.id) && is_too_old(node, &voter.id));
+    let old: Vec<&str> = old.map(|voter| voter.id.as_str()).collect();
+    let version = on_disk(node);
+    (!old.is_empty()).then(|| format!("too old to lead under cluster version {version}: {}", old.join(", ")))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,189 @@
+//! Two agents with one id: the one that votes stays, the other one must stop (docs/protocol.md, "Special cases").
+//!
+//! An agent that lost its disk looks like a second agent: a known id with another data directory. So nobody is told to
+//! stop without proof that both are alive. Gossip has that proof when it hears both in turn, and a leader has it when the
+//! voter answers long after the other one was first heard.
+//!
+//! # Not here
+//!
+//! Which of the two agents is visible to other members (`membership`), and when a lost data directory loses its vote
+//! (`voters`).
+
+use std::net::SocketAddr;
+
+use quorate_proto::message::{Body, Header, Process, Voter};
+use quorate_proto::{Instance, MemberId, Stamp};
+
+use crate::Now;
+use crate::leadership::admission::replaced;
+use crate::leadership::election::Election;
+use crate::leadership::node::Node;
+use crate::output::Event;
+use crate::settings::LeadershipMode;
+
+/// Gossip has heard two live agents with one id, each with its data directory and address. Returns false if neither
+/// of them is a voter: then nothing says which one is right.
+pub(crate) fn handle_conflict(
+    node: &mut Node,
+    election: &mut Election,
+    id: &MemberId,
+    both: [(Instance, SocketAddr); 2],
+    now: Now,
+) -> bool {
+    if node.voting.mode == LeadershipMode::Alive {
+        return false;
+    }
+    let is_one = |voter: &&Voter| voter.id == *id && both.iter().any(|(instance, _)| *instance == voter.instance);
+    let Some(voter) = node.voters().iter().find(is_one).cloned() else { return false };
+    for (instance, addr) in both {
+        if instance == voter.instance {
+            continue;
+        }
+        if *id == node.me.id && instance == node.me.instance {
+            stop_for_voter(node, election, now);
+        } else {
+            tell_to_stop(node, &voter, instance, addr, now);
+        }
+    }
+    true
+}
+
+/// Handles a message from another process with this agent's name. Another instance is a conflict. The same instance
+/// is an earlier process of this agent or a clone.
+pub(crate) fn handle_own_id(
+    node: &mut Node,
+    election: &mut Election,
+    addr: SocketAddr,
+    header: &Header,
+    body: &Body,
+    now: Now,
+) {
+    let other = header.from.instance;
+    if other == node.me.instance {
+        return;
+    }
+    if let Body::Conflict { instance, .. } = body {
+        // This is never answered: if both took themselves for the voter, they would answer each other for ever.
+        if *instance == other {
+            handle_notice(node, election, &header.from.id, other, header.voters, now);
+        }
+    } else if node.is_voter() {
+        // Otherwise this may be the agent itself, before it lost its disk.
+        let me = Voter { id: node.me.id.clone(), instance: node.me.instance };
+        tell_to_stop(node, &me, other, addr, now);
+    }
+}
+
+/// A member says which data directory votes under this id. `known`: the voters that it knows.
+pub(crate) fn handle_notice(
+    node: &mut Node,
+    election: &mut Election,
+    id: &MemberId,
+    voter: Instance,
+    known: Stamp,
+    now: Now,
+) {
+    let is_outdated = node.is_voter() && known <= node.acceptor.voters_stamp();
+    // An agent of a lost cluster stops when it has stored that.
+    if *id == node.me.id && voter != node.me.instance && !is_outdated && !replaced::is_replaced_for_good(node) {
+        stop_for_voter(node, election, now);
+    }
+}
+
+/// Stops this agent, because another live agent with the same name is the voter.
+fn stop_for_voter(node: &mut Node, election: &mut Election, now: Now) {
+    election.lose(node, "another agent of the same name is the voter", now);
+    let text = format!("another agent called {} is the voter: give this one its own id", node.me.id);
+    node.outputs.event(Event::Fatal { text });
+}
+
+fn tell_to_stop(node: &mut Node, voter: &Voter, other: Instance, addr: SocketAddr, now: Now) {
+    let text = format!(
+        "two agents call themselves {}: instance {} is the voter, instance {other} at {addr} is told to stop; give it \
+             its own id",
+        voter.id, voter.instance
+    );
+    node.outputs.passing_alarm(&format!("conflict:{}", voter.id), text, now);
+    node.send(addr, Body::Conflict { id: voter.id.clone(), instance: voter.instance });
+}
+
+/// The leader handles an agent with a voter's name and another instance. If the voter is heard long *after* the
+/// other instance was first heard, both are alive, and that instance is told to stop. Otherwise it is the voter
+/// itself after it lost its disk, now a learner.
+pub(crate) fn note_other_instance(node: &mut Node, addr: SocketAddr, from: &Process, now: Now) {
+    if node.voting.mode == LeadershipMode::Alive {
+        return;
+    }
+    let Some(voter) = node.voters().iter().find(|v| v.id == from.id).cloned() else { return };
+    // Not at once: packets that the voter sent before it lost its disk may still be under way.
+    let echo = node.timing.grant * 3;
+    if voter.instance == from.instance {
+        node.processes.note_voter(&from.id, echo, now.mono);
+    } else if node.processes.note_other_instance(from, echo, now.mono) {
+        tell_to_stop(node, &voter, from.instance, addr, now);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::leadership::fixtures::{address, at, id, machine, process};
+    use crate::leadership::{Leadership, Output};
+
+    const OTHER: Instance = Instance([77; 16]);
+
+    fn sent(machine: &mut Leadership) -> Vec<(SocketAddr, Body)> {
+        let outputs = std::iter::from_fn(|| machine.poll_output());
+        let messages = outputs.filter_map(|output| match output {
+            Output::Send { to, message } => Some((to, message.body)),
+            _ => None,
+        });
+        messages.collect()
+    }
+
+    #[test]
+    fn the_alarm_ends_some_time_after_the_second_agent_has_stopped() {
+        let mut voter = machine(1, None);
+        let both = [(process(2).instance, address(2)), (OTHER, address(9))];
+        assert!(voter.handle_id_conflict(&id("a2"), both, at(Duration::ZERO)));
+        let told = Body::Conflict { id: id("a2"), instance: process(2).instance };
+        assert_eq!(sent(&mut voter), [(address(9), told)]);
+        voter.handle_timeout(at(Duration::from_secs(100)));
+        assert_eq!(voter.alarms().count(), 1);
+        voter.handle_timeout(at(Duration::from_secs(121)));
+        assert_eq!(voter.alarms().count(), 0);
+    }
+
+    #[test]
+    fn two_agents_that_both_take_themselves_for_the_voter_do_not_answer_each_other_for_ever() {
+        let mut voter = machine(1, None);
+        let from = Process { instance: OTHER, ..process(1) };
+        let header = Header { from, ..voter.node.header() };
+        handle_own_id(
+            &mut voter.node,
+            &mut voter.election,
+            address(9),
+            &header,
+            &Body::RunsEnded { holder: process(1) },
+            at(Duration::ZERO),
+        );
+        assert_eq!(sent(&mut voter).len(), 1);
+        let conflict = Body::Conflict { id: id("a1"), instance: OTHER };
+        handle_own_id(&mut voter.node, &mut voter.election, address(9), &header, &conflict, at(Duration::ZERO));
+        assert_eq!(sent(&mut voter), []);
+        // The other one knows newer voters, so it is right.
+        let newer = Stamp { seq: header.voters.seq.next(), ..header.voters };
+        handle_own_id(
+            &mut voter.node,
+            &mut voter.election,
+            address(9),
+            &Header { voters: newer, ..header },
+            &conflict,
+            at(Duration::ZERO),
+        );
+        let is_fatal = |output| matches!(output, Output::Event(Event::Fatal { .. }));
+        assert!(std::iter::from_fn(|| voter.poll_output()).any(is_fatal));
+    }
+}

@@ -1,0 +1,478 @@
+//! The pure core: members, leadership, replicated data.
+//!
+//! It gets inputs and the time, and returns a list of actions. [`Cluster`] connects two machines that do not know each
+//! other: [`membership`] (advice) and [`leadership`] (safety). It passes the view of the first to the second.
+//!
+//! # Invariants
+//!
+//! - This crate never awaits, locks, reads a clock or a disk, or draws random numbers.
+//! - No safety rule depends on the membership (I12).
+
+pub mod clock;
+mod contact;
+mod dispatch;
+pub mod durable;
+mod encoding;
+pub mod leadership;
+pub mod lease;
+pub mod member;
+pub mod membership;
+mod missing;
+pub mod output;
+mod run_id;
+pub mod settings;
+pub mod tiebreaker;
+pub mod tolerance;
+pub mod version;
+pub mod view;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use quorate_proto::codec;
+use quorate_proto::message::{Body, Message, Put, Renewal};
+use quorate_proto::{BlobHash, BootNonce, Epoch, Generation, Identity, MemberId};
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+
+pub use clock::Now;
+use contact::Contact;
+use dispatch::Shown;
+pub use durable::Durable;
+use encoding::{Renewals, control_bytes};
+use leadership::registers::Registers;
+use leadership::{Leadership, PastLeaders, Peer, Released, Rules};
+pub use lease::Lease;
+use membership::{Membership, Routes};
+use missing::MissingVoters;
+pub use output::{Event, Output, Success, Ticket, WriteId};
+pub use run_id::RunId;
+pub use settings::Settings;
+pub use version::{ClusterVersion, Feature};
+pub use view::View;
+
+/// Refused bytes of a peer. Nothing changed.
+#[derive(Debug, thiserror::Error)]
+pub enum MessageError {
+    /// Not a control message.
+    #[error("a control message that cannot be read: {0}")]
+    Codec(#[from] codec::CodecError),
+    /// A short renewal from a process that this agent has not promised the epoch. The sender repeats it in full.
+    #[error("a short renewal from a process that has no promise of this agent")]
+    NotPromised,
+}
+
+impl MessageError {
+    /// For counters.
+    pub fn as_str(&self) -> &'static str {
+        match self {
+            Self::Codec(_) => "malformed",
+            Self::NotPromised => "not-promised",
+        }
+    }
+}
+
+/// The messages that a guardian may send for its dead agent, as plain bytes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DeathNotice {
+    /// Sent as soon as the agent is dead.
+    pub lease_ended: Vec<u8>,
+    /// Sent when no process of its runs is left.
+    pub release: Vec<u8>,
+    /// Their receivers.
+    pub to: Vec<SocketAddr>,
+}
+
+/// The membership and the leadership of one agent, as one state machine.
+#[derive(Debug)]
+pub struct Cluster {
+    settings: Settings,
+    membership: Membership,
+    leadership: Leadership,
+    /// The addresses of the seeds, as they resolved.
+    seeds: BTreeMap<String, Vec<SocketAddr>>,
+    peers: BTreeMap<MemberId, Peer>,
+    /// The revision of the membership that `peers` has.
+    peers_revision: u64,
+    /// The facts from which the members of `view` were made.
+    shown: Shown,
+    missing: MissingVoters,
+    contact: Contact,
+    renewals: Renewals,
+    outputs: Outputs,
+    view: View,
+}
+
+/// The outputs that the driver takes after each input.
+#[derive(Debug, Default)]
+struct Outputs {
+    queue: VecDeque<Output>,
+    /// The result of [`Cluster::poll_timeout`], which is needed several times for each input.
+    timeout: Option<(std::time::Duration, &'static str)>,
+    adopted: Option<Generation>,
+    left: bool,
+}
+
+impl Cluster {
+    /// Creates the core for one process. `durable` is the stored data. `identity.generation` is on disk already. `boot`
+    /// and `seed` are new for every process.
+    pub fn new(
+        settings: Settings,
+        durable: Durable,
+        mut identity: Identity,
+        boot: BootNonce,
+        rules: Rules,
+        seed: [u8; 32],
+        now: Now,
+    ) -> Self {
+        let mut rng = StdRng::from_seed(seed);
+        let own_addr = identity.gossip_addr;
+        let view = View {
+            index: 0,
+            name: settings.name.clone(),
+            observer: identity.id.clone(),
+            members: Arc::default(),
+            leader: None,
+            last_release: None,
+            epoch: Epoch(0),
+            mode: settings.mode,
+            voters: 0,
+            voters_alive: 0,
+            voter_set: Arc::default(),
+            founded_paused: false,
+            restored: Epoch(0),
+            strands_learners: false,
+            needed: 0,
+            formed: false,
+            cluster: None,
+            held: false,
+            caught_up: false,
+            reason: String::new(),
+            alarms: Vec::new(),
+            tiebreaker: None,
+            version: ClusterVersion::default(),
+        };
+        let gossip_seed = rng.random();
+        let leadership = Leadership::new(&settings, durable, boot, rules, rng.random(), now);
+        identity.versions.max = leadership.own_version();
+        let membership = Membership::new(identity, &settings.timing.gossip, gossip_seed, now);
+        let missing = MissingVoters::new(&settings.timing.gossip, now.mono);
+        let mut cluster = Self {
+            settings,
+            membership,
+            leadership,
+            seeds: BTreeMap::new(),
+            peers: BTreeMap::new(),
+            peers_revision: 0,
+            shown: Shown::default(),
+            missing,
+            contact: Contact::new(now.mono),
+            renewals: Renewals::default(),
+            outputs: Outputs::default(),
+            view,
+        };
+        cluster.leadership.handle_seeds(BTreeMap::new(), own_addr, now);
+        cluster.settle(now);
+        cluster
+    }
+
+    // Inputs.
+
+    /// Handles a decrypted SWIM packet. Returns the address that the sender gives.
+    pub fn handle_gossip(&mut self, from: SocketAddr, payload: &[u8], now: Now) -> Option<SocketAddr> {
+        self.membership.handle_lost(self.leadership.lost_clusters().iter().flat_map(|it| it.voters.iter().copied()));
+        let sender = self.membership.handle_datagram(from, payload, now);
+        if let Some((id, instance)) = self.membership.take_stranger() {
+            self.leadership.handle_stranger(from, &id, instance);
+        }
+        self.settle(now);
+        sender
+    }
+
+    /// Handles a decrypted control message from a datagram or a frame. `from` is the address for answers.
+    pub fn handle_control(&mut self, from: SocketAddr, bytes: &[u8], now: Now) -> Result<(), MessageError> {
+        let message: Message = codec::decode_frame(bytes)?;
+        let from = self.membership.sender_address(from, &message);
+        if let Body::Renewed { epoch, round, .. } = message.body {
+            self.renewals.handle_answer(from, epoch, round);
+        }
+        self.contact.make();
+        self.leadership.handle_message(from, message, now);
+        self.settle(now);
+        Ok(())
+    }
+
+    /// A datagram could not be decrypted: its sender has another key or another cluster.
+    pub fn handle_undecrypted(&mut self) {
+        self.contact.refuse();
+    }
+
+    /// Handles a decrypted renewal in its short form.
+    pub fn handle_renewal(&mut self, from: SocketAddr, bytes: &[u8], now: Now) -> Result<(), MessageError> {
+        let renewal: Renewal = codec::decode_datagram(bytes)?;
+        let durable = self.leadership.durable();
+        let promised = durable.promised.as_ref().filter(|promise| promise.epoch == renewal.epoch);
+        let message = promised.and_then(|promise| renewal.expand(durable.cluster, &promise.holder));
+        let message = message.ok_or(MessageError::NotPromised)?;
+        self.leadership.handle_message(self.membership.sender_address(from, &message), message, now);
+        self.settle(now);
+        Ok(())
+    }
+
+    /// Sets the addresses of the configured seeds. Call this regularly, because names may resolve later or differently.
+    pub fn handle_seeds(&mut self, seeds: BTreeMap<String, Vec<SocketAddr>>, now: Now) {
+        self.seeds = seeds;
+        self.pass_seeds_on(now);
+        self.settle(now);
+    }
+
+    /// Sets the addresses that this agent may advertise. Call this regularly: the choice among them is made here.
+    pub fn handle_routes(&mut self, routes: Routes, now: Now) {
+        if self.membership.handle_routes(routes, now) {
+            self.pass_seeds_on(now);
+        }
+        self.settle(now);
+    }
+
+    fn pass_seeds_on(&mut self, now: Now) {
+        let seeds = self.membership.with_own_address(&self.seeds);
+        self.membership.handle_seeds(seeds.values().flatten().copied().collect(), now);
+        self.leadership.handle_seeds(seeds, self.membership.advertised(), now);
+    }
+
+    /// Adds addresses remembered from before the last restart.
+    pub fn handle_address_book(&mut self, peers: Vec<(MemberId, SocketAddr)>, now: Now) {
+        self.missing.handle_address_book(&peers);
+        self.membership.handle_address_book(peers, now);
+        self.settle(now);
+    }
+
+    /// The changes of this ticket are on disk.
+    pub fn handle_persisted(&mut self, ticket: Ticket, now: Now) {
+        self.leadership.handle_persisted(ticket, now);
+        self.settle(now);
+    }
+
+    /// These contents are completely on disk. They were fetched, or stored for a proposal.
+    pub fn handle_blob(&mut self, hash: BlobHash, now: Now) {
+        self.leadership.handle_blob(hash, now);
+        self.settle(now);
+    }
+
+    /// A request for contents to this peer failed. `gone`: the peer does not have them.
+    pub fn handle_blob_failed(&mut self, hash: BlobHash, from: SocketAddr, gone: bool, now: Now) {
+        self.leadership.handle_blob_failed(hash, from, gone, now);
+        self.settle(now);
+    }
+
+    /// The disk is full: changes that were asked for wait.
+    pub fn handle_disk_full(&mut self, why: &str, now: Now) {
+        self.leadership.handle_disk_full(why, now);
+        self.settle(now);
+    }
+
+    /// The disk has free space again.
+    pub fn handle_disk_ok(&mut self, now: Now) {
+        self.leadership.handle_disk_ok(now);
+        self.settle(now);
+    }
+
+    /// Handles the answer of the witness in Consul to the request with this number.
+    pub fn handle_tiebreaker(&mut self, id: u64, answer: tiebreaker::Answer, now: Now) {
+        self.leadership.handle_tiebreaker(id, answer, now);
+        self.settle(now);
+    }
+
+    /// The generation asked for by [`Cluster::adopt`] is on disk.
+    pub fn handle_generation(&mut self, generation: Generation, now: Now) {
+        self.membership.handle_generation(generation, now);
+        self.settle(now);
+    }
+
+    /// The deadline of [`Cluster::poll_timeout`] has passed.
+    pub fn handle_timeout(&mut self, now: Now) {
+        self.membership.handle_timeout(now);
+        self.leadership.handle_timeout(now);
+        self.settle(now);
+    }
+
+    /// The clocks jumped: this machine was frozen or moved.
+    pub fn distrust_clock(&mut self, now: Now) {
+        self.leadership.distrust_clock(now);
+        self.settle(now);
+    }
+
+    // Commands.
+
+    /// Writes registers on a majority. Contents that are named must be here (`handle_blob`). `None`: this agent does not lead.
+    pub fn propose(&mut self, entries: &[Put], now: Now) -> Option<WriteId> {
+        let id = self.leadership.propose(entries, now);
+        self.settle(now);
+        id
+    }
+
+    /// Checks that a batch does not exceed the limit of keys. Deleted keys count: see `leadership::registers`.
+    pub fn check_keys(&self, puts: &[Put]) -> Result<(), String> {
+        leadership::registers::check_keys(&self.leadership.durable().registers, puts)
+    }
+
+    /// Hands leadership over, if held. `leaving`: this process never leads again.
+    pub fn step_down(&mut self, why: &str, leaving: bool, now: Now) {
+        self.leadership.step_down(why, leaving, now);
+        self.settle(now);
+    }
+
+    /// Whether this leader has active runs that a hand-over would interrupt. The answer to a hand-over `after_runs`.
+    pub fn handle_active_runs(&mut self, active: bool, now: Now) {
+        self.leadership.handle_active_runs(active, now);
+        self.settle(now);
+    }
+
+    /// No run of this agent is left.
+    pub fn runs_stopped(&mut self, now: Now) {
+        self.leadership.runs_stopped(now);
+        self.settle(now);
+    }
+
+    /// Gives the lease up for good, while runs may still be ending.
+    pub fn end_lease(&mut self, why: &str, now: Now) {
+        self.leadership.end_lease(why, now);
+        self.settle(now);
+    }
+
+    /// The runs of a lost epoch have ended.
+    pub fn runs_ended(&mut self, epoch: Epoch, now: Now) {
+        self.leadership.runs_ended(epoch, now);
+        self.settle(now);
+    }
+
+    /// Removes a voter that leaves for good (leader only).
+    pub fn remove_voter(&mut self, id: &MemberId, now: Now) -> Result<(), &'static str> {
+        let answer = self.leadership.remove_voter(id, now);
+        self.settle(now);
+        answer
+    }
+
+    /// The same, but only when the learner that takes its place has all data.
+    pub fn replace_voter(&mut self, id: &MemberId, now: Now) -> Result<(), &'static str> {
+        let answer = self.leadership.replace_voter(id, now);
+        self.settle(now);
+        answer
+    }
+
+    /// Removes the vote of a member that is down (leader only), and tells the members that it has left.
+    pub fn force_leave(&mut self, id: &MemberId, now: Now) {
+        self.leadership.remove_lost_voter(id, now);
+        self.membership.force_leave(id);
+        self.settle(now);
+    }
+
+    /// Sends the leave to the members. [`Cluster::has_left`] tells when this is done.
+    pub fn leave(&mut self, now: Now) {
+        self.membership.leave(now);
+        self.settle(now);
+    }
+
+    // Answers.
+
+    /// The next output.
+    pub fn poll_output(&mut self) -> Option<Output> {
+        self.outputs.queue.pop_front()
+    }
+
+    /// When to call `handle_timeout` (monotonic clock), and why.
+    pub fn poll_timeout(&self) -> Option<(std::time::Duration, &'static str)> {
+        self.outputs.timeout
+    }
+
+    /// A newer generation of this agent that others remember. Store it, then call `handle_generation` (gossip rule G8).
+    pub fn adopt(&mut self) -> Option<Generation> {
+        self.outputs.adopted.take()
+    }
+
+    /// Whether `leave` is done.
+    pub fn has_left(&self) -> bool {
+        self.outputs.left
+    }
+
+    /// The cluster as this agent knows it.
+    pub fn view(&self) -> &View {
+        &self.view
+    }
+
+    /// The live lease, if this agent leads.
+    pub fn lease(&self, now: Now) -> Option<Lease> {
+        self.leadership.lease(now)
+    }
+
+    /// Whether this agent leads, but waits for a renewal after a jump of the clock.
+    pub fn is_suspended(&self) -> bool {
+        self.leadership.is_suspended()
+    }
+
+    /// All registers that this agent stores. They may be out of date, unless it leads.
+    pub fn registers(&self) -> &Registers {
+        &self.leadership.durable().registers
+    }
+
+    /// How many of them are deleted keys that are not forgotten yet.
+    pub fn deleted_keys(&self) -> usize {
+        self.leadership.deleted_keys()
+    }
+
+    /// The known releases: each epoch with the agent that released it and has no runs of it left.
+    pub fn released(&self) -> &Released {
+        self.leadership.released()
+    }
+
+    /// The known leaderships, with the time when this agent first heard of them.
+    pub fn leaderships(&self) -> &PastLeaders {
+        self.leadership.leaderships()
+    }
+
+    /// The durable state, for checkers.
+    pub fn durable(&self) -> &Durable {
+        self.leadership.durable()
+    }
+
+    /// The messages that a guardian may send when this agent has died.
+    pub fn death_notice(&self) -> Option<DeathNotice> {
+        let leadership::DeathNotice { lease_ended, release, to } = self.leadership.death_notice()?;
+        Some(DeathNotice { lease_ended: control_bytes(&lease_ended)?, release: control_bytes(&release)?, to })
+    }
+
+    /// The message that a guardian may send, leader or not, when nothing of the delegated runs is left.
+    pub fn runs_ended_message(&self) -> Option<(Vec<u8>, Vec<SocketAddr>)> {
+        let (message, to) = self.leadership.runs_ended_message();
+        Some((control_bytes(&message)?, to))
+    }
+
+    /// The message that a guardian may send about this success, and its receivers.
+    pub fn success_message(&self, success: Success) -> Option<(Vec<u8>, Vec<SocketAddr>)> {
+        let (message, to) = self.leadership.success_message(success);
+        Some((control_bytes(&message)?, to))
+    }
+
+    /// Sends that message from the process itself.
+    pub fn tell_success(&mut self, success: Success) {
+        let Some((plain, voters)) = self.success_message(success) else { return };
+        self.outputs.queue.extend(voters.into_iter().map(|to| Output::Transmit { to, plain: plain.clone() }));
+    }
+
+    /// Tells the others that this process starts no more runs and that nothing of its runs is left.
+    pub fn tell_runs_ended(&mut self, now: Now) {
+        self.leadership.tell_runs_ended();
+        self.settle(now);
+    }
+
+    /// How slow this agent is by its own judgement: 0 is well, 8 the worst.
+    pub fn health_score(&self) -> u8 {
+        self.membership.health_score()
+    }
+
+    /// Counters of the gossip machine.
+    pub fn gossip_stats(&self) -> &membership::Stats {
+        self.membership.stats()
+    }
+}

@@ -1,0 +1,173 @@
+//! The addresses of this agent and of the others: changes the own one, tells a sender's source address from its
+//! advertised one, and explains which addresses do not work.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use quorate_proto::Identity;
+use quorate_proto::message::{Body, Message};
+
+use super::own_address::{Arrivals, Routes, has_family};
+use super::peer::Peer;
+use super::swim::Swim;
+use super::table::is_active;
+use super::timers::MaintenanceTimer;
+use super::{Membership, scale};
+use crate::Now;
+use crate::member::MemberState;
+use crate::view::MemberView;
+
+/// The addresses of the configured seeds, by name.
+type Seeds = BTreeMap<String, Vec<SocketAddr>>;
+
+/// How long nothing may arrive at the own address before that counts as a fault.
+const PATIENCE_MIN: Duration = Duration::from_secs(5);
+/// Most addresses in one list for people.
+const NAMED_MAX: usize = 4;
+
+impl Membership {
+    /// Takes the present routes, and chooses the own address again. Returns whether [`Self::with_own_address`] has another
+    /// result now.
+    pub fn handle_routes(&mut self, routes: Routes, now: Now) -> bool {
+        let has_other_seeds = routes.own_seeds != self.own_address.routes.own_seeds;
+        self.own_address.routes = routes;
+        let Some(own) = self.identity().filter(|_| !self.is_leaving()).cloned() else { return false };
+        let patience = self.patience();
+        let arrivals = self.arrivals.arrivals(patience, now.mono);
+        let next = self.own_address.choose(own.gossip_addr, arrivals, patience, now.mono);
+        if let Some(next) = next {
+            self.move_to(next, own, now.mono);
+        }
+        has_other_seeds || next.is_some()
+    }
+
+    /// The address that this agent advertises.
+    pub fn advertised(&self) -> SocketAddr {
+        self.identity().map_or(self.own_address.routes.bound, |own| own.gossip_addr)
+    }
+
+    /// The seeds, with the advertised address in the place of each address that is this agent.
+    pub fn with_own_address(&self, seeds: &Seeds) -> Seeds {
+        let own_seeds = &self.own_address.routes.own_seeds;
+        let replace = |addr: &SocketAddr| if own_seeds.contains(addr) { self.advertised() } else { *addr };
+        seeds.iter().map(|(name, addrs)| (name.clone(), addrs.iter().map(replace).collect())).collect()
+    }
+
+    /// The address of the sender of a control message that came from `from`.
+    ///
+    /// A source address may be a translated one, which is no seed and accepts no connection. So it is replaced by the
+    /// address that the same sender has given in a datagram from there, as on a control connection. What others say about
+    /// the sender does not count, because the founding depends on this (F2).
+    pub fn sender_address(&self, from: SocketAddr, message: &Message) -> SocketAddr {
+        let process = &message.header.from;
+        let sender = self.arrivals.sender(&process.id).filter(|it| it.from == from && it.instance == process.instance);
+        let Some(advertised) = sender.map(|sender| sender.advertised) else { return from };
+        let seeds = &self.maintenance.join_addresses;
+        let is_better = match message.body {
+            Body::Found { .. } => !seeds.is_seed(from) && seeds.is_seed(advertised),
+            _ => self.table.is_present(&process.id),
+        };
+        if is_better { advertised } else { from }
+    }
+
+    /// Alarms about datagrams that pass in one direction only.
+    pub fn address_alarms(&self, now: Now) -> Vec<String> {
+        let advice = "check `advertise`, and that UDP is open in both directions";
+        if self.arrivals.arrivals(self.patience() * 2, now.mono) == Arrivals::Elsewhere {
+            return vec![format!("{} hears other agents, but none of their answers arrives: {advice}", self.itself())];
+        }
+        let heard = self.arrivals.heard_while_down(now.mono);
+        let down = heard.filter(|(id, _)| self.member(id).is_some_and(|member| member.state == MemberState::Down));
+        let alarms = down.take(NAMED_MAX).map(|(id, sender)| {
+            let advertised = self.describe(sender.advertised);
+            format!(
+                "{id} sends from {}, but does not answer at its advertised address {advertised}: {advice}",
+                sender.from
+            )
+        });
+        alarms.collect()
+    }
+
+    /// Names the members and seeds that do not answer, with their addresses; `None`: all answer.
+    pub fn unanswered(&self, seeds: &Seeds, members: &[MemberView]) -> Option<String> {
+        let down =
+            || members.iter().filter(|member| member.state == MemberState::Down && member.gossip_addr.port() != 0);
+        let mut silent: Vec<String> =
+            down().map(|member| format!("{} at {}", member.id, self.describe(member.gossip_addr))).collect();
+        let present = self.table.present_addresses();
+        let missing = self.maintenance.join_addresses.missing_seeds(&present, |id| self.table.is_present(id));
+        let is_unnamed = |addr: &SocketAddr| missing.contains(addr) && down().all(|it| it.gossip_addr != *addr);
+        let of_members = silent.len();
+        for (name, addrs) in seeds.iter().filter(|(_, addrs)| addrs.iter().all(is_unnamed)) {
+            silent.extend(addrs.iter().map(|addr| {
+                let at = self.describe(*addr);
+                if *name == addr.to_string() { at } else { format!("{name} at {at}") }
+            }));
+        }
+        if silent.is_empty() {
+            return None;
+        }
+        // One of these may be the seed, under an address that it does not know.
+        let heard = self.table.others().filter(|(_, member)| silent.len() > of_members && is_active(member.state));
+        let heard = heard.map(|(_, member)| {
+            let Identity { id, gossip_addr, .. } = &member.identity;
+            match self.arrivals.sender(id).filter(|sender| sender.from != *gossip_addr) {
+                Some(sender) => format!("{id} at {gossip_addr} (from {})", sender.from),
+                None => format!("{id} at {gossip_addr}"),
+            }
+        });
+        let heard: Vec<String> = heard.collect();
+        let but = if heard.is_empty() { String::new() } else { format!(", but hears {}", list(&heard)) };
+        Some(format!("{} gets no answer from {}{but}", self.itself(), list(&silent)))
+    }
+
+    fn patience(&self) -> Duration {
+        PATIENCE_MIN.max(self.settings.timing.probe_period * 4)
+    }
+
+    /// Takes another address under a new bump, so that it replaces the old one on all members.
+    fn move_to(&mut self, addr: SocketAddr, own: Identity, now: Duration) {
+        let bump = own.bump.max(std::mem::take(&mut self.maintenance.rounds.bump_known)).saturating_add(1);
+        let api_ip = if self.own_address.routes.api_follows { addr.ip() } else { own.api_addr.ip() };
+        let api_addr = SocketAddr::new(api_ip, own.api_addr.port());
+        let next = Peer::new(Identity { bump, gossip_addr: addr, api_addr, ..own });
+        // The codec holds the address too, and foca cannot change its codec.
+        let members: Vec<_> = self.swim.foca.iter_membership_state().cloned().collect();
+        let config = scale::config(&self.settings.timing, 1, &self.settings.rules);
+        self.swim = Swim::new(next, config, &mut self.maintenance.rng);
+        self.timers.clear_swim();
+        self.timers.cancel(MaintenanceTimer::Renew);
+        self.arrivals.restart();
+        self.become_alone(now);
+        self.call(|foca, effects| foca.apply_many(members.into_iter(), false, effects), now);
+    }
+
+    /// This agent with its addresses, for people.
+    fn itself(&self) -> String {
+        let (advertised, bound) = (self.advertised(), self.own_address.routes.bound);
+        if advertised == bound {
+            format!("this agent at {bound}")
+        } else {
+            format!("this agent (advertised as {advertised}, listening on {bound})")
+        }
+    }
+
+    /// The address of another agent, for people.
+    fn describe(&self, addr: SocketAddr) -> String {
+        let bound = self.own_address.routes.bound;
+        if has_family(bound, addr) {
+            return addr.to_string();
+        }
+        let family = if addr.is_ipv4() { "IPv4" } else { "IPv6" };
+        format!("{addr} (this agent does not listen on {family}: set bind = \"[::]:{}\")", bound.port())
+    }
+}
+
+fn list(items: &[String]) -> String {
+    let named = items[..items.len().min(NAMED_MAX)].join(", ");
+    match items.len().saturating_sub(NAMED_MAX) {
+        0 => named,
+        more => format!("{named} and {more} more"),
+    }
+}

@@ -1,0 +1,228 @@
+//! Checks datagrams before foca gets them.
+//!
+//! foca accepts every sender and reports little, so some things are decided here: whether the sender uses the own id,
+//! whether others remember a later generation of this agent (G8), whether a full table accepts a member, whether the
+//! sender uses the id of a voter that answers, and which records wrongly seem to be about this agent. Such records are
+//! removed: foca would answer them by declaring the other process down, and that process would do the same.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use foca::{Message, State};
+use quorate_proto::{Generation, Identity};
+
+use super::identity_renewals::BUMP_MAX;
+use super::owners::Claim;
+use super::packet_filter::{Parsed, Record};
+use super::peer::Peer;
+use super::rules::Rule;
+use super::timers::MaintenanceTimer;
+use super::{Membership, Output, PACKET_MAX, Phase, short_probes, table};
+use crate::Now;
+use crate::member::MemberState;
+
+/// After so many rounds of gossip a member has sent its updates often enough.
+const SPREADING_ROUNDS: u32 = 30;
+
+impl Membership {
+    /// Handles a SWIM datagram, decrypted and without the byte that says its kind. `from` is its source address on the
+    /// network. Returns the address that the sender gives, if it can be read. With address translation the two differ.
+    pub fn handle_datagram(&mut self, from: SocketAddr, payload: &[u8], now: Now) -> Option<SocketAddr> {
+        if matches!(self.phase, Phase::Leaving | Phase::Left) {
+            // If a record of the own leave came back, this agent would join again.
+            return None;
+        }
+        self.stats.packets_in += 1;
+        self.stats.bytes_in += payload.len() as u64;
+        if payload.len() > PACKET_MAX {
+            self.stats.count("too_big");
+            return None;
+        }
+        let Some(payload) = short_probes::expand(payload, |tag, generation| self.table.named(tag, generation)) else {
+            self.stats.count("unknown_sender");
+            return None;
+        };
+        let payload = &*payload;
+        let Ok(parsed) = Parsed::read(&self.swim.codec, payload) else {
+            self.stats.count("decode");
+            return None;
+        };
+        if self.check_sender(from, &parsed, now.mono) {
+            if let Some(src) = parsed.header.src.identity() {
+                let is_down = self.member(&src.id).is_some_and(|member| member.state == MemberState::Down);
+                self.arrivals.note(from, src, parsed.header.message == Message::Announce, is_down, now.mono);
+            }
+            let filtered = self.check_records(&parsed, payload, now.mono);
+            let payload = filtered.as_deref().unwrap_or(payload);
+            self.call(|foca, effects| foca.handle_data(payload, effects), now.mono);
+            // foca needs this timer even after the answer. Firing it now saves a wake-up.
+            if matches!(parsed.header.message, Message::Ack(_))
+                && let Some(timer) = self.timers.take_indirect_probe(&parsed.header.src)
+            {
+                self.fire(timer, now.mono);
+                self.swim.effects.short_probes.handle_ack(&parsed.header.src, &parsed.header.dst);
+            }
+        }
+        parsed.header.src.identity().map(|identity| identity.gossip_addr)
+    }
+
+    /// Checks the sender. False: the datagram is ignored.
+    fn check_sender(&mut self, from: SocketAddr, parsed: &Parsed, now: Duration) -> bool {
+        let own = self.swim.identity().clone();
+        let (Some(src), Some(ours)) = (parsed.header.src.identity(), own.identity()) else { return false };
+        let is_lost = self.identities.lost.contains(&src.instance);
+        if is_lost || self.member(&src.id).is_none_or(|member| member.identity.instance != src.instance) {
+            self.identities.stranger = Some((src.id.clone(), src.instance));
+        }
+        if is_lost {
+            return false;
+        }
+        self.maintenance.join_addresses.handle_answer(from, &src.id);
+        if parsed.header.src.key() == own.key() {
+            self.stats.count("from_ourselves");
+            let alarm = self.identities.conflicts.handle_own_id(ours, src, now);
+            self.outputs.extend(alarm.map(Output::Event));
+            if src.instance == ours.instance {
+                self.consider_later_life(src.generation, src.bump, now);
+            }
+            return false;
+        }
+        if parsed.header.dst == Peer::OtherReceiver {
+            self.stats.count("not_for_us");
+            return false;
+        }
+        if let Some(remembered) = parsed.header.dst.identity() {
+            self.consider_later_life(remembered.generation, remembered.bump, now);
+        }
+        if matches!(&parsed.header.message, Message::PingReq { target, .. } if target.key() == own.key()) {
+            // A peer remembers an earlier bump of this agent and asks it to probe itself. There is nothing to do.
+            self.stats.count("indirect_for_ourselves");
+            return false;
+        }
+        let Some((peer, member)) = self.table.get(&src.id) else { return self.make_room(0, now) };
+        let claim = self.identities.owners.classify(src, member);
+        let alarm = self.identities.conflicts.handle_packet(src, &member.identity, claim == Claim::Refused, now);
+        // The old data directory is gone. Its generations cannot be compared with those of the new one.
+        let obsolete = member.identity.instance != src.instance && !table::is_active(member.state);
+        let obsolete = (obsolete || claim == Claim::Returned).then(|| peer.clone());
+        self.outputs.extend(alarm.map(Output::Event));
+        if claim == Claim::Refused {
+            self.stats.count("id_taken");
+            return false;
+        }
+        if let Some(peer) = obsolete {
+            self.evict(peer, now);
+        }
+        true
+    }
+
+    /// Checks the records. Returns the datagram without those that foca must not get, if there are any.
+    fn check_records(&mut self, parsed: &Parsed, payload: &[u8], now: Duration) -> Option<Vec<u8>> {
+        let own = self.swim.identity().clone();
+        let mut events = Vec::new();
+        let mut admitted = BTreeSet::new();
+        for peer in std::iter::once(&parsed.header.src).chain(parsed.records.iter().map(|record| record.member.id())) {
+            let unknown = peer.key() != own.key() && !self.knows(peer) && !admitted.contains(&peer.key());
+            if unknown && self.make_room(admitted.len(), now) {
+                admitted.insert(peer.key());
+            }
+        }
+        for record in &parsed.records {
+            let peer = record.member.id();
+            if peer.key() == own.key() {
+                self.hear_about_ourselves(peer, now);
+            } else if record.is_leave() {
+                self.table.observe_leave(peer, &mut events);
+            }
+        }
+        self.outputs.extend(events.into_iter().map(Output::Event));
+        let has_returned =
+            self.settings.rules.keep(Rule::OldVerdicts) && self.has_just_returned(&parsed.header.src, now);
+        parsed.without(payload, |record| {
+            let peer = record.member.id();
+            if peer.key() == own.key() {
+                return *peer == own;
+            }
+            if has_returned && self.is_unfounded(record) {
+                return false;
+            }
+            !self.is_refused(peer) && (admitted.contains(&peer.key()) || self.knows(peer))
+        })
+    }
+
+    /// G14: whether the sender counts as down, or did a moment ago. While it was cut off it has declared all others down,
+    /// and it had nobody to tell that to.
+    fn has_just_returned(&self, sender: &Peer, now: Duration) -> bool {
+        let Some((sender, known)) = sender.identity().and_then(|it| Some((it, self.member(&it.id)?))) else {
+            return false;
+        };
+        let spreads_until = known.alive_since + self.settings.timing.gossip_period * SPREADING_ROUNDS;
+        !table::is_active(known.state) || sender.bump > 0 && now < spreads_until
+    }
+
+    /// Whether a record declares a member down that this agent does not even suspect.
+    fn is_unfounded(&self, record: &Record) -> bool {
+        let known = record.member.id().identity().and_then(|identity| self.member(&identity.id));
+        record.member.state() == State::Down
+            && !record.is_leave()
+            && known.is_some_and(|it| it.state == MemberState::Alive)
+    }
+
+    /// Whether a record is about an agent with the id of a voter that answers.
+    fn is_refused(&self, peer: &Peer) -> bool {
+        let Some(heard) = peer.identity() else { return true };
+        self.table
+            .get(&heard.id)
+            .is_some_and(|(_, known)| self.identities.owners.classify(heard, known) == Claim::Refused)
+    }
+
+    fn knows(&self, peer: &Peer) -> bool {
+        peer.identity().is_some_and(|identity| self.table.get(&identity.id).is_some())
+    }
+
+    /// Handles a record about the own id. One about another data directory proves nothing: that one may be long gone.
+    fn hear_about_ourselves(&mut self, peer: &Peer, now: Duration) {
+        let (Some(theirs), Some(ours)) = (peer.identity(), self.identity()) else { return };
+        if theirs.instance == ours.instance {
+            self.consider_later_life(theirs.generation, theirs.bump, now);
+        }
+    }
+
+    /// G8: another member remembers this generation and bump of this agent. Its own must be later.
+    fn consider_later_life(&mut self, generation: Generation, bump: u32, now: Duration) {
+        let Some(own) = self.swim.identity().identity() else { return };
+        let (ours, our_bump, own) = (own.generation, own.bump, own.clone());
+        if !self.settings.rules.keep(Rule::Adopt) {
+            return;
+        }
+        if generation > ours {
+            if let Some(next) = self.identities.renewals.adopt(generation, now) {
+                self.outputs.push_back(Output::AdoptGeneration(next));
+            }
+            if self.identities.renewals.is_contested() {
+                let other = Identity { generation, ..own.clone() };
+                let alarm = self.identities.conflicts.alarm(&own, &other, now);
+                self.outputs.extend(alarm.map(Output::Event));
+            }
+        } else if generation == ours && (our_bump.saturating_add(1)..BUMP_MAX).contains(&bump) {
+            self.maintenance.rounds.bump_known = self.maintenance.rounds.bump_known.max(bump);
+            if !self.timers.is_set(MaintenanceTimer::Renew) {
+                let at = self.identities.renewals.schedule(self.settings.rules.keep(Rule::Backoff), now);
+                self.timers.set(MaintenanceTimer::Renew, at);
+            }
+        }
+    }
+
+    /// Makes room for one new member besides `admitted` others, if necessary by forgetting the one gone longest.
+    fn make_room(&mut self, admitted: usize, now: Duration) -> bool {
+        if self.table.has_capacity(admitted) {
+            return true;
+        }
+        match self.table.longest_gone() {
+            Some(peer) => self.forget(peer, now),
+            None => self.stats.count("table_full"),
+        }
+        self.table.has_capacity(admitted)
+    }
+}

@@ -1,0 +1,382 @@
+//! Periodic work of the driver: join, look for missing members, come back after a suspicion, leave, inform suspects,
+//! check that probing continues.
+//!
+//! foca does each of these things once. In a network that loses packets, they must be repeated until they succeed, and
+//! this module does that.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use foca::{Header, Message, State};
+use quorate_proto::MemberId;
+use rand::RngExt;
+use rand::rngs::StdRng;
+
+use super::codec::{Codec, LEFT};
+use super::join_addresses::JoinAddresses;
+use super::peer::Peer;
+use super::rules::Rule;
+use super::table::{GONE_MEMBER_TTL, MEMBERS_MAX, is_active};
+use super::timers::MaintenanceTimer;
+use super::{Event, Membership, Output, Phase};
+use crate::member::MemberState;
+
+const fn ms(n: u64) -> Duration {
+    Duration::from_millis(n)
+}
+
+/// How often the agent looks for gone members that it can forget.
+pub(super) const FORGET_PERIOD: Duration = Duration::from_mins(1);
+
+/// The first announces of a lone member follow each other quickly: the seeds may be starting at the same moment.
+const REJOIN_FIRST: Duration = ms(100);
+const REJOIN_SLOW: (Duration, Duration) = (ms(500), ms(1_000));
+/// Remembered members tried in each round, besides all seeds.
+const REJOIN_REMEMBERED: usize = 2;
+/// Missing members tried in each round, besides all missing seeds. The rounds take turns.
+const RESEED_REMEMBERED: usize = 8;
+const BURST_INTERVAL: (Duration, Duration) = (ms(100), ms(200));
+const BURST_TARGETS: usize = 3;
+/// The join burst ends after this many rounds without a new member.
+const BURST_IDLE_ROUNDS: u8 = 8;
+const LEAVE_ROUNDS: u8 = 4;
+const LEAVE_PERIOD: Duration = ms(50);
+/// How many members get the leave in each round. They pass it on.
+const LEAVE_TARGETS: usize = 8;
+/// Suspects informed in each round. If there are more at once, the fault is not theirs.
+const SUSPECTS_PER_ROUND: usize = 16;
+/// In a large cluster about this many members inform a suspect at a time, besides those that suspect it themselves.
+const BUDDIES: u32 = 10;
+
+/// The state of the periodic work: its progress, the addresses to try, and its random choices.
+pub(super) struct Maintenance {
+    pub(super) rounds: Rounds,
+    pub(super) join_addresses: JoinAddresses,
+    pub(super) rng: StdRng,
+}
+
+impl Maintenance {
+    pub(super) fn new(rng: StdRng) -> Self {
+        Self { rounds: Rounds::default(), join_addresses: JoinAddresses::default(), rng }
+    }
+
+    /// Keeps `count` of them, at random.
+    fn choose<T: Clone>(&mut self, from: &mut Vec<T>, count: usize) {
+        let (chosen, _) = rand::seq::SliceRandom::partial_shuffle(from.as_mut_slice(), &mut self.rng, count);
+        *from = chosen.to_vec();
+    }
+
+    /// A duration between `from` and `to`.
+    fn between(&mut self, from: Duration, to: Duration) -> Duration {
+        from + to.saturating_sub(from).mul_f64(f64::from(self.rng.random_range(0..1024_u16)) / 1024.0)
+    }
+
+    /// A tenth more or less, so that agents started together do not stay in step.
+    fn jittered(&mut self, period: Duration) -> Duration {
+        self.between(period.mul_f64(0.9), period.mul_f64(1.1))
+    }
+}
+
+/// The progress of each repeated duty.
+#[derive(Debug, Default)]
+pub(super) struct Rounds {
+    /// How many times the leave was sent.
+    pub(super) leave: u8,
+    /// The highest bump of this agent that others remember.
+    pub(super) bump_known: u32,
+    /// Members that did not answer a probe of this agent, while there are suspects.
+    pub(super) accused: BTreeSet<u128>,
+    rejoin_wait: Duration,
+    burst_quiet: u8,
+    burst_best: usize,
+    turn: usize,
+}
+
+impl Membership {
+    pub(super) fn run(&mut self, timer: MaintenanceTimer, now: Duration) {
+        match timer {
+            MaintenanceTimer::Rejoin => self.rejoin(now),
+            MaintenanceTimer::Reseed => self.reseed(now),
+            MaintenanceTimer::Burst => self.burst(now),
+            MaintenanceTimer::Renew => self.renew(now),
+            MaintenanceTimer::Leave => self.announce_leave(now),
+            MaintenanceTimer::Buddy => self.notify_suspects(now),
+            MaintenanceTimer::Watch => self.watch(now),
+            MaintenanceTimer::Forget => self.forget_the_gone(now),
+        }
+    }
+
+    pub(super) fn become_active(&mut self, now: Duration) {
+        self.enter(Phase::Active);
+        self.health.restart(now);
+        self.timers.cancel(MaintenanceTimer::Rejoin);
+        self.timers.set(MaintenanceTimer::Watch, now + self.settings.timing.probe_period);
+        if self.settings.rules.keep(Rule::Burst) {
+            self.maintenance.rounds.burst_quiet = 0;
+            self.maintenance.rounds.burst_best = 0;
+            self.timers.set(MaintenanceTimer::Burst, now + BURST_INTERVAL.0);
+        }
+        if self.settings.rules.keep(Rule::Reseed) {
+            let at = now + self.maintenance.jittered(self.settings.timing.reseed_period);
+            self.timers.set(MaintenanceTimer::Reseed, at);
+        }
+    }
+
+    pub(super) fn become_alone(&mut self, now: Duration) {
+        self.enter(Phase::Alone);
+        for timer in
+            [MaintenanceTimer::Reseed, MaintenanceTimer::Burst, MaintenanceTimer::Buddy, MaintenanceTimer::Watch]
+        {
+            self.timers.cancel(timer);
+        }
+        self.rejoin_soon(now);
+    }
+
+    pub(super) fn become_defunct(&mut self, now: Duration) {
+        self.become_alone(now);
+        self.enter(Phase::Defunct);
+        self.timers.cancel(MaintenanceTimer::Rejoin);
+        if !self.timers.is_set(MaintenanceTimer::Renew) {
+            let at = self.identities.renewals.schedule(self.settings.rules.keep(Rule::Backoff), now);
+            self.timers.set(MaintenanceTimer::Renew, at);
+        }
+    }
+
+    /// Takes a new identity for this agent and joins with it.
+    pub(super) fn become_again(&mut self, identity: Peer, now: Duration) {
+        self.timers.cancel(MaintenanceTimer::Renew);
+        self.swim.incarnation = 0;
+        self.call(|foca, effects| foca.change_identity(identity, effects), now);
+        self.become_alone(now);
+    }
+
+    /// G3: starts the next round now. The rounds after it are quick again.
+    pub(super) fn rejoin_soon(&mut self, now: Duration) {
+        if self.phase == Phase::Alone && self.settings.rules.keep(Rule::Rejoin) {
+            self.maintenance.rounds.rejoin_wait = REJOIN_FIRST;
+            self.timers.set(MaintenanceTimer::Rejoin, now);
+        } else if self.phase == Phase::Active && self.settings.rules.keep(Rule::Reseed) {
+            self.timers.set(MaintenanceTimer::Reseed, now);
+        }
+    }
+
+    fn rejoin(&mut self, now: Duration) {
+        let own_addr = self.swim.identity().destination();
+        let seeds = self
+            .maintenance
+            .join_addresses
+            .missing_seeds(&own_addr.into_iter().collect(), |id| Some(id) == self.own_id());
+        let (alive, gone): (Vec<_>, Vec<_>) = self.table.others().partition(|(_, member)| is_active(member.state));
+        let address_book = self.maintenance.join_addresses.missing_from_address_book(|id| self.table.get(id).is_some());
+        let groups = [
+            seeds.into_iter().map(Peer::Address).collect::<Vec<_>>(),
+            alive.into_iter().map(|(peer, _)| peer.clone()).collect(),
+            gone.into_iter().filter(|(_, member)| may_return(member.state)).map(|(peer, _)| peer.clone()).collect(),
+            address_book.into_iter().map(Peer::Address).collect(),
+        ];
+        for (nth, mut group) in groups.into_iter().enumerate() {
+            if nth > 0 {
+                self.maintenance.choose(&mut group, REJOIN_REMEMBERED);
+            }
+            self.announce(group, now);
+        }
+        if self.phase == Phase::Alone {
+            let slow = self.maintenance.between(REJOIN_SLOW.0, REJOIN_SLOW.1);
+            let wait = self.maintenance.rounds.rejoin_wait.min(slow);
+            self.maintenance.rounds.rejoin_wait = (self.maintenance.rounds.rejoin_wait * 2).min(REJOIN_SLOW.1);
+            self.timers.set(MaintenanceTimer::Rejoin, now + wait);
+        }
+    }
+
+    /// G4: SWIM forgets the dead, and islands that never met do not merge by themselves. So a missing member is
+    /// asked again, for ever.
+    fn reseed(&mut self, now: Duration) {
+        let present = self.table.present_addresses();
+        let is_present = |id: &_| self.table.is_present(id);
+        let mut targets: Vec<_> = self
+            .maintenance
+            .join_addresses
+            .missing_seeds(&present, is_present)
+            .into_iter()
+            .map(Peer::Address)
+            .collect();
+        let covered: BTreeSet<SocketAddr> = targets.iter().filter_map(Peer::destination).collect();
+        // The announce names the remembered generation of its receiver, so the receiver learns of it (G8).
+        let gone = self.table.others().filter(|(_, member)| may_return(member.state)).map(|(peer, _)| peer.clone());
+        let address_book = self
+            .maintenance
+            .join_addresses
+            .missing_from_address_book(|id| self.table.get(id).is_some())
+            .into_iter()
+            .map(Peer::Address);
+        let others: Vec<_> = gone
+            .chain(address_book)
+            .filter(|peer| peer.destination().is_some_and(|addr| !covered.contains(&addr)))
+            .collect();
+        if !others.is_empty() {
+            let start = self.maintenance.rounds.turn % others.len();
+            targets.extend(others.iter().cycle().skip(start).take(RESEED_REMEMBERED.min(others.len())).cloned());
+            self.maintenance.rounds.turn = start + RESEED_REMEMBERED;
+        }
+        self.announce(targets, now);
+        let at = now + self.maintenance.jittered(self.settings.timing.reseed_period);
+        self.timers.set(MaintenanceTimer::Reseed, at);
+    }
+
+    /// G5: one Feed names about twenty members, so the agent asks until no more new members appear.
+    fn burst(&mut self, now: Duration) {
+        let members = self.swim.foca.num_members();
+        if members > self.maintenance.rounds.burst_best {
+            self.maintenance.rounds.burst_best = members;
+            self.maintenance.rounds.burst_quiet = 0;
+        } else {
+            self.maintenance.rounds.burst_quiet += 1;
+        }
+        if self.maintenance.rounds.burst_quiet < BURST_IDLE_ROUNDS {
+            let targets = self.active(BURST_TARGETS);
+            self.announce(targets, now);
+            let at = now + self.maintenance.between(BURST_INTERVAL.0, BURST_INTERVAL.1);
+            self.timers.set(MaintenanceTimer::Burst, at);
+        }
+    }
+
+    /// G7: the wait is over; come back under a new bump.
+    fn renew(&mut self, now: Duration) {
+        let Some((generation, bump)) = self.identity().map(|own| (own.generation, own.bump)) else { return };
+        let bump = bump.max(self.maintenance.rounds.bump_known).saturating_add(1);
+        self.maintenance.rounds.bump_known = 0;
+        self.stats.renewals += 1;
+        self.outputs.push_back(Output::Event(Event::Renewed { bump }));
+        let next = self.swim.identity().at(generation, bump);
+        self.become_again(next, now);
+    }
+
+    /// G9. The record says "left" instead of "down", and members pass it on like that.
+    fn announce_leave(&mut self, now: Duration) {
+        let rounds = if self.settings.rules.keep(Rule::LeaveRepeats) { LEAVE_ROUNDS } else { 1 };
+        if self.maintenance.rounds.leave >= rounds {
+            self.enter(Phase::Left);
+            self.timers.clear();
+            self.outputs.push_back(Output::Left);
+            return;
+        }
+        self.maintenance.rounds.leave += 1;
+        let gone = foca::Member::new(self.swim.identity().clone(), LEFT, State::Down);
+        for peer in self.active(LEAVE_TARGETS) {
+            self.gossip_one(peer, &gone);
+        }
+        self.timers.set(MaintenanceTimer::Leave, now + LEAVE_PERIOD);
+    }
+
+    /// A member that is down has left for good. Tells all members, because foca passes on nothing about such a member.
+    pub fn force_leave(&mut self, id: &MemberId) {
+        let Some((peer, _)) = self.table.get(id).filter(|(_, member)| !is_active(member.state)) else { return };
+        let (gone, mut events) = (foca::Member::new(peer.clone(), LEFT, State::Down), Vec::new());
+        self.table.observe_leave(gone.id(), &mut events);
+        self.outputs.extend(events.into_iter().map(Output::Event));
+        for peer in self.active(MEMBERS_MAX) {
+            self.gossip_one(peer, &gone);
+        }
+    }
+
+    /// G11: informs suspects. Gossip does not prefer them, but only they can refute a suspicion.
+    fn notify_suspects(&mut self, now: Duration) {
+        if !self.settings.rules.keep(Rule::Buddy) || self.phase != Phase::Active {
+            return;
+        }
+        let mut suspects: Vec<_> =
+            self.swim.foca.iter_members().filter(|member| member.state() == State::Suspect).cloned().collect();
+        if suspects.is_empty() {
+            return;
+        }
+        self.maintenance.choose(&mut suspects, SUSPECTS_PER_ROUND);
+        let members = u32::try_from(self.swim.scaled_for).unwrap_or(u32::MAX);
+        for suspect in suspects {
+            let ours = self.maintenance.rounds.accused.contains(&suspect.id().key());
+            if ours || members <= BUDDIES || self.maintenance.rng.random_range(0..members) < BUDDIES {
+                self.gossip_one(suspect.id().clone(), &suspect);
+            }
+        }
+        self.timers.set(MaintenanceTimer::Buddy, now + self.settings.timing.buddy_period);
+    }
+
+    /// G12: starts probing again. An error while a probe is prepared loses the timer of the next one.
+    fn watch(&mut self, now: Duration) {
+        if self.health.silence(now) > self.probe_gap_max() && self.settings.rules.keep(Rule::Watchdog) {
+            let members: Vec<_> = self.swim.foca.iter_membership_state().cloned().collect();
+            self.restart_swim();
+            self.timers.clear_swim();
+            self.stats.rebuilds += 1;
+            self.outputs.push_back(Output::Event(Event::Rebuilt));
+            self.call(|foca, effects| foca.apply_many(members.into_iter(), false, effects), now);
+        }
+        self.schedule_watch(now);
+    }
+
+    /// The longest time without a probe that is no fault.
+    fn probe_gap_max(&self) -> Duration {
+        self.health.stretch(self.settings.timing.probe_period) * 3
+    }
+
+    /// Schedules the check of G12. Each probe postpones it, so it never wakes a healthy agent.
+    pub(super) fn schedule_watch(&mut self, now: Duration) {
+        if self.phase == Phase::Active {
+            let rest =
+                self.probe_gap_max().saturating_sub(self.health.silence(now)).max(self.settings.timing.probe_period);
+            self.timers.set(MaintenanceTimer::Watch, now + rest);
+        }
+    }
+
+    fn forget_the_gone(&mut self, now: Duration) {
+        if let Some(deadline) = now.checked_sub(GONE_MEMBER_TTL) {
+            for peer in self.table.gone_before(deadline) {
+                self.forget(peer, now);
+            }
+        }
+        self.timers.set(MaintenanceTimer::Forget, now + FORGET_PERIOD);
+    }
+
+    fn announce(&mut self, targets: Vec<Peer>, now: Duration) {
+        for peer in targets {
+            self.stats.announces += 1;
+            self.call(|foca, effects| foca.announce(peer, effects), now);
+        }
+    }
+
+    /// Sends a Gossip packet with one record, without foca. The receiver sees no difference.
+    fn gossip_one(&mut self, to: Peer, record: &foca::Member<Peer>) {
+        let Some(addr) = to.destination() else { return };
+        let header = Header {
+            src: self.swim.identity().clone(),
+            src_incarnation: self.swim.incarnation,
+            dst: to,
+            message: Message::Gossip,
+        };
+        let mut payload = Vec::with_capacity(192);
+        let put = Codec::put_header(&header, &mut payload).and_then(|()| {
+            payload.extend_from_slice(&1u16.to_be_bytes());
+            Codec::put_member(record, &mut payload)
+        });
+        match put {
+            Ok(()) => self.transmit(addr, payload),
+            Err(_) => self.stats.count("encode"),
+        }
+    }
+
+    fn own_id(&self) -> Option<&quorate_proto::MemberId> {
+        self.identity().map(|own| &own.id)
+    }
+
+    /// Up to `count` random members that are present.
+    fn active(&mut self, count: usize) -> Vec<Peer> {
+        let mut all: Vec<_> = self.swim.foca.iter_members().map(|member| member.id().clone()).collect();
+        self.maintenance.choose(&mut all, count);
+        all
+    }
+}
+
+/// Members that left are not looked for.
+fn may_return(state: MemberState) -> bool {
+    state == MemberState::Down
+}

@@ -1,0 +1,217 @@
+//! One agent's view of its cluster at one moment: the source for `status`, `members` and the logs.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use quorate_proto::identity::AgentRole;
+use quorate_proto::message::Voter;
+use quorate_proto::{ClusterId, Epoch, Instance, MemberId};
+
+use super::member::{Member, MemberState};
+use super::settings::LeadershipMode;
+use super::version::ClusterVersion;
+
+/// One member.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MemberView {
+    /// Name.
+    pub id: MemberId,
+    /// Data directory.
+    pub instance: Instance,
+    /// Gossip state.
+    pub state: MemberState,
+    /// Number of its process start.
+    pub generation: u64,
+    /// SWIM incarnation.
+    pub incarnation: u16,
+    /// How often this process was declared down and has come back.
+    pub bump: u32,
+    /// Its gossip address. Port 0: unknown.
+    pub gossip_addr: SocketAddr,
+    /// Its API address. Port 0: a Unix socket, or unknown.
+    pub api_addr: SocketAddr,
+    /// The address that it shows to people (`instance { address }`). May be empty.
+    pub address: String,
+    /// Software version. All zero: unknown.
+    pub software: (u16, u16, u16),
+    /// The highest cluster version that it supports. `None`: unknown.
+    pub version: Option<u8>,
+    /// Its purpose.
+    pub role: AgentRole,
+    /// It is a voter.
+    pub voter: bool,
+    /// It holds a lease, as far as this agent knows.
+    pub leader: bool,
+}
+
+/// The new state of a member.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MemberChange {
+    /// The member.
+    pub id: MemberId,
+    /// `None`: it is no longer a member.
+    pub state: Option<MemberState>,
+    /// Whether it is a voter.
+    pub voter: bool,
+    /// Its generation, incarnation and bump. All agents know the same ones, and each return changes one of them.
+    pub life: (u64, u16, u32),
+}
+
+impl MemberChange {
+    /// The changes from one list of members to the next. Both are sorted by id.
+    pub(super) fn between(before: &[MemberView], after: &[MemberView]) -> Vec<Self> {
+        let (mut changes, mut before) = (Vec::new(), before.iter().peekable());
+        let gone = |it: &MemberView| Self { state: None, voter: false, ..Self::from(it) };
+        for member in after {
+            changes.extend(std::iter::from_fn(|| before.next_if(|it| it.id < member.id)).map(gone));
+            let was = before.next_if(|it| it.id == member.id);
+            if was.is_none_or(|was| (was.state, was.voter) != (member.state, member.voter)) {
+                changes.push(Self::from(member));
+            }
+        }
+        changes.extend(before.map(gone));
+        changes
+    }
+}
+
+impl From<&MemberView> for MemberChange {
+    fn from(member: &MemberView) -> Self {
+        let life = (member.generation, member.incarnation, member.bump);
+        Self { id: member.id.clone(), state: Some(member.state), voter: member.voter, life }
+    }
+}
+
+impl MemberView {
+    pub(super) fn new(member: &Member, voter: bool, leader: bool) -> Self {
+        let identity = &member.identity;
+        Self {
+            id: identity.id.clone(),
+            instance: identity.instance,
+            state: member.state,
+            generation: identity.generation.0,
+            incarnation: member.incarnation,
+            bump: identity.bump,
+            gossip_addr: identity.gossip_addr,
+            api_addr: identity.api_addr,
+            address: identity.address.clone(),
+            software: identity.software,
+            version: Some(identity.versions.max),
+            role: identity.role,
+            voter,
+            leader,
+        }
+    }
+
+    /// A voter that gossip does not know. `addr`: its last known gossip address.
+    pub fn missing(voter: &Voter, addr: Option<SocketAddr>) -> Self {
+        let unknown = SocketAddr::from(([0, 0, 0, 0], 0));
+        Self {
+            id: voter.id.clone(),
+            instance: voter.instance,
+            state: MemberState::Down,
+            generation: 0,
+            incarnation: 0,
+            bump: 0,
+            gossip_addr: addr.unwrap_or(unknown),
+            api_addr: unknown,
+            address: String::new(),
+            software: (0, 0, 0),
+            version: None,
+            role: AgentRole::Agent,
+            voter: true,
+            leader: false,
+        }
+    }
+}
+
+/// The cluster as one agent knows it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct View {
+    /// Grows by one whenever anything below changes.
+    pub index: u64,
+    /// Cluster name.
+    pub name: String,
+    /// The agent that has this view.
+    pub observer: MemberId,
+    /// Sorted by id, with the observer and with voters that gossip does not know.
+    pub members: Arc<[MemberView]>,
+    /// The holder of a live lease, as far as this agent knows.
+    pub leader: Option<MemberId>,
+    /// The member that released a lease last, and how its leadership ended. For people.
+    pub last_release: Option<(MemberId, &'static str)>,
+    /// Highest epoch seen.
+    pub epoch: Epoch,
+    /// The rule that decides who may lead.
+    pub mode: LeadershipMode,
+    /// How many voters there are (`expect` until the cluster is formed).
+    pub voters: usize,
+    /// The voters, sorted by id. Empty before the founding, and in mode `alive`.
+    pub voter_set: Arc<[Voter]>,
+    /// How many of them are alive or suspect here.
+    pub voters_alive: usize,
+    /// How many of them are needed.
+    pub needed: usize,
+    /// Whether the founding is over.
+    pub formed: bool,
+    /// A founder asked that the cluster begins with a pause.
+    pub founded_paused: bool,
+    /// The first epoch after the last restore of a snapshot. 0: there was none.
+    pub restored: Epoch,
+    /// There are learners, and no majority that could give them a vote. `reason` names the way out.
+    pub strands_learners: bool,
+    /// The cluster's own id, since the founding.
+    pub cluster: Option<ClusterId>,
+    /// Whether this agent or the leader that it follows has a live lease.
+    pub held: bool,
+    /// Whether this agent has everything that its leader had committed when it began to follow.
+    pub caught_up: bool,
+    /// Why there is no leader, what the founding waits for, or what is wrong with the leader's cluster; empty when all is
+    /// well. For people.
+    pub reason: String,
+    /// The present alarms, for example about ids or clocks. For people.
+    pub alarms: Vec<String>,
+    /// The witness in Consul that has the third vote of two agents; `None`: not configured here.
+    pub tiebreaker: Option<TiebreakerView>,
+    /// The cluster version, and the agents that hold it down.
+    pub version: ClusterVersion,
+}
+
+/// The state of the witness in Consul (`witness "consul"`), as one agent knows it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TiebreakerView {
+    /// The agents that can continue without the other one.
+    pub names: Vec<MemberId>,
+    /// This agent continues without the other one now.
+    pub alone: bool,
+    /// The other agent leads, and the register does not name it yet: without this agent it would stop.
+    pub leader_needs_me: bool,
+    /// The reason why the register does not answer.
+    pub last_error: Option<String>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::leadership::fixtures::process;
+    use super::*;
+
+    #[test]
+    fn the_changes_between_two_lists_name_new_changed_and_removed_members() {
+        let member = |(number, state, voter)| {
+            let of = Voter { id: process(number).id, instance: process(number).instance };
+            MemberView { state, voter, ..MemberView::missing(&of, None) }
+        };
+        let (alive, down) = (MemberState::Alive, MemberState::Down);
+        let before = [(1, down, true), (2, alive, true), (3, alive, true), (5, alive, false), (7, down, false)];
+        let after = [(2, alive, true), (3, down, true), (4, alive, false), (5, alive, true)];
+        let changes = MemberChange::between(&before.map(member), &after.map(member));
+        let changes: Vec<_> = changes.iter().map(|it| (it.id.as_str(), it.state, it.voter)).collect();
+        let expected = [
+            ("a1", None, false),
+            ("a3", Some(down), true),
+            ("a4", Some(alive), false),
+            ("a5", Some(alive), true),
+            ("a7", None, false),
+        ];
+        assert_eq!(changes, expected);
+    }
+}
