@@ -22,12 +22,14 @@ pub fn takes_edits(start: &Start) -> bool {
 
 /// Whether the fingerprint decides if this attempt is needed. It leaves out dynamic secrets, which are new in each run.
 pub fn may_skip(start: &Start, has_dynamic_secrets: bool) -> bool {
-    start.unless.is_some() && start.kind.applies() && !(has_dynamic_secrets && start.trigger.is_of_condition())
+    start.skip_if_fingerprint.is_some()
+        && start.kind.applies()
+        && !(has_dynamic_secrets && start.trigger.is_of_condition())
 }
 
 /// Whether the last success had this fingerprint. An unknown one counts as changed.
 pub fn is_as_applied(start: &Start, fingerprint: Option<Fingerprint>) -> bool {
-    fingerprint.is_some() && fingerprint == start.unless
+    fingerprint.is_some() && fingerprint == start.skip_if_fingerprint
 }
 
 /// What the leader hears about the end of an attempt. The other arguments are those of [`RunEnd`].

@@ -30,7 +30,7 @@
 //!
 //! A decision changes the memory at once and queues its write. Everything that shows a decision to the outside waits until
 //! that write and all earlier ones are committed: answers, the [`Snapshot`], events, the permission to start a process. When
-//! the leadership ends, its memory ([`term`]) is dropped, and the next leader reads what a majority has.
+//! the leadership ends, its memory ([`leader_state`]) is dropped, and the next leader reads what a majority has.
 //!
 //! The driver passes an input, then calls [`Coordinator::poll_output`] until it returns nothing.
 
@@ -46,6 +46,7 @@ mod deployments;
 mod events;
 mod last_apply;
 mod last_seen;
+mod leader_state;
 mod manual;
 mod messages;
 mod pausing;
@@ -62,7 +63,6 @@ mod snapshot;
 mod state;
 mod successes;
 mod tenure;
-mod term;
 mod workspaces;
 
 use std::collections::BTreeMap;
@@ -101,7 +101,7 @@ use crate::cluster::leadership::{PastLeaders, Released};
 use crate::cluster::{Event, Lease, View};
 use crate::commit::ProposeError;
 use crate::delegation::calls::{Call, ExecutorProcess, Reply, RunEnd};
-use crate::revision::{Content, Order, Revision};
+use crate::revision::{Content, ModuleSnapshot, Order};
 use crate::rollout::Blocks;
 use crate::roster::{ModuleCopy, Roster, TaskRevision};
 use crate::rules::Rule;
@@ -207,7 +207,7 @@ impl Coordinator {
     pub fn handle_lease_lost(&mut self, why: &str, time: Time) {
         self.state.time = time;
         self.shown = None;
-        let callers = std::mem::take(&mut self.state.term.callers);
+        let callers = std::mem::take(&mut self.state.leading.callers);
         let held = self.state.end_leadership();
         self.tenure.end(why, &mut self.state);
         for held in held {
@@ -252,7 +252,7 @@ impl Coordinator {
     pub fn new_queries(&self) -> NewQueries {
         let tasks = &self.state.tasks;
         let has_run = |task: &str| tasks.kept(task).is_some_and(|history| history.count > 0);
-        self.state.term.last_seen.new_queries(tasks.all_specs().map(|spec| (spec, has_run(&spec.name))))
+        self.state.leading.last_seen.new_queries(tasks.all_specs().map(|spec| (spec, has_run(&spec.name))))
     }
 
     /// A complete new answer to a query of [`Output::Watch`].
@@ -344,7 +344,7 @@ impl Coordinator {
         let state = &mut self.state;
         state.time = time;
         let is_trial = self.runs.get(run).is_some_and(|attempt| attempt.kind.is_trial());
-        state.term.callers.found.extend(found.filter(|_| is_trial).map(|found| (run, found)));
+        state.leading.callers.found.extend(found.filter(|_| is_trial).map(|found| (run, found)));
         if let Some(success) = self.runs.late_success(run, &end, state) {
             state.successes.note(success, true, time.wall);
             self.recovery.close_succeeded(state);
@@ -390,12 +390,14 @@ impl Coordinator {
         let state = &mut self.state;
         state.time = time;
         let is_served = revisions::take_copy(&task, run, kind, copy, state);
-        let changed = definitions::follow(is_served.then_some(&task), &mut self.runs, &self.recovery, state).changed;
+        let changed =
+            definitions::apply_roster_changes(is_served.then_some(&task), &mut self.runs, &self.recovery, state)
+                .changed;
         // More imports may follow, so the person decides when the task runs.
         if changed.contains(&task) && !kind.applies() {
             state.tasks.put_behind(&task, time.wall);
         }
-        if state.term.revisions.of_run(run).is_none() && !definitions::runs_own_files(state) {
+        if state.leading.revisions.of_run(run).is_none() && !definitions::runs_own_files(state) {
             return Err(Reply::Refused("the task was changed or deleted before its run began".to_owned()));
         }
         revisions::order(&task, run, state).ok_or(Reply::Done)
@@ -403,7 +405,7 @@ impl Coordinator {
 
     /// The revision of a current attempt.
     pub fn revision_of(&self, run: RunId) -> Option<&Arc<TaskRevision>> {
-        self.state.term.revisions.of_run(run)
+        self.state.leading.revisions.of_run(run)
     }
 
     /// The tasks that have run before the cluster stored modules, each with the agent that ran it last.
@@ -413,12 +415,12 @@ impl Coordinator {
     }
 
     /// Such a task last ran with this module.
-    pub fn handle_last_used(&mut self, task: &TaskName, module: Revision, content: Content, time: Time) {
+    pub fn handle_last_used(&mut self, task: &TaskName, module: ModuleSnapshot, content: Content, time: Time) {
         let state = &mut self.state;
         state.time = time;
         if content.fits() && revisions::last_used(task, state).is_some() {
             state.roster.adopt(task, module, content, &definitions::leader(state));
-            definitions::follow(Some(task), &mut self.runs, &self.recovery, state);
+            definitions::apply_roster_changes(Some(task), &mut self.runs, &self.recovery, state);
         }
     }
 
@@ -458,7 +460,7 @@ impl Coordinator {
         let tasks = state.tasks.poll_timeout().map(|(at, _)| at);
         let (recovery, delegator) = (self.recovery.poll_timeout(), self.delegator.poll_timeout());
         let all = [tasks, state.recorder.poll_timeout(), self.tenure.poll_timeout(state.time.now), recovery, delegator];
-        let more = [state.term.pause.poll_timeout(), self.removals.poll_timeout(), state.successes.poll_timeout()];
+        let more = [state.leading.pause.poll_timeout(), self.removals.poll_timeout(), state.successes.poll_timeout()];
         all.into_iter().chain(more).flatten().min()
     }
 
@@ -501,7 +503,7 @@ impl Coordinator {
         let state = &mut self.state;
         loop {
             if state.is_recovered && state.roster.has_changes() {
-                definitions::follow(None, &mut self.runs, &self.recovery, state);
+                definitions::apply_roster_changes(None, &mut self.runs, &self.recovery, state);
             }
             state.tasks.settle(state.time.moment());
             rollout::record(state);
@@ -515,7 +517,7 @@ impl Coordinator {
                     }
                     start.tick = state.tasks.tick_of(start.run);
                     start.workspace = workspaces::for_run(&start.spec, state);
-                    state.recorder.write(state.term.last_seen.note(&start));
+                    state.recorder.write(state.leading.last_seen.note(&start));
                     revisions::begin(&start, state);
                     self.delegator.start(start, &mut self.runs, state);
                 }
@@ -526,7 +528,7 @@ impl Coordinator {
                 task::Output::InSync(task) => state.events.note(&task, Happened::InSync),
                 task::Output::Recorded(task) => state.record_history(&task),
                 task::Output::Tried { run, outcome } => {
-                    let found = state.term.callers.found.remove(&run);
+                    let found = state.leading.callers.found.remove(&run);
                     if self.sequence.has(run) {
                         self.sequence.handle_tried(outcome, &found.into(), state);
                     } else {

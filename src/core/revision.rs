@@ -1,7 +1,7 @@
 //! The module in a revision of a task: the code that its runs apply, the same on every agent.
 //!
 //! It has the *packages* (the directories that `terraform init` installs: the module itself, and each nested module with a
-//! source of its own) and the version of each provider. [`Revision`] describes them and is small. [`Content`] has the
+//! source of its own) and the version of each provider. [`ModuleSnapshot`] describes them and is small. [`Content`] has the
 //! bytes, and is read only by an agent that lacks them.
 //!
 //! A new one is a *draft*. Its first run initialises and validates it, and sends back what `init` has fetched.
@@ -145,7 +145,7 @@ pub struct Origin {
 
 /// See the module.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Revision {
+pub struct ModuleSnapshot {
     /// 1 for the first revision of its task.
     pub number: u64,
     /// Where the module and the providers come from.
@@ -167,7 +167,7 @@ pub struct Revision {
     pub replaced: Vec<RevisionId>,
 }
 
-impl Revision {
+impl ModuleSnapshot {
     /// Its name. The same module, providers and variables have the same name.
     pub fn id(&self) -> RevisionId {
         Digest::of(&(self.definition.digest(), self.variables, self.code())).short()
@@ -263,9 +263,9 @@ impl Content {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Order {
     /// The stored revision.
-    pub stored: Option<Revision>,
+    pub stored: Option<ModuleSnapshot>,
     /// The draft that the run uses in its place.
-    pub draft: Option<Revision>,
+    pub draft: Option<ModuleSnapshot>,
     /// The run sends the draft back when it is valid. An inspection of edited files does not.
     pub is_kept: bool,
     /// The part of the run in a deployment.
@@ -275,13 +275,13 @@ pub struct Order {
 
 impl Order {
     /// The module of the run.
-    pub fn module(&self) -> Option<&Revision> {
+    pub fn module(&self) -> Option<&ModuleSnapshot> {
         self.draft.as_ref().or(self.stored.as_ref())
     }
 
     /// Its name. `None`: it is a draft, which `init` may still change.
     pub fn id(&self) -> Option<RevisionId> {
-        self.stored.as_ref().filter(|_| self.draft.is_none()).map(Revision::id)
+        self.stored.as_ref().filter(|_| self.draft.is_none()).map(ModuleSnapshot::id)
     }
 
     /// What stands for it in the fingerprint of the run. `None`: that is unknown.
@@ -294,12 +294,12 @@ impl Order {
     }
 
     /// The module to store, when the draft has got what `init` has fetched and is valid.
-    pub fn validated(&self, draft: Revision) -> Revision {
-        Revision { is_validated: true, ..draft.after(self.stored.as_ref()) }
+    pub fn validated(&self, draft: ModuleSnapshot) -> ModuleSnapshot {
+        ModuleSnapshot { is_validated: true, ..draft.after(self.stored.as_ref()) }
     }
 
     /// The leader has that module.
-    pub fn complete(&mut self, module: Revision) {
+    pub fn complete(&mut self, module: ModuleSnapshot) {
         (self.stored, self.draft) = (Some(module), None);
     }
 }
@@ -334,6 +334,6 @@ pub struct Packed {
     pub content: Content,
     /// The files of the task's own package.
     pub listing: Listing,
-    /// See [`Revision::module_hash`].
+    /// See [`ModuleSnapshot::module_hash`].
     pub module_hash: Option<(Digest, Digest)>,
 }

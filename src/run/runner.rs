@@ -7,7 +7,7 @@
 //! | [`module`] | writes the workspace, and joins the next four |
 //! | [`unsaved_state`], [`state_migration`] | make sure that Terraform gets the current state, and that it is saved |
 //! | [`manual`], [`steps`] | the steps of Terraform, with the [`review`] of a plan and the check of a [`first_run`] |
-//! | [`workspace`] | one process of Terraform |
+//! | [`working_dir`] | one process of Terraform |
 //! | [`run_context`], [`processes`] | one process of any kind, under the lease and through the guardian |
 //!
 //! [`standby`] prepares the revisions before any run needs them.
@@ -45,7 +45,7 @@ mod steps;
 mod stopped;
 mod terraform_tools;
 mod unsaved_state;
-mod workspace;
+mod working_dir;
 
 use std::path::PathBuf;
 use std::sync::Arc;

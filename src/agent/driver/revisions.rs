@@ -9,7 +9,7 @@ use tracing::warn;
 use crate::coordinator::{Coordinator, RunReads, Time};
 use crate::delegation::calls::{Call, ExecutorProcess, Reply};
 use crate::peer::replica::Replica;
-use crate::revision::{Content, Revision};
+use crate::revision::{Content, ModuleSnapshot};
 use crate::roster::{ModuleCopy, TaskRevision};
 use crate::run::revisions::{Contents, StateWriters, Survey};
 use crate::run::runner::Runner;
@@ -20,7 +20,7 @@ use crate::terraform::Binary;
 #[derive(Debug)]
 pub(super) enum Found {
     /// What a task last ran with, before the cluster stored modules.
-    LastUsed(TaskName, Box<(Revision, Content)>),
+    LastUsed(TaskName, Box<(ModuleSnapshot, Content)>),
     /// The leader's module, for a run that waits for its revision.
     Copy { from: ExecutorProcess, run: RunId, copy: Option<ModuleCopy>, reply: oneshot::Sender<Reply> },
 }

@@ -38,7 +38,7 @@ pub(super) fn pass_on(former: &TaskName, to: Option<&TaskName>, state: &mut Stat
 
 /// A person replaces the state of a task. If that may be a renamed one, the state is probably that of its former name.
 pub(super) fn note_state_replaced(task: &TaskName, state: &mut State) {
-    let mut formers = state.term.rename(task).into_iter().flat_map(|rename| &rename.from);
+    let mut formers = state.leading.rename(task).into_iter().flat_map(|rename| &rename.from);
     if let Some(baseline) = formers.find_map(|former| of(&former.name, state)) {
         set(task, Some(baseline), state);
     }

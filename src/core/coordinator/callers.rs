@@ -110,7 +110,7 @@ impl Callers {
 
 /// Answers a caller, or lets it wait.
 pub(super) fn proceed(caller: CallId, progress: Result<Progress, ChangeError>, state: &mut State) {
-    let callers = &mut state.term.callers;
+    let callers = &mut state.leading.callers;
     match progress {
         Ok(Progress::Changed(answer)) => state.answer(caller, Ok(answer)),
         Ok(Progress::Unchanged(answer)) => state.answer_unchanged(caller, Ok(answer)),
@@ -142,7 +142,7 @@ pub(super) fn try_out(
 
 /// A trial run is over.
 pub(super) fn handle_tried(run: RunId, outcome: Outcome, found: Option<TrialResult>, cx: &mut Context<'_>) {
-    let Some((caller, mut trial)) = cx.state.term.callers.trials.remove(&run) else { return };
+    let Some((caller, mut trial)) = cx.state.leading.callers.trials.remove(&run) else { return };
     if matches!(outcome, Outcome::Interrupted(_))
         && let Some(run) = trial.repeat(cx.state)
     {
@@ -183,7 +183,7 @@ pub(super) fn handle_tried(run: RunId, outcome: Outcome, found: Option<TrialResu
 /// Stores the request for the run with this ticket.
 pub(super) fn store_request(task: &TaskName, ticket: u64, by: &Caller, cx: &mut Context<'_>) {
     let (state, by) = (&mut *cx.state, Some(by.kept()));
-    state.term.entry(task).requests.insert(ticket);
+    state.leading.entry(task).requests.insert(ticket);
     state.recorder.write([RUN_REQUEST.put(task, &RunRequest { ticket, by })]);
     state.recorder.write(state.tasks.accepted(task).map(|loss| ACCEPTED.put(task, &(ticket, loss.clone()))));
     cx.waive(task, ticket);
@@ -191,10 +191,10 @@ pub(super) fn store_request(task: &TaskName, ticket: u64, by: &Caller, cx: &mut 
 
 /// The run with this ticket has ended, with all its attempts, or will not start.
 pub(super) fn handle_served(ticket: u64, task: &TaskName, error: Option<String>, state: &mut State) {
-    if state.term.get_mut(task).is_some_and(|it| it.requests.remove(&ticket) && it.requests.is_empty()) {
+    if state.leading.get_mut(task).is_some_and(|it| it.requests.remove(&ticket) && it.requests.is_empty()) {
         state.recorder.write([RUN_REQUEST.delete(task)]);
     }
-    let Some((caller, _, deployed)) = state.term.callers.requests.remove(&ticket) else { return };
+    let Some((caller, _, deployed)) = state.leading.callers.requests.remove(&ticket) else { return };
     deployments::drop_confirmed(task, deployed.as_ref(), state);
     let result = match (deployed, error) {
         (deployed, None) => Ok(deployed.map_or(Answer::Done, Answer::Deployment)),
@@ -207,10 +207,10 @@ pub(super) fn handle_served(ticket: u64, task: &TaskName, error: Option<String>,
 /// An attempt starts with the revision of this number. Answers those of its callers who have deployed an earlier one.
 pub(super) fn answer_overtaken(tickets: &[u64], number: u64, state: &mut State) {
     for ticket in tickets {
-        let Some((caller, _, Some(deployed))) = state.term.callers.requests.get(ticket) else { continue };
+        let Some((caller, _, Some(deployed))) = state.leading.callers.requests.get(ticket) else { continue };
         let (caller, own) = (*caller, deployed.to.number);
         if own < number {
-            state.term.callers.requests.remove(ticket);
+            state.leading.callers.requests.remove(ticket);
             let text = format!("revision {number} has replaced revision {own} before that was applied");
             state.answer(caller, Err(ChangeError::Conflict(text)));
         }
@@ -219,7 +219,7 @@ pub(super) fn answer_overtaken(tickets: &[u64], number: u64, state: &mut State) 
 
 /// Answers the callers whose run has met a lasting obstacle.
 pub(super) fn answer_stuck(state: &mut State) {
-    let mut requests = std::mem::take(&mut state.term.callers.requests);
+    let mut requests = std::mem::take(&mut state.leading.callers.requests);
     requests.retain(|_, (caller, task, deployed)| {
         let no_executor = || deployed.as_ref().and(state.tasks.lacks_executor(task)).map(ToString::to_string);
         let Some(obstacle) = state.tasks.stuck_at(task).map(ToString::to_string).or_else(no_executor) else {
@@ -231,5 +231,5 @@ pub(super) fn answer_stuck(state: &mut State) {
         state.answer(*caller, Err(ChangeError::Conflict(text)));
         false
     });
-    state.term.callers.requests = requests;
+    state.leading.callers.requests = requests;
 }

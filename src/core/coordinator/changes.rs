@@ -25,7 +25,7 @@ pub(super) fn serve(request: Request, cx: &mut Context<'_>) -> Result<Progress, 
             serve(*request, cx)
         }
         Request::Pause { by, reason, duration } => Pausing::pause(&by, reason, duration, cx.state)
-            .map(|()| Changed(Answer::Pause(cx.state.term.pause.current().cloned()))),
+            .map(|()| Changed(Answer::Pause(cx.state.leading.pause.current().cloned()))),
         Request::Resume { by } => Ok(Changed(Answer::Pause(Pausing::resume(&by.kept(), cx.state)))),
         Request::Create { by, spec, run } => create(*spec, run, by, cx),
         Request::Delete { by, task } => cx.delete(&task, &by).map(done),

@@ -111,12 +111,12 @@ impl<'a> Context<'a> {
                 self.state.tasks.remove(task, time.moment());
                 self.state.watch();
             }
-            Err(_) if self.state.term.is_undecodable(task) => self.state.recorder.write([TASK.delete(task)]),
+            Err(_) if self.state.leading.is_undecodable(task) => self.state.recorder.write([TASK.delete(task)]),
             Err(_) if self.state.tasks.being_removed().any(|removed| removed.name == *task) => return Ok(()),
             Err(error) => return Err(error.into()),
         }
         info!(task = task.as_str(), by = by.kept(), "task deleted through the API");
-        self.state.term.callers.outdate(task);
+        self.state.leading.callers.outdate(task);
         forget(task, self.runs, self.recovery, self.state);
         definitions::store(task, self.state);
         Ok(())
@@ -128,7 +128,7 @@ impl<'a> Context<'a> {
         state.tasks.set_enabled(task, enabled, state.time.moment())?;
         state.roster.set_enabled(task, enabled, by.kept(), state.time.wall.timestamp());
         definitions::store(task, state);
-        state.term.callers.outdate(task);
+        state.leading.callers.outdate(task);
         if is_new {
             self.catch_up_later(task);
         }
@@ -138,7 +138,7 @@ impl<'a> Context<'a> {
     /// A pause or a window stops the first run of a task that is created or enabled, so the task runs afterwards if it needs to.
     fn catch_up_later(&mut self, task: &TaskName) {
         let is_closed = self.state.tasks.spec(task).is_some_and(|it| super::rollout::waits_for_window(it, self.state));
-        if self.state.term.pause.current().is_some() || is_closed && !self.force {
+        if self.state.leading.pause.current().is_some() || is_closed && !self.force {
             self.state.expect_edited_state(task);
             self.state.trigger_changed(&[task]);
         }
@@ -154,7 +154,7 @@ impl<'a> Context<'a> {
             )));
         }
         info!(task = task.as_str(), by = by.kept(), "the task goes on without the data that Consul hides");
-        self.state.recorder.write(self.state.term.last_seen.clear(task, &queries));
+        self.state.recorder.write(self.state.leading.last_seen.clear(task, &queries));
         let nothing = queries.into_iter().map(|query| (query, Seen::default())).collect();
         self.state.recorder.hold(Held::Output(Output::Expect(nothing)));
         Ok(())
@@ -201,7 +201,7 @@ impl<'a> Context<'a> {
     ) -> Result<PlanView, ChangeError> {
         let spec = self.task(task)?;
         let state = &mut *self.state;
-        let shown = state.term.plan(task).ok_or_else(|| ChangeError::no_plan(task))?;
+        let shown = state.leading.plan(task).ok_or_else(|| ChangeError::no_plan(task))?;
         if state.settings.rules.keep(Rule::DecideOnce) {
             may_decide(task, shown, plan)?;
         }

@@ -57,15 +57,15 @@ pub(super) fn runs_own_files(state: &State) -> bool {
 }
 
 pub(super) fn leader(state: &State) -> Leader {
-    let (agents, at) = (state.term.definitions.agents.clone(), state.time.wall.timestamp());
+    let (agents, at) = (state.leading.definitions.agents.clone(), state.time.wall.timestamp());
     let (instance, epoch) = (own_process(&state.view).0, state.recorder.epoch().unwrap_or_default().0);
     let origin = Origin { agent: agents.leader.clone(), instance, epoch, at, cause: Cause::First };
-    let may_store = state.view.version.allows(Feature::Revisions) || state.term.definitions.is_whole;
+    let may_store = state.view.version.allows(Feature::Revisions) || state.leading.definitions.is_whole;
     Leader { agents, origin, stores_modules: may_store && !runs_own_files(state) }
 }
 
 /// A new leader compares its files with the stored tasks. The scheduler gets the tasks from before and after that, so
-/// that [`follow`] finds the history of a removed one.
+/// that [`apply_roster_changes`] finds the history of a removed one.
 pub(super) fn take_over(mut stored: StoredTasks, copies: ModuleCopies, state: &mut State) {
     if runs_own_files(state) {
         stored.forget_revisions();
@@ -76,32 +76,33 @@ pub(super) fn take_over(mut stored: StoredTasks, copies: ModuleCopies, state: &m
     let (before, StoredTasks { partial, reporters, .. }) = (state.roster.clone(), stored);
     let lacking = partial.iter().filter(|(name, task)| task.lacks_variables(name, before.own()));
     for (name, _) in lacking {
-        state.term.entry(name).undecodable = Some(REVISION_CONTENT.register.key(name));
+        state.leading.entry(name).undecodable = Some(REVISION_CONTENT.register.key(name));
     }
     // Earlier releases did not note their restores. Each restore pauses the cluster.
     let is_first = reporters.is_empty();
     let is_restored =
-        reporters.restored != state.view.restored.0 && (!is_first || state.term.pause.current().is_some());
+        reporters.restored != state.view.restored.0 && (!is_first || state.leading.pause.current().is_some());
     let is_whole = !is_first || allows_whole(state);
     let reporters = if is_restored { Reporters::default() } else { reporters };
-    state.term.definitions =
+    state.leading.definitions =
         Definitions { agents: agents(&state.view), reporters, is_whole, partial, ..Definitions::default() };
-    state.term.definitions.reporters.restored = state.view.restored.0;
+    state.leading.definitions.reporters.restored = state.view.restored.0;
     let (leader, (instance, generation)) = (leader(state), own_process(&state.view));
-    let standing = state.term.definitions.reporters.note(&leader.agents.leader, &instance, generation, &leader.agents);
+    let standing =
+        state.leading.definitions.reporters.note(&leader.agents.leader, &instance, generation, &leader.agents);
     for name in before.names() {
-        let (own, partial) = (before.own(), state.term.definitions.partial.get(&name));
+        let (own, partial) = (before.own(), state.leading.definitions.partial.get(&name));
         let is_doubtful = partial.map(|task| task.is_doubtful(&name, own, &instance));
         let is_outdated =
             partial.is_some_and(|task| task.is_outdated(&name, own, &own.files(&name, &before.entry(&name))));
         let mut is_undecided = false;
-        if is_first || state.term.is_undecodable(&name) || is_restored && before.entry(&name).is_empty() {
+        if is_first || state.leading.is_undecodable(&name) || is_restored && before.entry(&name).is_empty() {
             state.roster.note_first(&name, &leader);
         }
         if is_restored || is_outdated && leader.agents.all.len() > 1 {
             is_undecided = !state.roster.start_from_own(&name, &leader) && is_restored && state.roster.has(&name);
         }
-        if !state.term.is_undecodable(&name) {
+        if !state.leading.is_undecodable(&name) {
             state.roster.note_own(&name, if is_doubtful.is_some() { Standing::NewMachine } else { standing }, &leader);
         }
         if is_undecided && state.settings.rules.keep(Rule::RestoreComparesFiles) {
@@ -122,7 +123,7 @@ pub(super) fn take_over(mut stored: StoredTasks, copies: ModuleCopies, state: &m
             state.roster.touch(&name);
         }
     }
-    for (_, key) in state.term.undecodable() {
+    for (_, key) in state.leading.undecodable() {
         warn!(key, "a record of a task cannot be read; a newer version may have written it");
     }
     let mut specs = state.roster.tasks();
@@ -140,7 +141,7 @@ pub(super) fn take_over(mut stored: StoredTasks, copies: ModuleCopies, state: &m
 
 /// The scheduler has the histories of the tasks, and no lease yet.
 pub(super) fn end_take_over(runs: &mut Runs, recovery: &Recovery, state: &mut State) {
-    follow(None, runs, recovery, state);
+    apply_roster_changes(None, runs, recovery, state);
     store_reporters(state);
     for name in state.roster.names() {
         show_obstacles(&name, state);
@@ -185,20 +186,22 @@ fn hold_for_decision(task: &TaskName, why: &str, state: &mut State) {
 /// The members or the cluster version may have changed.
 pub(super) fn handle_view(state: &mut State) {
     let agents = agents(&state.view);
-    if state.term.definitions.agents != agents {
-        state.term.definitions.reports.retain(|agent, _| agents.all.contains(agent));
-        state.term.definitions.agents = agents;
+    if state.leading.definitions.agents != agents {
+        state.leading.definitions.reports.retain(|agent, _| agents.all.contains(agent));
+        state.leading.definitions.agents = agents;
         state.roster.note_agents(&leader(state));
     }
-    if !state.term.definitions.is_whole && allows_whole(state) {
-        state.term.definitions.is_whole = true;
-        state.term.definitions.partial.keys().for_each(|name| state.roster.touch(name));
+    if !state.leading.definitions.is_whole && allows_whole(state) {
+        state.leading.definitions.is_whole = true;
+        state.leading.definitions.partial.keys().for_each(|name| state.roster.touch(name));
         store_reporters(state);
     }
 }
 
 fn store_reporters(state: &mut State) {
-    state.recorder.write(state.term.definitions.is_whole.then(|| REPORTERS.put("", &state.term.definitions.reporters)));
+    state
+        .recorder
+        .write(state.leading.definitions.is_whole.then(|| REPORTERS.put("", &state.leading.definitions.reporters)));
 }
 
 /// A follower reports its files. `None`: it cannot lead, or a later report has overtaken this one.
@@ -208,7 +211,7 @@ pub(super) fn handle_report(
     recovery: &Recovery,
     state: &mut State,
 ) -> Option<Difference> {
-    let (leader, known) = (leader(state), &mut state.term.definitions);
+    let (leader, known) = (leader(state), &mut state.leading.definitions);
     let last = known.reports.get(&report.agent).filter(|last| last.instance == report.instance);
     let is_follower = known.agents.all.contains(&report.agent) && report.agent != known.agents.leader;
     if !leader.stores_modules || !is_follower || last.is_some_and(|last| last.sequence > report.sequence) {
@@ -220,11 +223,11 @@ pub(super) fn handle_report(
         state.roster.note_report(&report, standing, &leader);
     }
     let waiting = state.roster.waiting(&report.agent, &leader.agents);
-    let difference = Difference { waiting, ..follow(None, runs, recovery, state) };
-    if state.term.definitions.reporters != before {
+    let difference = Difference { waiting, ..apply_roster_changes(None, runs, recovery, state) };
+    if state.leading.definitions.reporters != before {
         store_reporters(state);
     }
-    state.term.definitions.reports.insert(report.agent.clone(), report);
+    state.leading.definitions.reports.insert(report.agent.clone(), report);
     Some(difference)
 }
 
@@ -247,7 +250,7 @@ pub(super) fn reload(
     state.roster = roster;
     let (still_deleted, waiting) =
         (state.roster.deleted(), state.roster.waiting(&leader.agents.leader, &leader.agents));
-    let difference = Difference { still_deleted, waiting, ..follow(None, runs, recovery, state) };
+    let difference = Difference { still_deleted, waiting, ..apply_roster_changes(None, runs, recovery, state) };
     if difference.is_empty() {
         // The order of the tasks may have changed.
         state.tasks.replace(state.roster.tasks(), state.time.moment());
@@ -267,7 +270,12 @@ pub(super) fn reload(
 }
 
 /// Carries the changes of the roster out. Added and changed tasks run, except `served`, for which the caller has a run.
-pub(super) fn follow(served: Option<&TaskName>, runs: &mut Runs, recovery: &Recovery, state: &mut State) -> Difference {
+pub(super) fn apply_roster_changes(
+    served: Option<&TaskName>,
+    runs: &mut Runs,
+    recovery: &Recovery,
+    state: &mut State,
+) -> Difference {
     let changes = state.roster.take_changes();
     let difference = compare(&changes, state);
     // A task is still new while no run has got as far as a plan, as after a mistyped module.
@@ -296,7 +304,7 @@ pub(super) fn follow(served: Option<&TaskName>, runs: &mut Runs, recovery: &Reco
         let now = state.roster.entry(name);
         let [was, is] = [before, &now].map(|task| task.wanted().map(|_| task.record.is_enabled()));
         if was != is {
-            state.term.callers.outdate(name);
+            state.leading.callers.outdate(name);
         }
         match (was, is) {
             (Some(_), None) => forget(name, runs, recovery, state),
@@ -307,7 +315,7 @@ pub(super) fn follow(served: Option<&TaskName>, runs: &mut Runs, recovery: &Reco
         if was.is_some() && difference.revisions.contains_key(name) {
             plans::handle_reload(name, state);
         }
-        decided.extend(now.decides_after(before, &state.term.definitions.agents.leader).then_some(name));
+        decided.extend(now.decides_after(before, &state.leading.definitions.agents.leader).then_some(name));
         write(change, state);
         state.recorder.end_decision();
     }
@@ -355,7 +363,7 @@ pub(super) fn store(task: &TaskName, state: &mut State) {
 
 fn write(Change { name, before }: &Change, state: &mut State) {
     state.is_outdated = true;
-    if state.term.is_undecodable(name) || state.settings.mode != Mode::Daemon {
+    if state.leading.is_undecodable(name) || state.settings.mode != Mode::Daemon {
         return;
     }
     let mut task = Arc::unwrap_or_clone(state.roster.entry(name));
@@ -365,7 +373,7 @@ fn write(Change { name, before }: &Change, state: &mut State) {
     }
     // Such a task stays as an earlier release has stored it, until a leader has the files that complete it.
     let is_held = state.tasks.holds(name).iter().any(|hold| hold.reason == Reason::OutdatedFiles);
-    let (leader, own, known) = (leader(state), state.roster.own(), &mut state.term.definitions);
+    let (leader, own, known) = (leader(state), state.roster.own(), &mut state.leading.definitions);
     let is_doubtful = |it: &PartialTask| is_held && it.is_doubtful(name, own, &leader.origin.instance);
     let is_open = known.partial.get(name).is_some_and(is_doubtful) || !task.record.deleted && task.wanted().is_none();
     let entries = if is_open || !known.is_whole {
@@ -413,7 +421,7 @@ fn show_obstacles(name: &TaskName, state: &mut State) {
         )
     });
     let waiting =
-        task.wanted().and(task.record.offers.waiting(&state.term.definitions.agents)).map(|(agent, lacking)| {
+        task.wanted().and(task.record.offers.waiting(&state.leading.definitions.agents)).map(|(agent, lacking)| {
             let text =
                 format!("the changed files of {agent} do not count yet: they are missing on {}", lacking.join(", "));
             let verb = match state.roster.own().spec(name) {

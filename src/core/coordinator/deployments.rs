@@ -58,7 +58,7 @@ fn is_upgrade(submission: &Submission) -> bool {
 
 fn find<'a>(task: &TaskName, id: RevisionId, state: &'a State) -> Result<&'a Planned, ChangeError> {
     let has_id = |it: &Planned| it.id == id || is_upgrade(&it.submission) && it.submission.revision.id() == Some(id);
-    state.term.planned.iter().rfind(|it| it.submission.spec.name == *task && has_id(it)).ok_or_else(|| {
+    state.leading.planned.iter().rfind(|it| it.submission.spec.name == *task && has_id(it)).ok_or_else(|| {
         ChangeError::Conflict(format!(
             "no revision {id} of task '{task}' is planned under this leader and for the present state: plan it again"
         ))
@@ -95,7 +95,7 @@ pub(super) fn plan(
 /// Keeps a submission whose plan a person gets now. Two plans of one revision have different ids.
 pub(super) fn show(run: RunId, submission: Submission, plan: Plan, state: &mut State) -> Answer {
     let (id, from) = (Digest::of(&run).short(), submission.planned_on().cloned());
-    let (to, planned) = (submission.revision.clone(), &mut state.term.planned);
+    let (to, planned) = (submission.revision.clone(), &mut state.leading.planned);
     planned.drain(..planned.len().saturating_sub(PLANNED_MAX - 1));
     planned.push_back(Planned { id, submission, plan: ShownPlan { run, actions: actions(&plan.text) } });
     Answer::Deployment(Deployment { id, from, to, plan: Some(plan), has_run: false })
@@ -149,7 +149,7 @@ pub(super) fn submit(
         return Err(ChangeError::stopped(task, pause));
     }
     cx.state.roster = roster;
-    definitions::follow(runs.then_some(task), cx.runs, cx.recovery, cx.state);
+    definitions::apply_roster_changes(runs.then_some(task), cx.runs, cx.recovery, cx.state);
     cx.state.change_holds(task, &Change::Release(Reason::OutdatedFiles));
     let deployment = Deployment { id, from, to, plan: None, has_run: runs };
     if !runs {
@@ -159,14 +159,14 @@ pub(super) fn submit(
     let trigger = if is_upgrade(&planned.submission) { Tasks::trigger_confirmed } else { Tasks::trigger_guarded };
     let ticket = trigger(&mut cx.state.tasks, task, Some(by.kept()), at)?;
     store_request(task, ticket, by, cx);
-    cx.state.term.entry(task).confirmed = (!is_upgrade(&planned.submission)).then(|| planned.into());
+    cx.state.leading.entry(task).confirmed = (!is_upgrade(&planned.submission)).then(|| planned.into());
     Ok(Progress::Waits(task.clone(), ticket, Some(deployment)))
 }
 
 /// The part that an attempt with this revision has in a deployment. A confirmed plan stays until an apply enters the
 /// journal, because a member may refuse an attempt.
 pub(super) fn part_of(start: &Start, revision: &TaskRevision, state: &State) -> Option<Deploying> {
-    if let Some(trial) = state.term.callers.trial(start.run) {
+    if let Some(trial) = state.leading.callers.trial(start.run) {
         return match trial.purpose {
             Purpose::ShowRevision if revision.cause != Cause::Upgrade => Some(Deploying::Plan),
             Purpose::CheckPlan(_) => Some(Deploying::Check),
@@ -174,7 +174,7 @@ pub(super) fn part_of(start: &Start, revision: &TaskRevision, state: &State) -> 
         };
     }
     let Planned { submission, plan, .. } =
-        state.term.get(&start.task)?.confirmed.as_deref().filter(|_| start.kind.applies())?;
+        state.leading.get(&start.task)?.confirmed.as_deref().filter(|_| start.kind.applies())?;
     let has_inputs = submission.inputs == Some(start.inputs.data_hash(&start.spec));
     let is_current = has_inputs && submission.revision.digest() == revision.digest();
     (is_current && state.settings.rules.keep(Rule::DeploymentAppliesPlan)).then_some(Deploying::Apply(*plan))
@@ -182,22 +182,22 @@ pub(super) fn part_of(start: &Start, revision: &TaskRevision, state: &State) -> 
 
 /// An attempt enters the journal. If it has the confirmed plan, no later one gets that.
 pub(super) fn note_entered(task: &TaskName, run: RunId, state: &mut State) {
-    if let Some(Deploying::Apply(shown)) = state.term.revisions.deploying(run) {
-        state.term.entry(task).confirmed.take_if(|confirmed| confirmed.plan == shown);
+    if let Some(Deploying::Apply(shown)) = state.leading.revisions.deploying(run) {
+        state.leading.entry(task).confirmed.take_if(|confirmed| confirmed.plan == shown);
     }
 }
 
 /// The caller of this deployment waits no longer. A run that begins hours later makes its own plan.
 pub(super) fn drop_confirmed(task: &TaskName, deployment: Option<&Deployment>, state: &mut State) {
-    if let Some((memory, deployment)) = state.term.get_mut(task).zip(deployment) {
+    if let Some((memory, deployment)) = state.leading.get_mut(task).zip(deployment) {
         memory.confirmed.take_if(|confirmed| confirmed.id == deployment.id);
     }
 }
 
 /// A person changes the state of a task, so no earlier plan is for it.
 pub(super) fn note_state_replaced(task: &TaskName, state: &mut State) {
-    state.term.planned.retain(|it| it.submission.spec.name != *task || is_upgrade(&it.submission));
-    if let Some(memory) = state.term.get_mut(task) {
+    state.leading.planned.retain(|it| it.submission.spec.name != *task || is_upgrade(&it.submission));
+    if let Some(memory) = state.leading.get_mut(task) {
         memory.confirmed = None;
     }
 }

@@ -86,7 +86,7 @@ impl Pausing {
         let end = |duration| now.checked_add_signed(TimeDelta::from_std(duration).ok()?);
         let too_long = || ChangeError::Invalid("the pause is too long: leave out its duration".to_owned());
         let until = duration.map(|duration| end(duration).ok_or_else(too_long)).transpose()?;
-        let before = state.term.pause.current.clone();
+        let before = state.leading.pause.current.clone();
         let mut pause = Pause::new(by.kept(), reason, before.as_ref().map_or(now, |it| it.since()), until);
         pause.forced = before.map(|it| it.forced.clone()).unwrap_or_default();
         Self::begin(pause, state);
@@ -102,7 +102,7 @@ impl Pausing {
 
     /// Ends the pause, and returns it. `by` is for people.
     pub(super) fn resume(by: &str, state: &mut State) -> Option<Arc<Pause>> {
-        let ended = state.term.pause.current.clone()?;
+        let ended = state.leading.pause.current.clone()?;
         info!(by, "the pause is over: the tasks catch up");
         state.recorder.write([PAUSE.delete(""), RESUMED.put("", &state.time.wall.timestamp())]);
         Self::set(None, state);
@@ -115,7 +115,7 @@ impl Pausing {
         if passes.is_empty() {
             return;
         }
-        if let Some(pause) = state.term.pause.current.as_mut().map(Arc::make_mut) {
+        if let Some(pause) = state.leading.pause.current.as_mut().map(Arc::make_mut) {
             pause.forced.insert(task.clone(), ticket);
             state.recorder.write([PAUSE.put("", pause)]);
         }
@@ -124,7 +124,7 @@ impl Pausing {
 
     /// The tasks have their lease. The forced runs that the former leader has not finished start.
     pub(super) fn continue_forced(state: &mut State) {
-        let Some(pause) = state.term.pause.current.clone() else { return };
+        let Some(pause) = state.leading.pause.current.clone() else { return };
         for (task, ticket) in &pause.forced {
             state.tasks.force(task, *ticket, &[ObstacleKind::Paused]);
         }
@@ -132,21 +132,22 @@ impl Pausing {
 
     /// Ends a pause whose time is over. Call it only while this leader takes changes.
     pub(super) fn handle_timeout(state: &mut State) {
-        if state.term.pause.current.as_ref().and_then(|it| it.until()).is_some_and(|until| until <= state.time.wall) {
+        if state.leading.pause.current.as_ref().and_then(|it| it.until()).is_some_and(|until| until <= state.time.wall)
+        {
             Self::resume("its time limit", state);
         }
     }
 
     /// Sets the next look at the wall clock. A leader that cannot end an expired pause leaves it to the next one.
     pub(super) fn schedule(may_end: bool, state: &mut State) {
-        let until = state.term.pause.current.as_ref().and_then(|it| it.until()).filter(|_| may_end);
+        let until = state.leading.pause.current.as_ref().and_then(|it| it.until()).filter(|_| may_end);
         let left = until.map(|until| (until - state.time.wall.to_utc()).to_std().unwrap_or_default());
-        state.term.pause.check_at = left.map(|left| state.time.now.mono + left.min(CLOCK_CHECK_INTERVAL));
+        state.leading.pause.check_at = left.map(|left| state.time.now.mono + left.min(CLOCK_CHECK_INTERVAL));
     }
 
     fn set(pause: Option<Pause>, state: &mut State) {
-        (state.term.pause.current, state.is_outdated) = (pause.map(Arc::new), true);
-        state.tasks.set_pause(state.term.pause.current.as_deref().map(Pause::obstacle));
+        (state.leading.pause.current, state.is_outdated) = (pause.map(Arc::new), true);
+        state.tasks.set_pause(state.leading.pause.current.as_deref().map(Pause::obstacle));
         Self::schedule(true, state);
     }
 }

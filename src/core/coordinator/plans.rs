@@ -57,7 +57,7 @@ pub(super) fn basis_of(run: RunId, spec: &TaskSpec, inputs: &Inputs) -> Basis {
 
 /// The name of the revision that a run has, or would get. Names change with the step to cluster version 7.
 fn revision(task: &TaskName, run: RunId, state: &State) -> Option<String> {
-    let revision = state.term.revisions.of_run(run).or_else(|| state.roster.revision(task))?;
+    let revision = state.leading.revisions.of_run(run).or_else(|| state.roster.revision(task))?;
     state.view.version.allows(Feature::ExtensibleRecords).then(|| revision.digest().short().into())
 }
 
@@ -83,7 +83,7 @@ fn compare(task: &TaskName, now: &Basis, state: &State) -> Comparison {
 /// Whether the plan of a task is known to be for its present revision, inputs and state.
 pub(super) fn is_current(spec: &TaskSpec, state: &State) -> bool {
     let now = |plan: &Arc<PlanView>| basis_of(plan.id, spec, &state.tasks.inputs_for(spec));
-    state.term.plan(&spec.name).is_some_and(|plan| compare(&spec.name, &now(plan), state) == Comparison::Same)
+    state.leading.plan(&spec.name).is_some_and(|plan| compare(&spec.name, &now(plan), state) == Comparison::Same)
 }
 
 /// A run is about to start. Returns whether it is needed: it is not, if it would only make the waiting plan again.
@@ -91,11 +91,11 @@ pub(super) fn handle_start(start: &mut Start, state: &mut State) -> bool {
     if start.kind == RunKind::Terraform && start.writes_state() {
         note_state_replaced(&start.task, state);
     }
-    let Some(plan) = state.term.plan(&start.task).filter(|_| start.kind == RunKind::Apply) else { return true };
+    let Some(plan) = state.leading.plan(&start.task).filter(|_| start.kind == RunKind::Apply) else { return true };
     let comparison = compare(&start.task, &basis_of(start.run, &start.spec, &start.inputs), state);
     // A new plan might need no approval, and the former leader would have waited for one.
     if comparison == Comparison::Changed && start.trigger != Trigger::TakeOver {
-        start.unless = None;
+        start.skip_if_fingerprint = None;
     }
     let may_stay = match &plan.decision {
         // Only the run sees whether these have brought other secrets or files.
@@ -113,11 +113,11 @@ pub(super) fn keep(task: &TaskName, record: &Record, basis: Option<Basis>, state
     let basis = basis
         .unwrap_or_else(|| unknown_basis(record.run, Review { policy: Vec::new(), ..present_review(task, state) }));
     // If only the answer was lost, there may already be a decision about the plan.
-    if state.term.plan(task).is_some_and(|kept| kept.id == record.run) {
+    if state.leading.plan(task).is_some_and(|kept| kept.id == record.run) {
         return;
     }
     state.forget_plan_parts(task);
-    state.term.entry(task).plan_parts = record.parts();
+    state.leading.entry(task).plan_parts = record.parts();
     state.recorder.write(plans::keep(task, record));
     // The run may have completed its revision since its start.
     record_basis(task, Basis { revision: revision(task, record.run, state), ..basis }, state);
@@ -133,7 +133,7 @@ pub(super) fn forget(task: &TaskName, state: &mut State) {
 
 /// The plan of a task, if it is approved. `now`: the basis of the run that asks, if it is known.
 pub(super) fn approved(task: &TaskName, now: Option<&Basis>, state: &State) -> Option<ApprovedPlan> {
-    let plan = state.term.plan(task).filter(|plan| plan.is_approved())?;
+    let plan = state.leading.plan(task).filter(|plan| plan.is_approved())?;
     let now = now.cloned().unwrap_or_else(|| unknown_basis(plan.id, present_review(task, state)));
     Some(ApprovedPlan { task: task.clone(), plan: plan.clone(), comparison: compare(task, &now, state) })
 }
@@ -154,7 +154,7 @@ pub(super) fn check_guards(spec: &TaskSpec, state: &State) -> Result<(), ChangeE
 pub(super) fn note_state_replaced(task: &TaskName, state: &mut State) {
     state.tasks.note_state_edited(task);
     super::deployments::note_state_replaced(task, state);
-    let Some(plan) = state.term.plan(task).filter(|_| !state.term.is_undecodable(task)) else { return };
+    let Some(plan) = state.leading.plan(task).filter(|_| !state.leading.is_undecodable(task)) else { return };
     let known = basis(task, state).cloned().unwrap_or_else(|| unknown_basis(plan.id, present_review(task, state)));
     record_basis(task, Basis { is_state_replaced: true, ..known }, state);
 }
@@ -169,7 +169,7 @@ pub(super) fn handle_reload(task: &TaskName, state: &mut State) {
 /// This agent has taken over, with its own files. They may be behind, so it deletes no plan whose changes its run would
 /// then apply without a person.
 pub(super) fn take_over(state: &mut State) {
-    for (task, plan) in state.term.plans() {
+    for (task, plan) in state.leading.plans() {
         state.show_plan(&task);
         // Only the check of a first run lets a plan wait that needs no approval. This agent makes its own check.
         let is_of_first_run = basis(&task, state).is_some_and(|it| it.review.approval == Approval::Never);
@@ -197,7 +197,7 @@ pub(super) fn handle_end(task: &TaskName, review: &Review, outcome: &Outcome, st
 
 /// The definition of a task, if it has a plan that was made under another review.
 fn has_other_review(task: &TaskName, state: &State) -> Option<TaskSpec> {
-    if state.term.plan(task).is_none() || state.term.is_undecodable(task) {
+    if state.leading.plan(task).is_none() || state.leading.is_undecodable(task) {
         return None;
     }
     state.roster.task(task).filter(|spec| {
@@ -214,9 +214,9 @@ fn discard(task: &TaskName, state: &mut State) {
 
 /// `None`: there is no plan, or an older version has made it.
 fn basis<'a>(task: &TaskName, state: &'a State) -> Option<&'a Basis> {
-    let plan = state.term.plan(task)?;
+    let plan = state.leading.plan(task)?;
     state
-        .term
+        .leading
         .get(task)?
         .plan_basis
         .as_ref()
@@ -229,5 +229,5 @@ fn present_review(task: &TaskName, state: &State) -> Review {
 
 fn record_basis(task: &TaskName, basis: Basis, state: &mut State) {
     state.recorder.write([PLAN_BASIS.put(task, &basis)]);
-    state.term.entry(task).plan_basis = Some(basis);
+    state.leading.entry(task).plan_basis = Some(basis);
 }

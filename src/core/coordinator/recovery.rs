@@ -15,12 +15,12 @@ use quorate_proto::{Epoch, MemberId};
 use tracing::{debug, info};
 
 use super::after_restore::AfterRestore;
+use super::leader_state::LeaderState;
 use super::pausing::{Pausing, StoredPause};
 use super::recorder::Held;
 use super::runs::Runs;
 use super::state::State;
 use super::successes::Heard;
-use super::term::Term;
 use super::{Output, definitions, renames};
 use crate::cluster::leadership::{PastLeaders, Released};
 use crate::cluster::member::MemberState;
@@ -66,7 +66,7 @@ pub struct Stored {
     pause: StoredPause,
     progress: BTreeMap<TaskName, Progress>,
     unable: BTreeSet<MemberId>,
-    term: Term,
+    leading: LeaderState,
 }
 
 impl Stored {
@@ -96,7 +96,7 @@ impl Stored {
             after_restore: AfterRestore(records::RESTORE_POINT.get(values, "")),
             drained: DRAINED.each(values).filter_map(|(member, _)| MemberId::new(member).ok()).collect(),
             unable: records::UNABLE.each(values).filter_map(|(member, _)| MemberId::new(member).ok()).collect(),
-            term: Term::read(values, written, undecodable),
+            leading: LeaderState::read(values, written, undecodable),
         }
     }
 }
@@ -144,8 +144,8 @@ impl Recovery {
     ) {
         let Stored { mut histories, journal, requests, cancellations, drained, .. } = stored;
         let at = state.time.moment();
-        (state.is_recovered, state.is_outdated, state.term) = (true, true, stored.term);
-        state.term.note_last_agents(&histories, &journal);
+        (state.is_recovered, state.is_outdated, state.leading) = (true, true, stored.leading);
+        state.leading.note_last_agents(&histories, &journal);
         let reads_holds = state.settings.rules.keep(Rule::HoldOutlivesLeader);
         let mut after_restore = stored.after_restore;
         let mut holds = after_restore.merge_holds(stored.holds, state);
@@ -167,8 +167,8 @@ impl Recovery {
         super::baselines::take_over(stored.baselines, &histories, state);
         state.abilities.restore(stored.unable);
         // The first run of a task that was then not created has left its names.
-        state.recorder.write(state.term.last_seen.retain(|task| state.roster.is_known(task)));
-        state.emit(Output::Expect(state.term.last_seen.by_query()));
+        state.recorder.write(state.leading.last_seen.retain(|task| state.roster.is_known(task)));
+        state.emit(Output::Expect(state.leading.last_seen.by_query()));
         for (task, stored) in state.roster.stored().iter() {
             histories.entry(task.clone()).or_default().due_since = stored.record.due_since();
         }
@@ -233,7 +233,7 @@ impl Recovery {
             // A restore brings a deleted task back without a note in the journal.
             let is_of_deleted_task = run.is_of_deleted_task() || state.tasks.is_of_deleted_task(run.run);
             let is_its_own = state.roster.is_known(&task) && !is_of_deleted_task;
-            state.term.entry(&task).lacks_former_end = is_its_own;
+            state.leading.entry(&task).lacks_former_end = is_its_own;
             self.former.insert(task, FormerRun { run, until });
         }
         self.close_succeeded(state);
@@ -265,12 +265,12 @@ impl Recovery {
         let inherited = Inherited { run: id, executor, boot: entered.placed.as_ref()?.boot, until: *until };
         let is_it =
             inherited.may_be_adopted(delegation::Rules::default(), run, &from.id, from.boot, state.time.now.mono);
-        let is_its_own = state.roster.has(task) && state.term.get(task).is_some_and(|it| it.lacks_former_end);
+        let is_its_own = state.roster.has(task) && state.leading.get(task).is_some_and(|it| it.lacks_former_end);
         let can_go_on = is_its_own
             && !is_inspection(entered)
             && entered.epoch >= state.view.restored
             && !state.tasks.has_run(task)
-            && !state.term.is_undecodable(task);
+            && !state.leading.is_undecodable(task);
         if is_it && can_go_on { self.former.remove(task) } else { None }
     }
 
@@ -393,11 +393,11 @@ fn heard_success(run: &JournalEntry, state: &State) -> Option<Heard> {
 fn close(task: &TaskName, run: &JournalEntry, state: &mut State) {
     state.tasks.release_former_run(task, run.run, heard_success(run, state).is_some());
     super::rollout::record(state);
-    let Some(epoch) = state.recorder.epoch().filter(|_| !state.term.is_undecodable(task)) else { return };
+    let Some(epoch) = state.recorder.epoch().filter(|_| !state.leading.is_undecodable(task)) else { return };
     if !state.roster.is_known(task) {
         return state.recorder.write(records::forget(Owner::Run, task));
     }
-    if !std::mem::take(&mut state.term.entry(task).lacks_former_end) {
+    if !std::mem::take(&mut state.leading.entry(task).lacks_former_end) {
         // The run belongs to a deleted task of this name, so it is neither an event of the new one nor repeated.
         let mut ended = run.clone().ended(false);
         ended.disown();
@@ -494,7 +494,7 @@ mod tests {
         let of_task = |it: &&records::Register| it.owner != Owner::Cluster && it.encoding != records::Encoding::Own;
         for register in records::OF_COORDINATOR.iter().filter(of_task).chain([&records::TASK.register]) {
             let stored = Stored::decode(&Values::from([(register.key("web"), vec![0xff; 3])]));
-            assert_eq!(stored.term.get("web").unwrap().undecodable.as_ref(), Some(&register.key("web")));
+            assert_eq!(stored.leading.get("web").unwrap().undecodable.as_ref(), Some(&register.key("web")));
         }
     }
 }

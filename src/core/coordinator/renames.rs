@@ -32,13 +32,13 @@ pub(super) fn note_added(added: &[TaskName], stored: Option<&BTreeMap<TaskName, 
     let former = |(name, task): &(&TaskName, &Arc<Task>)| {
         let was_used = || {
             task.revisions.last().is_some_and(|last| !last.is_draft())
-                && !state.term.workspaces.get(*name).is_some_and(|it| it.is_destroyed())
+                && !state.leading.workspaces.get(*name).is_some_and(|it| it.is_destroyed())
         };
         FormerTask { name: (*name).clone(), has_applied: history(name).map_or_else(was_used, has_applied) }
     };
     let gone: Vec<_> = state.roster.stored().iter().filter(|(_, task)| task.wanted().is_none()).collect();
     let suspect = |name: &TaskName| {
-        let new = state.roster.revision(name).filter(|_| state.term.rename(name).is_none())?;
+        let new = state.roster.revision(name).filter(|_| state.leading.rename(name).is_none())?;
         // A corrected directory of a module makes no new revision.
         let spec = state.roster.spec_of(new);
         let source = spec.module()?;
@@ -92,21 +92,22 @@ fn has_applied(history: &SavedHistory) -> bool {
 /// Stores new suspects. A suspect that is renamed again passes its former tasks on.
 fn note(suspects: BTreeMap<TaskName, Rename>, state: &mut State) {
     for (task, mut rename) in suspects.into_iter().filter(|_| state.settings.mode == super::Mode::Daemon) {
-        let earlier = rename.from.iter().filter_map(|former| state.term.rename(&former.name)).flat_map(|it| &it.from);
+        let earlier =
+            rename.from.iter().filter_map(|former| state.leading.rename(&former.name)).flat_map(|it| &it.from);
         for former in earlier.cloned().collect::<Vec<_>>() {
             if former.name != task && rename.from.iter().all(|known| known.name != former.name) {
                 rename.from.push(former);
             }
         }
         state.recorder.write([RENAME.put(&task, &rename)]);
-        state.term.entry(&task).rename = Some(rename);
+        state.leading.entry(&task).rename = Some(rename);
     }
 }
 
 /// Asks for the states that decide about the suspects. They wait for the answer.
 pub(super) fn read_states(state: &mut State) {
     let (mut tasks, mut blocked) = (BTreeSet::new(), Vec::new());
-    for (task, rename) in state.term.renames().iter().filter(|(task, _)| is_decidable(task, state)) {
+    for (task, rename) in state.leading.renames().iter().filter(|(task, _)| is_decidable(task, state)) {
         tasks.extend(rename.from.iter().map(|former| former.name.clone()).chain([task.clone()]));
         blocked.extend((!rename.is_held).then(|| task.clone()));
     }
@@ -120,7 +121,7 @@ pub(super) fn read_states(state: &mut State) {
 
 /// A leader with other files leaves a suspect as it is.
 fn is_decidable(task: &TaskName, state: &State) -> bool {
-    state.roster.has(task) && !state.term.is_undecodable(task)
+    state.roster.has(task) && !state.leading.is_undecodable(task)
 }
 
 /// Whether the states of these tasks have resources.
@@ -137,7 +138,7 @@ pub(super) fn decide(read: &StatesRead, may_run: impl Fn(&TaskName) -> bool, sta
     let is_read = |task: &TaskName, rename: &Rename| {
         read.tasks.contains(task) && rename.from.iter().all(|former| read.tasks.contains(&former.name))
     };
-    for (task, mut rename) in state.term.renames() {
+    for (task, mut rename) in state.leading.renames() {
         if !is_decidable(&task, state) || !is_read(&task, &rename) {
             continue;
         }
@@ -150,7 +151,8 @@ pub(super) fn decide(read: &StatesRead, may_run: impl Fn(&TaskName) -> bool, sta
             state.roster.note_state_gone(&former.name, Some(&task), &definitions::leader(state));
         }
         let has_resources = |it: &FormerTask| {
-            let is_elsewhere = state.term.workspaces.get(&it.name).is_some_and(|workspace| workspace.is_in_backend());
+            let is_elsewhere =
+                state.leading.workspaces.get(&it.name).is_some_and(|workspace| workspace.is_in_backend());
             may_run(&it.name) || stored(&it.name).unwrap_or(it.has_applied) || is_elsewhere && it.has_applied
         };
         rename.from.retain(|former| !state.roster.has(&former.name) && has_resources(former));
@@ -170,7 +172,7 @@ pub(super) fn note_state_gone(former: &TaskName, to: Option<&TaskName>, cx: &mut
         forget(former, cx.runs, cx.recovery, cx.state);
     }
     cx.state.roster.note_state_gone(former, to, &definitions::leader(cx.state));
-    definitions::follow(None, cx.runs, cx.recovery, cx.state);
+    definitions::apply_roster_changes(None, cx.runs, cx.recovery, cx.state);
     let state = &mut *cx.state;
     if let Some(to) = to {
         let lost = state.tasks.holds(former).iter().filter(|hold| hold.reason == Reason::LostApply);
@@ -179,7 +181,7 @@ pub(super) fn note_state_gone(former: &TaskName, to: Option<&TaskName>, cx: &mut
         }
     }
     state.change_holds(former, &Change::Dismiss);
-    for (task, mut rename) in state.term.renames() {
+    for (task, mut rename) in state.leading.renames() {
         let before = rename.from.clone();
         // A state under a name that no task has, such as a mistyped one, may still be that of the suspect.
         if let Some(to) = to.filter(|to| !state.roster.has(to)) {
@@ -194,14 +196,14 @@ pub(super) fn note_state_gone(former: &TaskName, to: Option<&TaskName>, cx: &mut
 
 fn settle(task: &TaskName, mut rename: Rename, state: &mut State) {
     if rename.from.is_empty() {
-        state.term.entry(task).rename = None;
+        state.leading.entry(task).rename = None;
         state.recorder.write([RENAME.delete(task)]);
         state.change_holds(task, &Change::Release(Reason::Renamed));
     } else {
         rename.is_held = true;
         state.recorder.write([RENAME.put(task, &rename)]);
         state.change_holds(task, &Change::Place(hold(task, &rename.from, state)));
-        state.term.entry(task).rename = Some(rename);
+        state.leading.entry(task).rename = Some(rename);
     }
     state.tasks.lift_obstacle(task, ObstacleKind::RenameCheck);
 }

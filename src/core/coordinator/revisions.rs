@@ -13,7 +13,7 @@ use super::definitions::{self, leader};
 use super::state::State;
 use super::{callers, deployments};
 use crate::records::REVISION_CONTENT;
-use crate::revision::{Deploying, Order, Revision, RevisionId};
+use crate::revision::{Deploying, ModuleSnapshot, Order, RevisionId};
 use crate::roster::{ModuleCopy, Standing, TaskId, TaskRevision, ToRead};
 use crate::rules::Rule;
 use crate::task::{Outcome, RunId, RunKind, Start, TaskName, TaskSpec};
@@ -62,7 +62,7 @@ impl Revisions {
 pub(super) fn begin(start: &Start, state: &mut State) {
     let (task, roster) = (state.roster.entry(&start.task), &state.roster);
     let is_it = |it: &&Arc<TaskRevision>| TaskSpec { enabled: start.spec.enabled, ..roster.spec_of(it) } == *start.spec;
-    let (revision, of) = match state.term.callers.submission(start.run) {
+    let (revision, of) = match state.leading.callers.submission(start.run) {
         Some(submission) => {
             submission.inputs = Some(start.inputs.data_hash(&start.spec));
             (Some(&submission.revision), None)
@@ -72,7 +72,7 @@ pub(super) fn begin(start: &Start, state: &mut State) {
     let Some(revision) = revision.cloned() else { return };
     callers::answer_overtaken(&start.tickets, revision.number, state);
     let deploying = deployments::part_of(start, &revision, state);
-    state.term.revisions.used.insert(start.run, Used { revision, of, attempt: start.attempt, deploying });
+    state.leading.revisions.used.insert(start.run, Used { revision, of, attempt: start.attempt, deploying });
 }
 
 /// A run of a former leader goes on. `number`: that of its revision, if the journal has it.
@@ -84,7 +84,7 @@ pub(super) fn adopt_run(task: &TaskName, run: RunId, number: Option<u64>, state:
     if let Some(revision) = number.map_or_else(|| stored.wanted(), |number| stored.numbered(number)).cloned() {
         state.tasks.note_revision(run, revision.id().filter(|_| !revision.is_draft()));
         state
-            .term
+            .leading
             .revisions
             .used
             .insert(run, Used { revision, of: state.roster.id(task), attempt: 0, deploying: None });
@@ -94,13 +94,13 @@ pub(super) fn adopt_run(task: &TaskName, run: RunId, number: Option<u64>, state:
 /// The task and its last agent, if it has run before the cluster stored modules.
 pub(super) fn last_used(task: &TaskName, state: &State) -> Option<(TaskSpec, MemberId)> {
     let revision = state.roster.revision(task).filter(|it| it.module.is_none() && it.spec.module().is_some())?;
-    let agent = state.term.get(task)?.last_agent.as_ref().filter(|_| leader(state).stores_modules)?;
+    let agent = state.leading.get(task)?.last_agent.as_ref().filter(|_| leader(state).stores_modules)?;
     Some((state.roster.spec_of(revision), agent.clone()))
 }
 
 pub(super) fn reads(task: &TaskName, run: RunId, takes_edits: bool, state: &State) -> RunReads {
-    let lacks_module = state.term.revisions.of_run(run).is_some_and(|revision| revision.module.is_none());
-    let module = match state.term.callers.trial(run).and_then(|trial| trial.submission.as_ref()) {
+    let lacks_module = state.leading.revisions.of_run(run).is_some_and(|revision| revision.module.is_none());
+    let module = match state.leading.callers.trial(run).and_then(|trial| trial.submission.as_ref()) {
         _ if !leader(state).stores_modules => None,
         Some(submission) => submission.to_read(&state.roster),
         None => state.roster.own().to_read(task, &state.roster.entry(task)).filter(|_| takes_edits || lacks_module),
@@ -118,12 +118,14 @@ pub(super) fn take_copy(
     state: &mut State,
 ) -> bool {
     let leader = leader(state);
-    let Some(used) = state.term.revisions.used.get_mut(&run).filter(|_| leader.stores_modules) else { return false };
+    let Some(used) = state.leading.revisions.used.get_mut(&run).filter(|_| leader.stores_modules) else {
+        return false;
+    };
     // An edit since the plan of a deployment waits for the next run.
     if matches!(used.deploying, Some(Deploying::Check | Deploying::Apply(_))) {
         return false;
     }
-    if let Some(submission) = state.term.callers.submission(run) {
+    if let Some(submission) = state.leading.callers.submission(run) {
         copy.inspect(|copy| submission.take_copy(copy));
         used.revision = submission.revision.clone();
         return false;
@@ -157,9 +159,9 @@ pub(super) fn take_copy(
 
 /// What a run is told about its module. `None`: it uses the files of its agent.
 pub(super) fn order(task: &TaskName, run: RunId, state: &mut State) -> Option<(Order, Arc<TaskRevision>)> {
-    let Used { revision, of, deploying, .. } = state.term.revisions.used.get(&run)?;
-    let module = Revision::clone(revision.module.as_ref()?);
-    let is_kept = of.is_some() || state.term.callers.submission(run).is_some();
+    let Used { revision, of, deploying, .. } = state.leading.revisions.used.get(&run)?;
+    let module = ModuleSnapshot::clone(revision.module.as_ref()?);
+    let is_kept = of.is_some() || state.leading.callers.submission(run).is_some();
     state.tasks.note_revision(run, module.is_validated.then(|| module.id()));
     let current = state.roster.entry(task).current().and_then(|current| current.module.as_deref().cloned());
     let (stored, draft) =
@@ -186,19 +188,19 @@ pub(super) fn keep(
     (module, content): (&[u8], &[u8]),
     state: &mut State,
 ) -> Result<RevisionId, NotKept> {
-    let module: Revision = serde_json::from_slice(module).map_err(|_| NotKept::Unreadable)?;
+    let module: ModuleSnapshot = serde_json::from_slice(module).map_err(|_| NotKept::Unreadable)?;
     let content = REVISION_CONTENT.decode(content).ok_or(NotKept::Unreadable)?;
     if !content.fits() {
         return Err(NotKept::TooLarge);
     }
-    let (id, used) = (module.id(), state.term.revisions.used.get_mut(&run).ok_or(NotKept::Changed)?);
+    let (id, used) = (module.id(), state.leading.revisions.used.get_mut(&run).ok_or(NotKept::Changed)?);
     match &used.revision.module {
         // Only the answer was lost.
         Some(known) if known.is_validated && known.id() == id => return Ok(id),
         Some(known) if known.is_validated || known.variables != module.variables => return Err(NotKept::Changed),
         _ => used.revision = used.revision.completed(module, content).into(),
     }
-    if let Some(submission) = state.term.callers.submission(run) {
+    if let Some(submission) = state.leading.callers.submission(run) {
         submission.revision = used.revision.clone();
         if kind.applies() {
             state.roster.keep_uncreated(&used.revision);
@@ -215,7 +217,7 @@ pub(super) fn keep(
 
 /// An attempt is over. If it has failed with a candidate that it could not validate, the current revision serves again.
 pub(super) fn end(task: &TaskName, run: RunId, outcome: &Outcome, state: &mut State) {
-    if let Some(Used { revision, of, attempt, .. }) = state.term.revisions.used.remove(&run)
+    if let Some(Used { revision, of, attempt, .. }) = state.leading.revisions.used.remove(&run)
         && matches!(outcome, Outcome::Failure(_) | Outcome::TimedOut(_))
         && of.is_some_and(|id| state.roster.id(task) == Some(id))
         && (!state.tasks.is_open(run) || attempt >= CANDIDATE_RETRIES)

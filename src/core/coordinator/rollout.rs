@@ -29,7 +29,7 @@ pub(super) fn take_over(mut stored: BTreeMap<TaskName, Progress>, journal: &Jour
     }
     state.tasks.restore_rollout(Order::new(stored, epoch, state.view.restored, rules), targets);
     for spec in state.tasks.specs().collect::<Vec<_>>() {
-        state.tasks.set_approved(&spec.name, state.term.plan(&spec.name).is_some_and(|plan| plan.is_approved()));
+        state.tasks.set_approved(&spec.name, state.leading.plan(&spec.name).is_some_and(|plan| plan.is_approved()));
     }
 }
 

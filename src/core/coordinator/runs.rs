@@ -227,7 +227,7 @@ impl Runs {
                 }
             },
             Call::Inspected { changes_present, text, .. } => {
-                state.term.callers.found.insert(run, TrialResult::Plan(Plan { changes_present, text }));
+                state.leading.callers.found.insert(run, TrialResult::Plan(Plan { changes_present, text }));
             }
             Call::Changes { changes, .. } => {
                 // They are written with the end of the run.
@@ -244,7 +244,7 @@ impl Runs {
         let Some(attempt) = self.attempts.get_mut(&run) else { return };
         let outlives_ms = millis(state.settings.delegation.outlives);
         attempt.entry.placed = attempt.executor.as_ref().map(|process| Placed { boot: process.boot, outlives_ms });
-        attempt.entry.revision = attempt.executor.as_ref().and(state.term.revisions.of_run(run)).map(|it| it.number);
+        attempt.entry.revision = attempt.executor.as_ref().and(state.leading.revisions.of_run(run)).map(|it| it.number);
         attempt.is_entered = true;
         super::deployments::note_entered(&attempt.task, run, state);
         state.tasks.note_begun(run, state.time.moment());
@@ -351,7 +351,7 @@ impl Runs {
         }
         if is_ours && exists && outcome == Outcome::Success && attempt.kind.applies() {
             let agent = attempt.agent(state);
-            state.term.entry(&attempt.task).last_agent = Some(agent);
+            state.leading.entry(&attempt.task).last_agent = Some(agent);
         }
         let has_task = if attempt.kind == RunKind::FirstApply { is_first_run } else { exists };
         if is_ours && has_task && outcome == Outcome::Success && attempt.kind.applies() {

@@ -8,9 +8,9 @@ use tracing::{info, warn};
 
 use super::ability::Abilities;
 use super::events::{Events, Happened};
+use super::leader_state::LeaderState;
 use super::recorder::{Held, Recorder};
 use super::successes::Successes;
-use super::term::Term;
 use super::{Answer, CallId, ChangeError, ExecutorView, Mode, Output, Settings, Snapshot, Time};
 use crate::cluster::view::MemberChange;
 use crate::cluster::{Feature, View};
@@ -40,7 +40,7 @@ pub(super) struct State {
     /// When they run.
     pub(super) tasks: Tasks,
     /// What it knows as the leader.
-    pub(super) term: Term,
+    pub(super) leading: LeaderState,
     pub(super) abilities: Abilities,
     pub(super) successes: Successes,
     pub(super) events: Events,
@@ -80,7 +80,7 @@ impl State {
             is_recovered: false,
             is_reloaded: false,
             tasks,
-            term: Term::default(),
+            leading: LeaderState::default(),
             shown: ShownRoster::default(),
             abilities: Abilities::default(),
             successes: Successes::default(),
@@ -98,7 +98,7 @@ impl State {
     /// Drops what came with the leadership. Returns what waited for its writes.
     pub(super) fn end_leadership(&mut self) -> VecDeque<Held> {
         self.is_recovered = false;
-        self.term = Term::default();
+        self.leading = LeaderState::default();
         self.events.end();
         self.abilities.end();
         self.tasks.handle_lease_lost();
@@ -206,8 +206,8 @@ impl State {
             changed: self.roster.last_changes().clone(),
             differs: self.shown.differs.clone(),
             deleted: self.shown.deleted.clone(),
-            pause: self.term.pause.current().cloned(),
-            plans: self.term.plans(),
+            pause: self.leading.pause.current().cloned(),
+            plans: self.leading.plans(),
             revisions: self.roster.stored().clone(),
             executors: self.tasks.assigner().map(ExecutorView::all).unwrap_or_default(),
         })
@@ -237,9 +237,9 @@ impl State {
 
     /// Writes the changed history of a task.
     pub(super) fn record_history(&mut self, task: &TaskName) {
-        let may_write = self.is_recovered && !self.term.is_undecodable(task);
+        let may_write = self.is_recovered && !self.leading.is_undecodable(task);
         let Some(kept) = self.tasks.kept(task).filter(|kept| may_write && kept.count > 0) else { return };
-        let stored = &mut self.term.entry(task).written;
+        let stored = &mut self.leading.entry(task).written;
         self.recorder.write(history::entries(task, kept, stored, &self.view.version));
         self.events.note_history(task, kept);
         super::baselines::note_history(task, self);
@@ -247,7 +247,7 @@ impl State {
 
     /// Writes since when a task is behind.
     pub(super) fn record_sync(&mut self, task: &TaskName) {
-        let kept = self.tasks.kept(task).filter(|_| self.is_recovered && !self.term.is_undecodable(task));
+        let kept = self.tasks.kept(task).filter(|_| self.is_recovered && !self.leading.is_undecodable(task));
         self.recorder.write(kept.map(|kept| records::SYNC.put(task, &kept.sync)));
     }
 
@@ -270,7 +270,7 @@ impl State {
         if !self.is_recovered || !self.roster.is_known(task) {
             return false;
         }
-        let runs = &mut self.term.entry(task).terraform_runs;
+        let runs = &mut self.leading.entry(task).terraform_runs;
         let is_new = runs.add(event);
         self.recorder.write(is_new.then(|| runs.entry(task, &self.view.version)));
         is_new
@@ -287,8 +287,8 @@ impl State {
     pub(super) fn forget_task(&mut self, task: &TaskName) {
         self.events.note_removed(task);
         self.take_plan(task);
-        self.term.last_seen.forget(task);
-        let is_undecodable = self.term.remove(task).undecodable.is_some();
+        self.leading.last_seen.forget(task);
+        let is_undecodable = self.leading.remove(task).undecodable.is_some();
         self.tasks.lift_obstacle(task, ObstacleKind::Unreadable);
         let is_unknown = is_undecodable && self.tasks.baseline(task).is_none();
         self.recorder.write(is_unknown.then(|| records::BASELINE.delete(task)));
@@ -297,7 +297,7 @@ impl State {
             self.record_holds(task, kept);
         }
         self.recorder.write(
-            (is_undecodable && !self.term.workspaces.contains_key(task)).then(|| records::WORKSPACE.delete(task)),
+            (is_undecodable && !self.leading.workspaces.contains_key(task)).then(|| records::WORKSPACE.delete(task)),
         );
         self.recorder.write(records::forget(Owner::Task, task));
         if let Some(epoch) = self.recorder.epoch() {
@@ -310,7 +310,7 @@ impl State {
         let plan = Arc::new(plan);
         self.tasks.set_approved(task, plan.is_approved());
         self.events.note(task, Happened::Plan(plan.clone()));
-        self.term.entry(task).plan = Some(plan);
+        self.leading.entry(task).plan = Some(plan);
         self.show_plan(task);
         self.is_outdated = true;
     }
@@ -318,8 +318,8 @@ impl State {
     /// Drops the plan of a task. Returns whether it had one. The caller deletes its records.
     pub(super) fn take_plan(&mut self, task: &TaskName) -> bool {
         self.forget_plan_parts(task);
-        self.term.entry(task).plan_basis = None;
-        let Some(plan) = self.term.entry(task).plan.take() else { return false };
+        self.leading.entry(task).plan_basis = None;
+        let Some(plan) = self.leading.entry(task).plan.take() else { return false };
         self.tasks.set_approved(task, false);
         self.events.note(task, Happened::PlanGone(plan));
         self.show_plan(task);
@@ -331,15 +331,15 @@ impl State {
     pub(super) fn show_plan(&mut self, task: &TaskName) {
         self.tasks.lift_obstacle(task, ObstacleKind::Approval);
         self.tasks.lift_obstacle(task, ObstacleKind::Rejected);
-        let basis = self.term.get(task).and_then(|it| it.plan_basis.as_ref());
-        if let Some(obstacle) = self.term.plan(task).and_then(|plan| plan.obstacle(task, basis)) {
+        let basis = self.leading.get(task).and_then(|it| it.plan_basis.as_ref());
+        if let Some(obstacle) = self.leading.plan(task).and_then(|plan| plan.obstacle(task, basis)) {
             self.tasks.place_obstacle(task, obstacle);
         }
     }
 
     /// Deletes the parts of a task's plan, which is deleted or replaced.
     pub(super) fn forget_plan_parts(&mut self, task: &TaskName) {
-        if let Some(parts) = self.term.entry(task).plan_parts.take() {
+        if let Some(parts) = self.leading.entry(task).plan_parts.take() {
             self.recorder.write(parts.delete());
         }
     }
@@ -361,7 +361,7 @@ impl State {
         {
             self.roster.touch(task);
         }
-        if self.term.is_undecodable(task) || !change.clone().apply(&mut holds, self.time.wall.timestamp_millis()) {
+        if self.leading.is_undecodable(task) || !change.clone().apply(&mut holds, self.time.wall.timestamp_millis()) {
             return;
         }
         if let Change::Place(hold) = change {
@@ -393,7 +393,7 @@ impl State {
 
     /// Refuses a change of a task that has a record which this agent cannot decode.
     pub(super) fn check_decodable(&self, task: &TaskName) -> Result<(), ChangeError> {
-        self.term
+        self.leading
             .get(task)
             .and_then(|it| it.undecodable.as_ref())
             .map_or(Ok(()), |key| Err(ChangeError::Conflict(undecodable(task, key))))
@@ -407,7 +407,7 @@ impl State {
 
     /// Stops the tasks that have a record which this agent cannot decode.
     pub(super) fn stop_undecodable(&mut self) {
-        for (task, key) in self.term.undecodable() {
+        for (task, key) in self.leading.undecodable() {
             let obstacle =
                 ObstacleKind::Unreadable.by_person(format!("quorate task delete {task}"), undecodable(task, key));
             self.tasks.place_obstacle(task, obstacle);

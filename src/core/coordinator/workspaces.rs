@@ -20,7 +20,7 @@ pub(super) fn take_over(
     holds: &mut BTreeMap<TaskName, Vec<Hold>>,
     state: &mut State,
 ) {
-    state.term.workspaces = stored.into_iter().map(|(task, workspace)| (task, workspace.into())).collect();
+    state.leading.workspaces = stored.into_iter().map(|(task, workspace)| (task, workspace.into())).collect();
     holds.retain(|task, holds| {
         if Change::Release(Reason::StateNotFound).apply(holds, 0) {
             state.recorder.write([if holds.is_empty() { HOLDS.delete(task) } else { HOLDS.put(task, holds) }]);
@@ -32,7 +32,7 @@ pub(super) fn take_over(
 /// The record for a run of this task. `None`: it has no state, or the cluster stores no locations.
 pub(super) fn for_run(spec: &TaskSpec, state: &State) -> Option<Arc<Workspace>> {
     spec.module().filter(|_| are_stored(state))?;
-    Some(state.term.workspaces.get(&spec.name).cloned().unwrap_or_else(|| {
+    Some(state.leading.workspaces.get(&spec.name).cloned().unwrap_or_else(|| {
         let has_created = state.tasks.kept(&spec.name).is_some_and(has_created);
         Arc::new(if has_created { Workspace::unlocated() } else { Workspace::default() })
     }))
@@ -41,15 +41,15 @@ pub(super) fn for_run(spec: &TaskSpec, state: &State) -> Option<Arc<Workspace>> 
 /// A run has found the state, and this is its record.
 pub(super) fn keep(task: &TaskName, workspace: Workspace, state: &mut State) {
     state.recorder.write([WORKSPACE.put(task, &workspace)]);
-    state.term.workspaces.insert(task.clone(), Arc::new(workspace));
+    state.leading.workspaces.insert(task.clone(), Arc::new(workspace));
 }
 
 /// The next run of a task goes on with whatever its backend has.
 pub(super) fn forget_location(task: &TaskName, state: &mut State) {
-    if !are_stored(state) || state.term.is_undecodable(task) {
+    if !are_stored(state) || state.leading.is_undecodable(task) {
         return;
     }
-    let mut workspace = state.term.workspaces.remove(task).map(Arc::unwrap_or_clone).unwrap_or_default();
+    let mut workspace = state.leading.workspaces.remove(task).map(Arc::unwrap_or_clone).unwrap_or_default();
     workspace.forget_location();
     // Without a record, the events of an existing task would say that it has a state.
     if state.roster.has(task) || workspace != Workspace::default() {
@@ -61,9 +61,9 @@ pub(super) fn forget_location(task: &TaskName, state: &mut State) {
 
 /// The state of a task is deleted, or moved to the task `to`.
 pub(super) fn note_state_gone(former: &TaskName, to: Option<&TaskName>, state: &mut State) {
-    let version = state.term.workspaces.get(former).and_then(|workspace| workspace.version().cloned());
+    let version = state.leading.workspaces.get(former).and_then(|workspace| workspace.version().cloned());
     forget_location(former, state);
-    if let Some((to, workspace)) = to.and_then(|to| Some((to, state.term.workspaces.get(to)?))) {
+    if let Some((to, workspace)) = to.and_then(|to| Some((to, state.leading.workspaces.get(to)?))) {
         let mut workspace = Workspace::clone(workspace);
         workspace.set_version(version);
         keep(to, workspace, state);
@@ -72,7 +72,7 @@ pub(super) fn note_state_gone(former: &TaskName, to: Option<&TaskName>, state: &
 
 /// The resources of a task are destroyed. That stays known when its events are deleted.
 pub(super) fn note_destroyed(task: &TaskName, state: &mut State) {
-    if let Some(mut workspace) = state.term.workspaces.get(task).map(|workspace| Workspace::clone(workspace)) {
+    if let Some(mut workspace) = state.leading.workspaces.get(task).map(|workspace| Workspace::clone(workspace)) {
         workspace.note_destroyed();
         keep(task, workspace, state);
     }

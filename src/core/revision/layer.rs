@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{Content, Revision};
+use super::{Content, ModuleSnapshot};
 use crate::ids::TaskName;
 
 /// See the module.
@@ -34,7 +34,11 @@ impl Layer {
     }
 
     /// The content of a task's module. Later layers replace what earlier ones have.
-    pub fn stack<'a>(layers: impl Iterator<Item = (&'a Self, Content)>, task: &str, module: &Revision) -> Content {
+    pub fn stack<'a>(
+        layers: impl Iterator<Item = (&'a Self, Content)>,
+        task: &str,
+        module: &ModuleSnapshot,
+    ) -> Content {
         let mut all = Content::default();
         for (layer, mut content) in layers {
             if let Some(former) = &layer.moved_from {

@@ -148,7 +148,7 @@ impl Roster {
             it.record.offers.note(&agents.leader, files, standing, has_caught_up, agents);
         });
         if always_counts && !is_counted && is_new {
-            self.count(name, leader);
+            self.adopt_leader_config(name, leader);
         }
         self.settle(name, leader);
     }
@@ -170,7 +170,7 @@ impl Roster {
     /// The cluster does not know the files of any agent, so a task that only this leader's files have is created.
     pub fn note_first(&mut self, name: &TaskName, leader: &Leader) {
         if self.entry(name).record.offers.counted().definition.is_none() && self.own.spec(name).is_some() {
-            self.count(name, leader);
+            self.adopt_leader_config(name, leader);
             self.start_from_own(name, leader);
         }
     }
@@ -215,7 +215,7 @@ impl Roster {
     fn settle(&mut self, name: &TaskName, leader: &Leader) {
         let task = self.entry(name);
         if task.record.offers.is_due(&leader.agents) {
-            self.count(name, leader);
+            self.adopt_leader_config(name, leader);
         }
         if !task.record.offers.is_settled() {
             self.edit(name, leader.origin.at, |task| task.record.offers.settle(&leader.agents));
@@ -236,7 +236,7 @@ impl Roster {
     }
 
     /// The leader's files of a task count: they create, change or remove it.
-    fn count(&mut self, name: &TaskName, leader: &Leader) {
+    fn adopt_leader_config(&mut self, name: &TaskName, leader: &Leader) {
         let task = self.entry(name);
         let copy = self.own_spec(name, &task).and_then(|spec| self.own.copy(spec));
         if leader.stores_modules && copy.is_some_and(|copy| copy.packed.is_none() && copy.differs_from(&task)) {

@@ -9,7 +9,7 @@ use super::{
     Changed, Files, Leader, ModuleCopy, Offers, Origin, Record, Rejection, Roster, RosterError, Secrets, Standing,
     Task, TaskId, TaskRevision, ToRead, hash,
 };
-use crate::revision::{Cause, Content, Digest, Packed, Revision};
+use crate::revision::{Cause, Content, Digest, ModuleSnapshot, Packed};
 use crate::rules::Rule;
 use crate::task::{Fingerprint, TaskName, TaskSpec};
 
@@ -348,7 +348,7 @@ impl Roster {
     }
 
     /// A task has run before the cluster stored modules. It gets the module and the variables that it last ran with.
-    pub fn adopt(&mut self, name: &TaskName, module: Revision, content: Content, leader: &Leader) {
+    pub fn adopt(&mut self, name: &TaskName, module: ModuleSnapshot, content: Content, leader: &Leader) {
         let Some(wanted) = self.revision(name).filter(|wanted| wanted.module.is_none()) else { return };
         let revision = TaskRevision::clone(wanted).with_source_of(&module, Some(&content.variables));
         let revision = revision.completed(module, content);

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use crate::extensible::is_default;
-use crate::revision::{Content, Definition, Revision};
+use crate::revision::{Content, Definition, ModuleSnapshot};
 use crate::task::TaskSpec;
 use crate::task::spec::Work;
 
@@ -102,7 +102,7 @@ pub fn plain_variables(spec: &TaskSpec) -> BTreeMap<String, String> {
 
 /// The definition with which a run calls this module, and its source at the place where the task has it. A leader of release
 /// 0.2 starts a run with the variables of its files, and has those of the revision in the `content`.
-pub fn pin(spec: &TaskSpec, module: &Revision, content: Option<&Content>) -> (TaskSpec, Definition) {
+pub fn pin(spec: &TaskSpec, module: &ModuleSnapshot, content: Option<&Content>) -> (TaskSpec, Definition) {
     let (mut spec, mut pinned) = (spec.clone(), module.definition.clone());
     if let Some((there, here)) = module.definition.directory().zip(module_directory(&spec)) {
         pinned.module = pinned.module.replacen(there, &here, 1);

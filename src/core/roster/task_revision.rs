@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::offers::Files;
 use super::supplied::{Providers, Secrets, plain_variables, portable, set_source};
 use crate::extensible::{UnknownFields, is_default};
-use crate::revision::{Cause, Content, Digest, Layer, Listing, Origin, Packed, Revision, RevisionId};
+use crate::revision::{Cause, Content, Digest, Layer, Listing, ModuleSnapshot, Origin, Packed, RevisionId};
 use crate::task::TaskSpec;
 use crate::task::spec::Condition;
 
@@ -53,7 +53,7 @@ pub struct TaskRevision {
     pub providers: Providers,
     /// The packages of its module and the pins. `None`: it runs a command, or the cluster has not stored its module.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub module: Option<Arc<Revision>>,
+    pub module: Option<Arc<ModuleSnapshot>>,
     /// The bytes of the module.
     #[serde(default, skip_serializing_if = "is_default")]
     pub layers: Vec<Layer>,
@@ -128,7 +128,7 @@ impl TaskRevision {
 
     /// This definition with the source, the constraints and the variables that an earlier release has stored apart from it.
     #[must_use]
-    pub fn with_source_of(mut self, module: &Revision, variables: Option<&BTreeMap<String, String>>) -> Self {
+    pub fn with_source_of(mut self, module: &ModuleSnapshot, variables: Option<&BTreeMap<String, String>>) -> Self {
         set_source(&mut self.spec, &module.definition, variables);
         self.providers.required.clone_from(&module.definition.providers);
         Self { spec: Secrets::split(&self.spec).0, ..self }
@@ -182,9 +182,9 @@ impl TaskRevision {
 
     /// This revision with the module that a run has fetched and validated.
     #[must_use]
-    pub fn completed(&self, module: Revision, content: Content) -> Self {
+    pub fn completed(&self, module: ModuleSnapshot, content: Content) -> Self {
         let origin = self.module.as_ref().map_or(&module.origin, |draft| &draft.origin).clone();
-        let module = Some(Arc::new(Revision { number: self.number, origin, ..module }));
+        let module = Some(Arc::new(ModuleSnapshot { number: self.number, origin, ..module }));
         Self { module, layers: vec![Layer::new(content)], rejection: None, ..self.clone() }
     }
 

@@ -3,7 +3,7 @@
 use super::*;
 use crate::records::Values;
 use crate::records::tasks::{self, StoredTasks};
-use crate::revision::{Content, Digest, Revision};
+use crate::revision::{Content, Digest, ModuleSnapshot};
 use crate::task::spec::{Condition, TerraformWork, Work};
 
 fn command(name: &str, argument: &str) -> TaskSpec {
@@ -74,7 +74,8 @@ impl Cluster {
     /// A run of `m` validates its revision. Without a pin it fetches this version of a provider.
     fn run(&mut self, newest: &str) -> String {
         let revision = self.roster.revision("m").unwrap().clone();
-        let mut module = Revision { is_validated: true, ..Revision::clone(revision.module.as_ref().unwrap()) };
+        let mut module =
+            ModuleSnapshot { is_validated: true, ..ModuleSnapshot::clone(revision.module.as_ref().unwrap()) };
         let version = module.providers.entry("null".to_owned()).or_insert(newest.to_owned()).clone();
         self.roster
             .validate(revision.completed(module, Content { lock: Some(version.clone()), ..Content::default() }), 0);
@@ -255,14 +256,14 @@ fn the_current_revision_serves_while_the_candidate_is_rejected() {
 fn a_task_of_cluster_version_6_has_the_variables_that_it_last_ran_with() {
     let (ran, own) = (module(&[("zone", "2")]), module(&[("zone", "1")]));
     let (variables, definition) = (plain_variables(&ran), Providers::default().definition(&ran).unwrap());
-    let old = Revision {
+    let old = ModuleSnapshot {
         number: 4,
         definition,
         variables: Digest::of(&variables),
         is_validated: true,
-        ..Revision::default()
+        ..ModuleSnapshot::default()
     };
-    let old = Revision { replaced: vec![Digest::of(&plain_variables(&own)).short()], ..old };
+    let old = ModuleSnapshot { replaced: vec![Digest::of(&plain_variables(&own)).short()], ..old };
     let record = br#"{"origin": {"files": {"hash": "", "enabled": true}}}"#.to_vec();
     let values = [("task/m".to_owned(), record), ("revision/m".to_owned(), serde_json::to_vec(&old).unwrap())];
     let mut stored = StoredTasks::read(&values.into(), &mut BTreeMap::new());

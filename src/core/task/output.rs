@@ -84,7 +84,7 @@ pub struct Start {
     pub inputs: Inputs,
     /// The run is not needed if it has exactly this fingerprint: then answer [`Outcome::Unchanged`]. For a drift check,
     /// this is the fingerprint of the newest run, so that the effect of other inputs does not count as drift.
-    pub unless: Option<Fingerprint>,
+    pub skip_if_fingerprint: Option<Fingerprint>,
     /// Where its state lives; `None`: the cluster does not store that.
     pub workspace: Option<Arc<Workspace>>,
     /// The executor; `None`: this agent.
@@ -363,7 +363,7 @@ mod tests {
             attempt: 0,
             spec: Arc::new(TaskSpec { inputs: vec![ModuleInput::Members], ..command("render") }),
             inputs: Inputs::default(),
-            unless: None,
+            skip_if_fingerprint: None,
             executor: None,
             asked: None,
             tickets: Vec::new(),

@@ -36,7 +36,8 @@ pub(super) struct StartRecord {
     outputs: OutputsByTask,
     #[serde(default, skip_serializing_if = "is_default")]
     exports: bool,
-    unless: Option<Fingerprint>,
+    #[serde(rename = "unless")]
+    skip_if_fingerprint: Option<Fingerprint>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     workspace: Option<Arc<Workspace>>,
     /// The tickets of the requests that this run fulfils.
@@ -64,7 +65,7 @@ impl StartRecord {
             data,
             outputs: start.inputs.outputs.clone(),
             exports: start.inputs.exports,
-            unless: start.unless,
+            skip_if_fingerprint: start.skip_if_fingerprint,
             workspace: start.workspace.clone(),
             tickets: start.tickets.clone(),
             began,
@@ -108,7 +109,7 @@ impl StartRecord {
                 exports: self.exports,
                 own_outputs: None,
             },
-            unless: self.unless,
+            skip_if_fingerprint: self.skip_if_fingerprint,
             workspace: self.workspace,
             executor: None,
             asked: None,

@@ -12,7 +12,7 @@ use crate::delegation::calls::{Call, Reply};
 use crate::peer::at_rest::Unreadable;
 use crate::peer::replica::Replica;
 use crate::records::REVISION_CONTENT;
-use crate::revision::{Content, Layer, Revision};
+use crate::revision::{Content, Layer, ModuleSnapshot};
 use crate::roster::TaskRevision;
 use crate::run::delegation::Transport;
 use crate::task::TaskSpec;
@@ -76,7 +76,7 @@ impl Contents {
         &self,
         spec: TaskSpec,
         agent: &MemberId,
-    ) -> Result<Option<(Revision, Content)>, ContentError> {
+    ) -> Result<Option<(ModuleSnapshot, Content)>, ContentError> {
         let view = self.transport.views.borrow().clone();
         let member = view.members.iter().find(|it| it.id == *agent && it.id != view.observer);
         if let Some(member) = member.filter(|it| it.voter || it.state != MemberState::Left) {

@@ -11,7 +11,7 @@ use crate::clock;
 use crate::cluster::View;
 use crate::coordinator::own_process;
 use crate::delegation::calls::{Call, Reply};
-use crate::revision::{Cause, Content, Digest, Origin, Package, Packed, Revision};
+use crate::revision::{Cause, Content, Digest, ModuleSnapshot, Origin, Package, Packed};
 use crate::roster::{ModuleCopies, ModuleCopy, Providers, Roster, ToRead, plain_variables};
 use crate::task::spec::{TaskSpec, Work};
 use crate::terraform::revision::{Installation, Program, Sources};
@@ -132,16 +132,16 @@ impl Copies {
     }
 
     /// What the last run of a task on this agent has left in its directory. `None`: nothing.
-    pub(super) fn last_used(&self, spec: &TaskSpec, view: &View) -> Option<(Revision, Content)> {
+    pub(super) fn last_used(&self, spec: &TaskSpec, view: &View) -> Option<(ModuleSnapshot, Content)> {
         let (definition, variables) = (self.providers.definition(spec)?, plain_variables(spec));
         let (agent, instance, at) = (view.observer.to_string(), own_process(view).0, clock::utc().timestamp());
-        let mut revision = Revision {
+        let mut revision = ModuleSnapshot {
             number: 1,
             definition: definition.clone(),
             variables: Digest::of(&variables),
             module_hash: module_hash(spec),
             origin: Origin { agent, instance, epoch: view.epoch.0, at, cause: Cause::First },
-            ..Revision::default()
+            ..ModuleSnapshot::default()
         };
         let mut content = Content { variables, ..Content::default() };
         let (dir, task, is_shared) = (&spec.working_dir, spec.name.as_str(), spec.run.run_as.is_some());

@@ -15,7 +15,7 @@ use super::module::ModuleRun;
 use super::resource_changes::ChangedResources;
 use super::run_context::RunContext;
 use super::stopped::Stopped;
-use super::workspace::Workspace;
+use super::working_dir::WorkingDir;
 use super::{RunOutcome, Runner};
 use crate::coordinator::{Plan, TrialResult};
 use crate::guardian::Spawn;
@@ -221,7 +221,7 @@ impl<'a> Attempt<'a> {
 /// Work that is ready to start.
 enum Ready<'a> {
     Command(CommandRun<'a>, Box<Spawn>),
-    Module(ModuleRun<'a>, Box<Workspace<'a>>),
+    Module(ModuleRun<'a>, Box<WorkingDir<'a>>),
 }
 
 /// Returns the outcome of a run that was not stopped, and what its caller gets.

@@ -40,7 +40,9 @@ impl InputHasher<'_> {
         let watched = start.inputs.only_watched(&start.spec);
         let found = match &start.spec.work {
             Work::Command { argv } => self.of_command(argv).await,
-            Work::Terraform(work) => self.of_module(work, start.unless.filter(|_| watched.is_none())).await,
+            Work::Terraform(work) => {
+                self.of_module(work, start.skip_if_fingerprint.filter(|_| watched.is_none())).await
+            }
         };
         let found = found.map(|found| with_watched(start, found));
         found

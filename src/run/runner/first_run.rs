@@ -11,7 +11,7 @@ use tracing::{debug, warn};
 
 use super::fingerprint::for_module;
 use super::stopped::{Stopped, blocking};
-use super::workspace::Workspace;
+use super::working_dir::WorkingDir;
 use crate::guardian::Exit;
 use crate::records::{LAST_APPLY, LastApply};
 use crate::revision::first_run::{deleted, moved};
@@ -35,7 +35,7 @@ pub(super) enum Verdict {
 
 /// See the module.
 pub(super) struct FirstRun<'a> {
-    workspace: &'a Workspace<'a>,
+    workspace: &'a WorkingDir<'a>,
     last: LastApply,
     /// See [`Placement::exposed_paths`].
     paths: Vec<(String, String)>,
@@ -45,7 +45,7 @@ pub(super) struct FirstRun<'a> {
 
 impl<'a> FirstRun<'a> {
     /// `None`: this run needs no check.
-    pub(super) async fn of(workspace: &'a Workspace<'a>) -> Result<Option<Self>, Stopped> {
+    pub(super) async fn of(workspace: &'a WorkingDir<'a>) -> Result<Option<Self>, Stopped> {
         let run = workspace.run;
         let Some(revision) = run.revision.as_ref().filter(|it| run.start.kind.applies() && it.id().is_some()) else {
             return Ok(None);
@@ -142,7 +142,7 @@ impl<'a> FirstRun<'a> {
 }
 
 /// This run has applied the revision, so the next one in this place is no first run.
-pub(super) async fn note_applied(workspace: &Workspace<'_>) {
+pub(super) async fn note_applied(workspace: &WorkingDir<'_>) {
     let (Some(revision), run) = (&workspace.run.revision, workspace.run.start.run) else { return };
     let noted = revision.with_placement(&workspace.program, move |it| it.note_applied(&run.to_string())).await;
     if !matches!(noted, Ok(Ok(()))) {

@@ -6,7 +6,7 @@ use super::state_migration::Migration;
 use super::state_move::StateMove;
 use super::steps::Steps;
 use super::stopped::Stopped;
-use super::workspace::exit_of;
+use super::working_dir::exit_of;
 use crate::guardian::Exit;
 use crate::task::manual::{DestroyPlan, ManualResult, ManualRun, Printed, TerraformCommand};
 use crate::task::{Outcome, RunKind};

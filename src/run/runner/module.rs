@@ -14,7 +14,7 @@ use super::steps::Steps;
 use super::stopped::{Stopped, blocking};
 use super::terraform_tools::TerraformTools;
 use super::unsaved_state::StateGuard;
-use super::workspace::Workspace;
+use super::working_dir::WorkingDir;
 use crate::coordinator::TrialResult;
 use crate::task::spec::TerraformWork;
 use crate::task::{Outcome, RunKind};
@@ -34,7 +34,7 @@ pub(super) struct ModuleRun<'a> {
 
 impl<'a> ModuleRun<'a> {
     /// Writes the workspace.
-    pub(super) async fn prepare(&self) -> Result<Workspace<'a>, Stopped> {
+    pub(super) async fn prepare(&self) -> Result<WorkingDir<'a>, Stopped> {
         let Self { run, environment, terraform, progress, .. } = *self;
         let (secrets, work) = (&run.secrets, run.secrets.work(self.work));
         let (mut state, in_cluster) = run.wait_for(self.state.open(run)).await??;
@@ -57,7 +57,7 @@ impl<'a> ModuleRun<'a> {
         let own = environment.own.iter().filter_map(|(k, v)| Some((k.to_str()?.to_owned(), v.to_str()?.to_owned())));
         let handlers =
             terraform::handler::for_task(&secrets.settings, work, &own.collect()).map_err(Stopped::Failed)?;
-        Ok(Workspace {
+        Ok(WorkingDir {
             run,
             terraform,
             progress,
@@ -98,7 +98,7 @@ impl<'a> ModuleRun<'a> {
     }
 
     /// Returns the outcome, and what the caller of a trial run gets.
-    pub(super) async fn execute(&self, workspace: &Workspace<'_>) -> Result<(Outcome, Option<TrialResult>), Stopped> {
+    pub(super) async fn execute(&self, workspace: &WorkingDir<'_>) -> Result<(Outcome, Option<TrialResult>), Stopped> {
         let Self { run, environment, terraform, state, .. } = *self;
         let (service, hasher) = (&state.service, InputHasher { run, environment, terraform, state });
         let guard = StateGuard { run, workspace, service };

@@ -2,7 +2,7 @@
 
 use super::run_context::RunContext;
 use super::stopped::{Stopped, blocking};
-use super::workspace::Workspace;
+use super::working_dir::WorkingDir;
 use crate::guardian::Exit;
 use crate::terraform::directory::Directory;
 use crate::terraform::{StepKind, outputs, steps};
@@ -14,7 +14,7 @@ pub(super) async fn switch(run: &RunContext<'_>) -> Result<(), Stopped> {
 }
 
 /// Exports the outputs that the installed module has.
-pub(super) async fn export(workspace: &Workspace<'_>) -> Result<(), Stopped> {
+pub(super) async fn export(workspace: &WorkingDir<'_>) -> Result<(), Stopped> {
     let run = workspace.run;
     let (dir, task, binary) = (run.dir().to_owned(), run.start.task.clone(), workspace.binary.clone());
     let data_dir = workspace.env.iter().find(|(name, _)| name == "TF_DATA_DIR").map(|(_, dir)| dir.clone());
@@ -23,7 +23,7 @@ pub(super) async fn export(workspace: &Workspace<'_>) -> Result<(), Stopped> {
 }
 
 /// Reads the outputs after an apply. The run succeeds only if the leader has them.
-pub(super) async fn report(workspace: &Workspace<'_>) -> Result<(), Stopped> {
+pub(super) async fn report(workspace: &WorkingDir<'_>) -> Result<(), Stopped> {
     let (run, task, mut json) = (workspace.run, &workspace.run.start.task, Vec::new());
     let step = steps::step(&workspace.binary, task, StepKind::Output);
     let ended = workspace.step(step, &workspace.env, &mut json).await?;

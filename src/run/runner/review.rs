@@ -9,7 +9,7 @@ use super::fingerprint::InputHasher;
 use super::run_context::RunContext;
 use super::stopped::{Stopped, blocking};
 use super::unsaved_state::StateGuard;
-use super::workspace::{JSON_FILE, os_env};
+use super::working_dir::{JSON_FILE, os_env};
 use crate::attempt::{self, Outdated, Review, SAVED_BYTES_MAX, SavedPlan, Verdict};
 use crate::clock;
 use crate::guardian::Exit;

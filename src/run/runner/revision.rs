@@ -10,7 +10,7 @@ use super::stopped::{Stopped, blocking};
 use crate::delegation::calls::{Call, Reply};
 use crate::peer::replica::Replica;
 use crate::records::REVISION_CONTENT;
-use crate::revision::{Content, Definition, Deploying, Digest, Order, Revision, RevisionId};
+use crate::revision::{Content, Definition, Deploying, Digest, ModuleSnapshot, Order, RevisionId};
 use crate::roster::plain_variables;
 use crate::run::delegation::DelegatedLeases;
 use crate::run::revisions::Copies;
@@ -53,7 +53,7 @@ struct Progress {
 
 /// A completed draft.
 struct Captured {
-    revision: Revision,
+    revision: ModuleSnapshot,
     /// Encoded.
     content: Vec<u8>,
     warnings: Vec<String>,
@@ -122,7 +122,7 @@ impl RunRevision {
             (progress.order.clone(), progress.content.clone())
         };
         let installation = self.installation(program);
-        let draft = order.draft.map(|draft| Revision { is_validated: false, ..draft });
+        let draft = order.draft.map(|draft| ModuleSnapshot { is_validated: false, ..draft });
         let revision = draft.as_ref().or(order.stored.as_ref()).ok_or_else(unreadable)?;
         let install = || {
             if let Some((stored, draft)) = order.stored.as_ref().zip(draft.as_ref()) {
@@ -163,7 +163,7 @@ impl RunRevision {
     fn notes(
         &self,
         installation: &Installation<'_>,
-        revision: &Revision,
+        revision: &ModuleSnapshot,
         unpacked: &[String],
     ) -> Result<Vec<String>, InstallError> {
         let (task, mut notes) = (self.spec.name.as_str(), Vec::new());
@@ -237,7 +237,7 @@ impl RunRevision {
             }
             (progress.order.clone(), progress.content.clone())
         };
-        let (this, is_kept, base) = (self.clone(), order.is_kept, order.stored.as_ref().map(Revision::id));
+        let (this, is_kept, base) = (self.clone(), order.is_kept, order.stored.as_ref().map(ModuleSnapshot::id));
         let read = tokio::task::spawn_blocking(move || this.read_back(&program, order, content.as_deref())).await;
         let read = read.map_err(|error| Stopped::Failed(error.to_string()))?;
         let Some(Captured { revision, content, mut warnings }) = read.map_err(|error| self.failure(&error))? else {

@@ -18,7 +18,7 @@ use tracing::{debug, info, warn};
 use self::preparation::{Preparation, PrepareError};
 use super::Runner;
 use crate::report::health::{Findings, StandbyReport};
-use crate::revision::{Definition, Revision};
+use crate::revision::{Definition, ModuleSnapshot};
 use crate::roster::{self, TaskRevision};
 use crate::run::revisions::Contents;
 use crate::task::TaskName;
@@ -37,7 +37,7 @@ const DOUBLINGS_MAX: u32 = 6;
 /// A revision for which `init` has succeeded on this agent.
 #[derive(Debug)]
 pub(super) struct Prepared {
-    pub(super) revision: Arc<Revision>,
+    pub(super) revision: Arc<ModuleSnapshot>,
     pub(super) dir: PathBuf,
     pub(super) providers: Providers,
 }
@@ -70,7 +70,7 @@ pub(crate) struct Standby {
 #[derive(PartialEq)]
 struct Target {
     revision: Arc<TaskRevision>,
-    module: Arc<Revision>,
+    module: Arc<ModuleSnapshot>,
     spec: TaskSpec,
     /// That of the module, with this agent's place of a local one.
     definition: Definition,

@@ -28,7 +28,7 @@ use super::run_context::RunContext;
 use super::state_access::StateAccess;
 use super::state_location::{Located, RunRecord, StateLocation};
 use super::stopped::{Stopped, blocking};
-use super::workspace::Workspace;
+use super::working_dir::WorkingDir;
 use crate::guardian::Exit;
 use crate::state::{Caller, Content, ContentKind, Request, StateAnswer, StateCall, StateService as _, Summary};
 use crate::task::Start;
@@ -70,7 +70,7 @@ pub(super) struct Migration {
 #[derive(Clone, Copy)]
 pub(super) struct StateMigration<'a> {
     pub(super) run: &'a RunContext<'a>,
-    pub(super) workspace: &'a Workspace<'a>,
+    pub(super) workspace: &'a WorkingDir<'a>,
     pub(super) access: &'a StateAccess,
     pub(super) record: &'a RunRecord,
 }

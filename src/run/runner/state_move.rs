@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 
 use super::stopped::{Stopped, blocking};
-use super::workspace::Workspace;
+use super::working_dir::WorkingDir;
 use crate::guardian::Exit;
 use crate::state::{Content, rename};
 use crate::task::Outcome;
@@ -20,14 +20,14 @@ const LOCAL_MAX: u64 = 256 << 20;
 
 /// The move of one state.
 pub(super) struct StateMove<'a> {
-    pub(super) workspace: &'a Workspace<'a>,
+    pub(super) workspace: &'a WorkingDir<'a>,
     pub(super) from: &'a str,
 }
 
 impl StateMove<'_> {
     /// The old state is removed last, so a second attempt completes an interrupted move.
     pub(super) async fn run(&self) -> Result<(Outcome, ManualResult), Stopped> {
-        let (Workspace { run, state, .. }, from) = (self.workspace, self.from);
+        let (WorkingDir { run, state, .. }, from) = (self.workspace, self.from);
         let (to, kind) = (&run.start.task, &state.backend.kind);
         let conflict = |why: String| Ok((Outcome::Failure(why.clone()), ManualResult::Conflict(why)));
         let listed = if state.has_workspaces() { self.exec(&["workspace", "list"], None).await? } else { Vec::new() };

@@ -9,7 +9,7 @@ use super::review::{PlanReview, ReviewDecision};
 use super::state_location::StateLocation;
 use super::state_migration::{Migration, StateMigration};
 use super::stopped::Stopped;
-use super::workspace::{Workspace, exit_of};
+use super::working_dir::{WorkingDir, exit_of};
 use crate::attempt::{self, Review, SavedPlan};
 use crate::coordinator::{Plan, TrialResult};
 use crate::revision::Deploying;
@@ -24,7 +24,7 @@ const CUT_WARNING: &str =
 /// The steps of one run in its workspace.
 #[derive(Clone, Copy)]
 pub(super) struct Steps<'a> {
-    pub(super) workspace: &'a Workspace<'a>,
+    pub(super) workspace: &'a WorkingDir<'a>,
     pub(super) states: StateMigration<'a>,
     pub(super) review: PlanReview<'a>,
     pub(super) hasher: InputHasher<'a>,

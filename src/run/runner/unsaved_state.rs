@@ -11,7 +11,7 @@ use tokio::task::spawn_blocking;
 
 use super::run_context::RunContext;
 use super::stopped::Stopped;
-use super::workspace::Workspace;
+use super::working_dir::WorkingDir;
 use crate::guardian::Exit;
 use crate::hold::{Hold, Reason, dismiss_command};
 use crate::journal;
@@ -36,7 +36,7 @@ pub(super) type ErroredAt = Option<SystemTime>;
 #[derive(Clone, Copy)]
 pub(super) struct StateGuard<'a> {
     pub(super) run: &'a RunContext<'a>,
-    pub(super) workspace: &'a Workspace<'a>,
+    pub(super) workspace: &'a WorkingDir<'a>,
     pub(super) service: &'a Arc<ClusterState>,
 }
 

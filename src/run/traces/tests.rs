@@ -25,7 +25,7 @@ fn start(trigger: Trigger, attempt: u32, asked: Option<TriggerTimes>) -> Start {
         attempt,
         spec: Arc::new(TaskSpec::new("edge", Work::Command { argv: vec!["true".to_owned()] })),
         inputs: Inputs::default(),
-        unless: None,
+        skip_if_fingerprint: None,
         asked,
         tickets: Vec::new(),
     }

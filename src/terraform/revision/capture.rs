@@ -11,7 +11,7 @@ use super::manifest::{Manifest, Module};
 use super::path_uses::Access;
 use super::sources::{not_stored, store};
 use super::tree::Tree;
-use crate::revision::{Content, Package, Revision};
+use crate::revision::{Content, ModuleSnapshot, Package};
 use crate::terraform::directory::Directory;
 
 /// One reading of a task's directory.
@@ -25,7 +25,7 @@ pub(super) struct Capture<'a> {
 
 impl Capture<'_> {
     /// Returns the warnings.
-    pub(super) fn complete(mut self, draft: &mut Revision) -> Result<Vec<String>, InstallError> {
+    pub(super) fn complete(mut self, draft: &mut ModuleSnapshot) -> Result<Vec<String>, InstallError> {
         let (installation, modules, list) = (self.installation, self.modules, self.list);
         self.link_repeated(draft)?;
         let is_kept = |key: &str, package: &Package| match modules.link_target(key) {
@@ -52,7 +52,7 @@ impl Capture<'_> {
     }
 
     /// Terraform links the first call of a directory, and makes copies for further calls. An edit must reach all of them.
-    fn link_repeated(&self, draft: &Revision) -> std::io::Result<()> {
+    fn link_repeated(&self, draft: &ModuleSnapshot) -> std::io::Result<()> {
         let modules = self.modules;
         for first in self.list.packages() {
             let Some(path) = modules.link_target(&first.key) else { continue };

@@ -9,7 +9,7 @@ use super::manifest::{self, Manifest, is_key};
 use super::pack::Pack;
 use super::placement::{self, Placement};
 use super::{Sources, lock};
-use crate::revision::{Content, Definition, Digest, Package, Revision};
+use crate::revision::{Content, Definition, Digest, ModuleSnapshot, Package};
 use crate::terraform::binary::Kind;
 use crate::terraform::directory::{Directory, DirectoryError};
 use crate::terraform::initialised::is_configuration;
@@ -110,7 +110,7 @@ pub struct Installation<'a> {
 impl Installation<'_> {
     /// Makes the directory have this revision. Without `content` it succeeds only if little is to do. Returns the keys of
     /// the packages that it has unpacked.
-    pub fn install(&self, revision: &Revision, content: Option<&Content>) -> Result<Vec<String>, InstallError> {
+    pub fn install(&self, revision: &ModuleSnapshot, content: Option<&Content>) -> Result<Vec<String>, InstallError> {
         let (directory, modules) = (Directory::existing(self.dir)?, self.modules()?);
         let mut now = Marks { manifest: self.manifest_digest(revision), ..Marks::default() };
         let mut is_current = modules.marks.manifest == now.manifest && modules.manifest().is_ok();
@@ -199,7 +199,7 @@ impl Installation<'_> {
     }
 
     /// Refuses the copy of a local package that uses files around its directory.
-    fn check_copies(&self, modules: &Installed, revision: &Revision) -> Result<(), InstallError> {
+    fn check_copies(&self, modules: &Installed, revision: &ModuleSnapshot) -> Result<(), InstallError> {
         let list = modules.manifest()?;
         for (key, package) in revision.packages.iter().filter(|(key, _)| modules.directory_id(key).is_some()) {
             if let Some(directory) = self.path_of(key, package)
@@ -211,7 +211,12 @@ impl Installation<'_> {
         Ok(())
     }
 
-    fn write_manifest(&self, modules: &Installed, revision: &Revision, content: &Content) -> Result<(), InstallError> {
+    fn write_manifest(
+        &self,
+        modules: &Installed,
+        revision: &ModuleSnapshot,
+        content: &Content,
+    ) -> Result<(), InstallError> {
         let mut list = match content.manifest.as_deref().filter(|_| !self.is_unpinned(revision)) {
             Some(stored) => {
                 let mut list = Manifest::parse(stored).unwrap_or_default();
@@ -228,7 +233,7 @@ impl Installation<'_> {
     }
 
     /// Whether release 0.2 has stored this revision without its module. Such a task runs with what its directory has.
-    pub fn is_unpinned(&self, revision: &Revision) -> bool {
+    pub fn is_unpinned(&self, revision: &ModuleSnapshot) -> bool {
         let is_former = revision.is_validated && revision.packages.values().all(|package| !package.has_modes);
         let has_missed_nested = !self.program.has_usual_data_dir() && revision.packages.len() == 1;
         is_former && (!revision.packages.contains_key(self.task) || has_missed_nested)
@@ -236,14 +241,14 @@ impl Installation<'_> {
 
     /// A draft will download these packages again. Those that the cluster does not store are set aside, so that the task
     /// can still run if the draft is not kept.
-    pub fn set_aside(&self, stored: &Revision, draft: &Revision) -> Result<(), InstallError> {
+    pub fn set_aside(&self, stored: &ModuleSnapshot, draft: &ModuleSnapshot) -> Result<(), InstallError> {
         let modules = self.modules()?;
         let mut at_risk = unstored_downloads(stored).filter(|(key, _)| !draft.packages.contains_key(*key));
         Ok(at_risk.try_for_each(|(key, package)| modules.set_aside(&modules, key, package))?)
     }
 
     /// Takes the downloads that the cluster does not store from a directory in which the revision was prepared.
-    pub fn take_downloads(&self, revision: &Revision, prepared: &Path) -> Result<(), InstallError> {
+    pub fn take_downloads(&self, revision: &ModuleSnapshot, prepared: &Path) -> Result<(), InstallError> {
         for (key, package) in unstored_downloads(revision) {
             let modules = self.modules()?;
             if !modules.has_copy(key, package) {
@@ -260,7 +265,7 @@ impl Installation<'_> {
     }
 
     /// Checks that `init` has left the revision as it is.
-    pub fn verify(&self, revision: &Revision) -> Result<(), InstallError> {
+    pub fn verify(&self, revision: &ModuleSnapshot) -> Result<(), InstallError> {
         let modules = self.modules()?;
         for key in modules.manifest()?.packages().map(|module| &module.key) {
             let is_there = |package: &Package| match modules.link_target(key) {
@@ -287,7 +292,7 @@ impl Installation<'_> {
 
     /// Completes a draft with what is in the directory. The packages that the draft has put there stay as they are.
     /// Returns warnings about what is stored and what is not.
-    pub fn capture(&self, draft: &mut Revision, content: &mut Content) -> Result<Vec<String>, InstallError> {
+    pub fn capture(&self, draft: &mut ModuleSnapshot, content: &mut Content) -> Result<Vec<String>, InstallError> {
         let modules = &self.modules()?;
         let mut list = modules.manifest()?;
         // Another task may have used the directory before.
@@ -296,7 +301,7 @@ impl Installation<'_> {
     }
 
     /// Notes that the directory has this revision, which was captured or verified there.
-    pub fn mark(&self, revision: &Revision) -> Result<(), InstallError> {
+    pub fn mark(&self, revision: &ModuleSnapshot) -> Result<(), InstallError> {
         let modules = self.modules()?;
         let copy = |(key, it): (&String, &Package)| Some((key.clone(), (it.digest, modules.directory_id(key)?)));
         let copies = revision.packages.iter().filter_map(copy).collect();
@@ -320,7 +325,7 @@ impl Installation<'_> {
         Ok(Installed::new(self.program.open_data(self.dir)?.open_inside("modules")?))
     }
 
-    fn manifest_digest(&self, revision: &Revision) -> Digest {
+    fn manifest_digest(&self, revision: &ModuleSnapshot) -> Digest {
         Digest::of(&(revision.code(), &self.definition.module))
     }
 
@@ -330,7 +335,7 @@ impl Installation<'_> {
     }
 }
 
-fn unstored_downloads(revision: &Revision) -> impl Iterator<Item = (&String, &Package)> {
+fn unstored_downloads(revision: &ModuleSnapshot) -> impl Iterator<Item = (&String, &Package)> {
     revision.packages.iter().filter(|(key, package)| is_key(key) && !package.is_stored && package.path.is_none())
 }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use rand::{Rng as _, SeedableRng as _};
 
 use super::*;
-use crate::revision::{Content, Definition, Digest, FILES_SIZE_MAX, Revision};
+use crate::revision::{Content, Definition, Digest, FILES_SIZE_MAX, ModuleSnapshot};
 
 const LOCK: &str = "# A comment.\n\nprovider \"r.io/a/one\" {\n  version     = \"1.0.0\"\n  constraints = \"1.0.0\"\n}\n\n\
                     provider \"r.io/a/two\" {\n  version = \"2.0.0\"\n  hashes = [\n    \"h1:x\",\n  ]\n}\n";
@@ -97,7 +97,7 @@ fn a_download_that_is_not_stored_comes_back_after_a_draft() {
     installation.capture(&mut stored, &mut content).unwrap();
     content.packages.clear();
     stored.packages.get_mut("edge").unwrap().is_stored = false;
-    installation.set_aside(&stored, &Revision::default()).unwrap();
+    installation.set_aside(&stored, &ModuleSnapshot::default()).unwrap();
     download("new");
     assert!(matches!(installation.verify(&stored), Err(InstallError::NotStored(_))));
     installation.install(&stored, Some(&content)).unwrap();
@@ -332,7 +332,7 @@ impl Site {
     }
 
     /// The revision and the warnings after an `init` that has installed the module with its nested module `part`.
-    fn captured(&self) -> (Revision, Content, Vec<String>) {
+    fn captured(&self) -> (ModuleSnapshot, Content, Vec<String>) {
         let (mut revision, mut content) = self.draft();
         self.installation().install(&revision, Some(&content)).unwrap();
         let list = serde_json::json!({"Modules": [
@@ -359,9 +359,9 @@ impl Site {
         self.dir.join(Path::new(".terraform/modules/edge"))
     }
 
-    fn draft(&self) -> (Revision, Content) {
+    fn draft(&self) -> (ModuleSnapshot, Content) {
         let mut content = Content::default();
         let package = self.sources.pack("edge", &self.definition.module, &mut content).unwrap();
-        (Revision { packages: [("edge".to_owned(), package)].into(), ..Revision::default() }, content)
+        (ModuleSnapshot { packages: [("edge".to_owned(), package)].into(), ..ModuleSnapshot::default() }, content)
     }
 }

@@ -207,7 +207,7 @@ impl World {
     pub(super) fn check_restore_pause(&mut self, start: &Start) {
         if self.restores.completed.is_some()
             && self.restores.started.insert(start.task.clone())
-            && start.unless.is_some()
+            && start.skip_if_fingerprint.is_some()
         {
             self.fail("restored skip", format!("the first run of {} after a restore may be skipped", start.task));
         }

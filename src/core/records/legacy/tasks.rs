@@ -8,7 +8,7 @@ use quorate_proto::message::Entry;
 use serde::{Deserialize, Serialize};
 
 use crate::records::{Owner, REVISION_CONTENT, Record, Register, TASK, Undecodable, Values};
-use crate::revision::{Digest, Layer, Revision, RevisionId};
+use crate::revision::{Digest, Layer, ModuleSnapshot, RevisionId};
 use crate::roster::{
     self, Differs, Files, Offers, Origin, OwnFiles, Secrets, Task, TaskId, TaskRevision, plain_variables,
 };
@@ -16,7 +16,7 @@ use crate::task::spec::{Condition, TerraformWork, Work};
 use crate::task::{TaskName, TaskSpec};
 
 /// The module, providers and variables that the runs of a task use. Their content has the name of the task as its key.
-const MODULE: Record<Revision> = Record::json("revision/", 6).owned_by(Owner::Task);
+const MODULE: Record<ModuleSnapshot> = Record::json("revision/", 6).owned_by(Owner::Task);
 /// The present and the earlier conditions and module inputs of a task of the files.
 const WATCHED: Record<Watched> = Record::json("watched/", 6).owned_by(Owner::Task);
 pub(in crate::records) const REGISTERS: &[Register] = &[MODULE.register, WATCHED.register];
@@ -40,7 +40,7 @@ fn watched_by(spec: &TaskSpec) -> RevisionId {
 #[derive(Debug, Clone, Default)]
 pub struct PartialTask {
     pub(in crate::records) record: Option<roster::Record>,
-    module: Option<Revision>,
+    module: Option<ModuleSnapshot>,
     watched: Option<Watched>,
     /// Those in the content of the module, if it was read.
     variables: Option<BTreeMap<String, String>>,
@@ -139,7 +139,7 @@ impl PartialTask {
         let spec = self.spec(name, own).filter(|spec| spec.module().is_some());
         let Some((spec, watched)) = spec.zip(self.watched.as_ref()) else { return false };
         let source = own.machine().providers.definition(spec).map(|definition| definition.digest());
-        let is_other = |it: &Revision| {
+        let is_other = |it: &ModuleSnapshot| {
             (Some(it.definition.digest()), it.variables) != (source, Digest::of(&plain_variables(spec)))
         };
         let is_replaced = watched.replaced.contains(&watched_by(spec)) && watched.instance != instance;
@@ -190,7 +190,7 @@ impl PartialTask {
         {
             let content = current.content([(**content).clone()]);
             entries.extend([MODULE.put(name, module), REVISION_CONTENT.put(name, &content)]);
-            self.module = Some(Revision::clone(module));
+            self.module = Some(ModuleSnapshot::clone(module));
         }
         let now = watched_by(&current.spec);
         if let Some(instance) = instance.filter(|_| task.is_of_files() && current.spec.module().is_some())

@@ -304,7 +304,7 @@ impl Tasks {
             let sync = slot.history.sync();
             (sync.lag.needs_run, sync.inspected) = (sync.lag.since.is_some(), None);
         }
-        let unless = slot.history.unchanged_since().filter(|_| may_skip);
+        let skip_if_fingerprint = slot.history.unchanged_since().filter(|_| may_skip);
         let task = slot.name().clone();
         let mut inputs = self.inputs_for(&spec);
         inputs.own_outputs = self.outputs(&task).filter(|_| kind == RunKind::Terraform).cloned();
@@ -325,7 +325,7 @@ impl Tasks {
             attempt,
             spec,
             inputs,
-            unless,
+            skip_if_fingerprint,
             executor,
             asked,
             tickets,

@@ -58,7 +58,7 @@ fn found_drift_is_corrected_if_configured() {
     let look = world.started();
     world.finish(&look, Outcome::Drifted("one".to_owned()));
     let run = world.started();
-    assert_eq!((run.trigger, run.unless), (Trigger::Drift, None));
+    assert_eq!((run.trigger, run.skip_if_fingerprint), (Trigger::Drift, None));
     world.finish(&run, Outcome::Success);
     assert_eq!(found(&world), None);
     assert_eq!(world.events("edge")[0].trigger, "drift");

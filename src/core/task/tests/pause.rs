@@ -52,5 +52,5 @@ fn a_tick_behind_the_trigger_of_a_new_leader_is_not_lost() {
     world.pass(25.0);
     set_paused(&mut world, false);
     let start = world.started();
-    assert_eq!((start.trigger, start.unless), (Trigger::Schedule, None));
+    assert_eq!((start.trigger, start.skip_if_fingerprint), (Trigger::Schedule, None));
 }

@@ -34,7 +34,10 @@ fn a_failed_module_runs_again_less_and_less_often_until_it_succeeds() {
         assert!(world.starts.is_empty());
         world.pass(1.0);
         let start = world.started();
-        assert_eq!((start.trigger, start.unless, world.report("a").next_retry), (Trigger::Retry, None, None));
+        assert_eq!(
+            (start.trigger, start.skip_if_fingerprint, world.report("a").next_retry),
+            (Trigger::Retry, None, None)
+        );
         world.fail(&start, "still away");
     }
     world.members(&["a", "b"]);

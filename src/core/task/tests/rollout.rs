@@ -193,7 +193,7 @@ fn a_later_task_waits_for_the_first_outputs_and_runs_after_each_success_under_st
         world.end("fw", if succeeds { Outcome::Success } else { failure() });
         if succeeds {
             let start = world.starts.iter().find(|start| start.task == "commit").unwrap();
-            assert_eq!((&*start.inputs.outputs["fw"], start.unless), (&outputs, None));
+            assert_eq!((&*start.inputs.outputs["fw"], start.skip_if_fingerprint), (&outputs, None));
             world.end("commit", Outcome::Success);
         }
     }

@@ -198,7 +198,7 @@ fn a_command_with_a_schedule_runs_again_if_it_was_interrupted() {
     world.lose();
     take_over(&mut world, 2, None, &["a"]);
     let start = world.started();
-    assert_eq!((start.trigger, start.unless), (Trigger::TakeOver, None));
+    assert_eq!((start.trigger, start.skip_if_fingerprint), (Trigger::TakeOver, None));
     // So does one that a person has requested.
     world.finish(&start, Outcome::Success);
     world.lose();

@@ -101,7 +101,7 @@ fn a_run_that_is_taken_over_keeps_the_promise_that_it_was_made_for() {
         assert_eq!(world.served == [(41, None)], served);
         let start = world.started();
         // Without changes, only tasks without a promised run are skipped.
-        assert_eq!((start.unless.is_some(), start.tickets.is_empty()), (served, served), "{start:?}");
+        assert_eq!((start.skip_if_fingerprint.is_some(), start.tickets.is_empty()), (served, served), "{start:?}");
         world.finish(&start, if served { Outcome::Unchanged } else { Outcome::Success });
         assert_eq!(world.served, [(41, None)]);
     }
@@ -190,7 +190,7 @@ fn an_adopted_run_is_repeated_if_it_is_interrupted() {
         let mut world = adopting(spec, &["a1"]);
         end_adopted(&mut world, Outcome::Interrupted("its member died".to_owned()));
         world.pass(30.0);
-        assert_eq!(world.started().unless, None);
+        assert_eq!(world.started().skip_if_fingerprint, None);
     }
 }
 

@@ -189,7 +189,7 @@ fn a_skipped_trigger_has_an_event_and_does_not_put_off_the_drift_check() {
     for revision in 1..=3 {
         world.check_says(revision);
         let start = world.started();
-        assert_eq!(start.unless, Some(APPLIED));
+        assert_eq!(start.skip_if_fingerprint, Some(APPLIED));
         world.finish(&start, Outcome::Unchanged);
         world.pass(10.0);
     }
@@ -198,7 +198,7 @@ fn a_skipped_trigger_has_an_event_and_does_not_put_off_the_drift_check() {
     let check = world.started();
     world.finish(&check, Outcome::Drifted("gone".to_owned()));
     world.check_says(4);
-    assert_eq!((check.kind, world.started().unless), (RunKind::DriftCheck, None));
+    assert_eq!((check.kind, world.started().skip_if_fingerprint), (RunKind::DriftCheck, None));
 }
 
 #[test]
@@ -218,6 +218,6 @@ fn every_other_reason_to_run_stays() {
     let configured = [as_cts, only_watches, on_services("a", &["web"])].map(World::in_sync);
     for (case, mut world) in configured.into_iter().chain([failed, enabled, edited]).enumerate() {
         world.check_says(1);
-        assert_eq!(world.started().unless, None, "{case}");
+        assert_eq!(world.started().skip_if_fingerprint, None, "{case}");
     }
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Prepared, Standby, Target, background};
-use crate::revision::Revision;
+use crate::revision::ModuleSnapshot;
 use crate::run::runner::revision::constrain;
 use crate::run::runner::run_user::open_passage;
 use crate::run::runner::secrets::RunSecrets;
@@ -80,7 +80,7 @@ impl<'a> Preparation<'a> {
         let content = content.map_err(|why| PrepareError::Unavailable(why.to_string()))?;
         let of_runs = self.target.spec.working_dir.clone();
         let program = Program::new(binary.kind, &Vec::from_iter(runner.texts(&self.target.spec).set));
-        let install = move |it: &Installation<'_>, revision: &Revision| {
+        let install = move |it: &Installation<'_>, revision: &ModuleSnapshot| {
             let of_runs = Installation { dir: &of_runs, program: &program, ..*it };
             if of_runs.is_unpinned(revision) {
                 return Err(PrepareError::Unpinned);
@@ -110,7 +110,7 @@ impl<'a> Preparation<'a> {
         let (secrets, env) = self.write_root(binary).await?;
         let store = ProviderStore::new(&self.standby.dir, secrets.account.as_ref().map(|account| account.user.uid));
         let (kept, of_runs) = (store.clone(), self.target.spec.working_dir.clone());
-        let link_known = move |it: &Installation<'_>, _: &Revision| {
+        let link_known = move |it: &Installation<'_>, _: &ModuleSnapshot| {
             let found = kept.find(it.dir, &of_runs)?;
             Ok(found.link(it.dir, it.program).map(|()| found)?)
         };
@@ -123,7 +123,7 @@ impl<'a> Preparation<'a> {
             self.init(binary, &secrets, &env, Vec::new()).await?;
             self.on_disk(binary, move |it, _| Ok(store.take(it.dir, DOWNLOADS)?)).await?
         };
-        let finish = move |it: &Installation<'_>, revision: &Revision| {
+        let finish = move |it: &Installation<'_>, revision: &ModuleSnapshot| {
             providers.link(it.dir, it.program)?;
             remove_all(&it.dir.join(DOWNLOADS))?;
             it.verify(revision).and_then(|()| it.mark(revision))?;
@@ -148,7 +148,7 @@ impl<'a> Preparation<'a> {
         });
         env.push(("TF_PLUGIN_CACHE_DIR".to_owned(), self.dir.join(DOWNLOADS).to_string_lossy().into_owned()));
         let (shared, program) = (secrets.clone(), binary.clone());
-        let write = move |it: &Installation<'_>, _: &Revision| {
+        let write = move |it: &Installation<'_>, _: &ModuleSnapshot| {
             Ok(workspace::prepare(it.dir, &shared.spec, &work, &program, &shared.settings, &Chosen::default())?)
         };
         self.on_disk(binary, write).await?;
@@ -163,7 +163,7 @@ impl<'a> Preparation<'a> {
         arguments: Vec<OsString>,
     ) -> Result<(), PrepareError> {
         let (owner, base) = (secrets.clone(), self.standby.dir.clone());
-        let make_room = move |it: &Installation<'_>, _: &Revision| {
+        let make_room = move |it: &Installation<'_>, _: &ModuleSnapshot| {
             remove_all(&it.dir.join(DOWNLOADS))?;
             Directory::open(&it.dir.join(DOWNLOADS))?;
             if it.is_shared {
@@ -201,7 +201,7 @@ impl<'a> Preparation<'a> {
     async fn on_disk<T: Send + 'static>(
         &self,
         binary: &Binary,
-        work: impl FnOnce(&Installation<'_>, &Revision) -> Result<T, PrepareError> + Send + 'static,
+        work: impl FnOnce(&Installation<'_>, &ModuleSnapshot) -> Result<T, PrepareError> + Send + 'static,
     ) -> Result<T, PrepareError> {
         let (dir, task, definition) = (self.dir.clone(), self.target.spec.name.clone(), self.target.definition.clone());
         let (sources, revision) = (self.standby.contents.copies.sources.clone(), self.target.module.clone());

@@ -23,7 +23,7 @@ use crate::workspace::Workspace;
 
 /// See the module.
 #[derive(Debug, Default)]
-pub(super) struct Term {
+pub(super) struct LeaderState {
     tasks: BTreeMap<TaskName, TaskMemory>,
     /// Where the states live, also those of removed tasks.
     pub(super) workspaces: BTreeMap<TaskName, Arc<Workspace>>,
@@ -61,21 +61,21 @@ pub(super) struct TaskMemory {
     pub(super) last_agent: Option<MemberId>,
 }
 
-impl Term {
+impl LeaderState {
     /// Decodes the registers. `undecodable`: what could not be decoded of the others.
     pub(super) fn read(values: &Values, written: BTreeMap<TaskName, Written>, mut undecodable: Undecodable) -> Self {
         let last_seen = LastSeen::new(records::SEEN.decode_all(values, &mut undecodable));
-        let mut term = Self { last_seen, ..Self::default() };
+        let mut leading = Self { last_seen, ..Self::default() };
         records::APPROVAL.decode_all(values, &mut undecodable);
-        term.fill(plans::all(values), |task, plan| task.plan = Some(plan.into()));
-        term.fill(records::PLAN.decode_all(values, &mut undecodable), |task, plan| task.plan_parts = plan.parts());
-        term.fill(records::PLAN_BASIS.decode_all(values, &mut undecodable), |task, it| task.plan_basis = Some(it));
-        term.fill(records::TERRAFORM_RUNS.decode_all(values, &mut undecodable), |task, it| task.terraform_runs = it);
-        term.fill(records::RENAME.decode_all(values, &mut undecodable), |task, it| task.rename = Some(it));
-        term.fill(records::RUN_REQUEST.all(values), |task, it| task.requests = [it.ticket].into());
-        term.fill(written, |task, it| task.written = it);
-        term.fill(undecodable, |task, key| task.undecodable = Some(key));
-        term
+        leading.fill(plans::all(values), |task, plan| task.plan = Some(plan.into()));
+        leading.fill(records::PLAN.decode_all(values, &mut undecodable), |task, plan| task.plan_parts = plan.parts());
+        leading.fill(records::PLAN_BASIS.decode_all(values, &mut undecodable), |task, it| task.plan_basis = Some(it));
+        leading.fill(records::TERRAFORM_RUNS.decode_all(values, &mut undecodable), |task, it| task.terraform_runs = it);
+        leading.fill(records::RENAME.decode_all(values, &mut undecodable), |task, it| task.rename = Some(it));
+        leading.fill(records::RUN_REQUEST.all(values), |task, it| task.requests = [it.ticket].into());
+        leading.fill(written, |task, it| task.written = it);
+        leading.fill(undecodable, |task, key| task.undecodable = Some(key));
+        leading
     }
 
     fn fill<T>(&mut self, values: BTreeMap<TaskName, T>, set: impl Fn(&mut TaskMemory, T)) {

@@ -29,7 +29,7 @@ const JSON_MAX: usize = 7 << 20;
 pub(super) const JSON_FILE: &str = "quorate.tfplan.json";
 
 /// See the module.
-pub(super) struct Workspace<'a> {
+pub(super) struct WorkingDir<'a> {
     pub(super) run: &'a RunContext<'a>,
     pub(super) terraform: &'a TerraformTools,
     pub(super) progress: &'a ProgressTable,
@@ -45,7 +45,7 @@ pub(super) struct Workspace<'a> {
     pub(super) has_lost_apply: AtomicBool,
 }
 
-impl Workspace<'_> {
+impl WorkingDir<'_> {
     /// Whether the cluster keeps the state.
     pub(super) fn is_kept(&self) -> bool {
         self.in_cluster.is_some()
