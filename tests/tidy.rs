@@ -180,7 +180,7 @@ fn only_the_codec_names_bincode_in_code() {
 fn the_tests_that_may_be_skipped_exist() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let needs = fs::read_to_string(root.join("tests/needs.txt")).unwrap();
-    let script = fs::read_to_string(root.join("scripts/test")).unwrap().replace("\\\n", "");
+    let script = fs::read_to_string(root.join("scripts/lib/needs.sh")).unwrap().replace("\\\n", "");
     let tools = script.lines().find_map(|line| line.trim().strip_prefix("tools ")).unwrap();
     let tools: Vec<_> = tools.split_whitespace().filter_map(|tool| tool.split(':').next()).collect();
     let packages = script.split_once("for package in ").and_then(|(_, rest)| rest.split_once(';')).unwrap().0;

@@ -37,7 +37,9 @@ fn main() -> ExitCode {
         return worker::work(rest);
     }
     if args.iter().any(|arg| arg == "--list") {
-        println!("{}: test", options::NAME);
+        if !args.iter().any(|arg| arg == "--ignored") {
+            println!("{}: test", options::NAME);
+        }
         return ExitCode::SUCCESS;
     }
     let options = match options::Options::parse(&args) {

@@ -21,11 +21,13 @@ struct Block {
 
 impl Block {
     fn take() -> Self {
-        for number in 0..BLOCKS {
+        // Each test can be a process of its own. It should not get the ports of the test that has just ended.
+        let start = u16::try_from(std::process::id() % u32::from(BLOCKS * BLOCK)).expect("a number of ports");
+        for number in (0..BLOCKS).map(|offset| (start + offset) % BLOCKS) {
             let name = format!("quorate-test-ports-{number}");
             let name = SocketAddr::from_abstract_name(name).expect("a short name");
             if let Ok(held) = UnixListener::bind_addr(&name) {
-                return Self { first: FIRST + number * BLOCK, next: 0, _held: held };
+                return Self { first: FIRST + number * BLOCK, next: start / BLOCKS, _held: held };
             }
         }
         panic!("{BLOCKS} programs with tests run already");

@@ -1,0 +1,130 @@
+# shellcheck shell=bash
+# The part of scripts/test that installs what the tests need, and finds out what this machine cannot have.
+: "${work:?a directory for temporary files}"
+
+say() { printf '\n== %s\n' "$*"; }
+
+# The needs in tests/needs.txt that this machine does not meet.
+missing=()
+lacks() {
+    local need
+    for need in "$@"; do
+        [[ " ${missing[*]-} " == *" $need "* ]] && return 0
+    done
+    return 1
+}
+
+install() { # Debian packages, when they can be installed.
+    if [ "$(id -u)" != 0 ] || ! command -v apt-get >/dev/null 2>&1; then return 0; fi
+    say "installing $*"
+    local quietly=(env DEBIAN_FRONTEND=noninteractive apt-get -q -y -o Acquire::Retries=1 -o Acquire::http::Timeout=20)
+    "${quietly[@]}" install --no-install-recommends "$@" >/dev/null 2>&1 ||
+        { "${quietly[@]}" update >/dev/null 2>&1 && "${quietly[@]}" install --no-install-recommends "$@" >/dev/null 2>&1; }
+}
+
+# Installs the programs that are missing, each given as PROGRAM or PROGRAM:PACKAGE. One call of apt is much faster than many.
+tools() {
+    local tool packages=()
+    for tool in "$@"; do command -v "${tool%:*}" >/dev/null 2>&1 || packages+=("${tool#*:}"); done
+    [ "${#packages[@]}" -eq 0 ] || install "${packages[@]}" || for tool in "${packages[@]}"; do install "$tool"; done
+    for tool in "$@"; do
+        command -v "${tool%:*}" >/dev/null 2>&1 && continue
+        missing+=("${tool%:*}")
+        echo "${tool%:*} is missing: install the package ${tool#*:}"
+    done
+}
+
+compilers() {
+    command -v cargo >/dev/null 2>&1 || { echo "scripts/test needs cargo: see https://rustup.rs" >&2; exit 1; }
+    command -v cc >/dev/null 2>&1 || install gcc libc6-dev
+    command -v cc >/dev/null 2>&1 ||
+        { echo "scripts/test needs a C compiler to link with: install the packages gcc and libc6-dev" >&2; exit 1; }
+    clippy-driver --version >/dev/null || { echo "scripts/test needs clippy: rustup component add clippy" >&2; exit 1; }
+    cargo nextest show-config version >/dev/null 2>&1 || PATH=$(scripts/fetch/nextest):$PATH || exit 1
+}
+
+prepare() {
+    [ "$(id -u)" = 0 ] || { missing+=(root); echo "not root: no network namespaces, no small file systems"; }
+    tools curl ip:iproute2 nft:nftables strace openssl perl python3 haproxy shellcheck systemd-analyze:systemd \
+        dnsmasq:dnsmasq-base faketime chromium chromedriver:chromium-driver chromium-headless-shell
+    if ! command -v terraform >/dev/null 2>&1 && ! command -v tofu >/dev/null 2>&1; then
+        say "fetching OpenTofu"
+        local dir
+        if dir=$(scripts/fetch/opentofu); then export PATH=$dir:$PATH; else missing+=(terraform); fi
+    fi
+    if [ -z "${CONSUL:-}" ]; then
+        say "fetching Consul"
+        if CONSUL=$(scripts/fetch-consul); then export CONSUL; else missing+=(consul); fi
+    fi
+    if [ -z "${PROMTOOL:-}" ]; then
+        say "fetching promtool"
+        if PROMTOOL=$(scripts/fetch/promtool); then export PROMTOOL; else missing+=(promtool); fi
+    fi
+    if ! lacks python3 && ! scripts/fetch/linters >/dev/null 2>&1; then
+        install python3-pip
+        scripts/fetch/linters >/dev/null || missing+=(python-linters)
+    fi
+    local package
+    for package in biome vault opentofu terraform-provider-archive terraform-provider-consul terraform-provider-null; do
+        scripts/fetch/conda "$package" >/dev/null || missing+=("$package")
+    done
+    scripts/fetch/conda terraform >/dev/null || missing+=(newest-terraform)
+    # Without it, tests/dependencies.rs still checks licences, sources and duplicates.
+    scripts/deny --fetch >/dev/null 2>&1 || { missing+=(cargo-deny); echo "cargo-deny is missing: scripts/deny builds it"; }
+    docker info >/dev/null 2>&1 || { missing+=(docker); echo "no Docker engine answers here"; }
+    # A kernel or a container may forbid namespaces although the programs are installed.
+    if ! lacks root ip nft && ! namespaces >"$work/namespaces" 2>&1; then
+        missing+=(namespaces)
+        echo "network namespaces cannot be made here: $(tail -n 1 "$work/namespaces")"
+    fi
+    if ! lacks root && ! small_disk >"$work/mount" 2>&1; then
+        missing+=(mount)
+        echo "file systems cannot be mounted here: $(tail -n 1 "$work/mount")"
+    fi
+    if ! lacks root && ! controllers >"$work/controllers" 2>&1; then
+        missing+=(controllers)
+        echo "cgroups with limits cannot be made here: $(tail -n 1 "$work/controllers")"
+    fi
+    if ! lacks strace && ! strace -qq -o /dev/null true >"$work/strace" 2>&1; then
+        missing+=(strace)
+        echo "strace cannot trace here: $(tail -n 1 "$work/strace")"
+    fi
+}
+
+namespaces() {
+    local name=quorate-test-$$
+    ip netns add "$name" || return 1
+    ip netns exec "$name" nft 'table inet probe { set cut { type ipv4_addr; }; }'
+    local status=$?
+    ip netns del "$name"
+    return "$status"
+}
+
+# Looks for controllers like the guardian: version 1 below the own cgroup, otherwise version 2.
+controllers() {
+    local own dir
+    own=$(sed -n 's/^[0-9]*:memory://p' /proc/self/cgroup)
+    if [ -n "$own" ] && [ -d "/sys/fs/cgroup/memory$own" ]; then
+        dir=/sys/fs/cgroup/memory$own/quorate-test-$$
+        mkdir "$dir" && echo 64M >"$dir/memory.limit_in_bytes"
+        local status=$?
+        rmdir "$dir"
+        return "$status"
+    fi
+    dir=/sys/fs/cgroup$(sed -n 's/^0:://p' /proc/self/cgroup)
+    grep -qw memory "$dir/cgroup.controllers" && [ -w "$dir/cgroup.procs" ]
+}
+
+small_disk() {
+    mkdir -p "$work/disk"
+    mount -t tmpfs -o size=1m tmpfs "$work/disk" && umount "$work/disk"
+}
+
+# Prints the filter of nextest for the tests that have one of these needs.
+tests_that_need() {
+    awk -v needs=" $* " '
+        /^[^#]/ && index(needs, " " $1 " ") {
+            printf "(%s & %s) | ", ($2 == "unit" ? "kind(lib)" : "binary(=" $2 ")"), ($3 == "*" ? "all()" : "test(/^" $3 "(::|$)/)")
+        }
+        END { print "none()" }' tests/needs.txt
+}

@@ -1,0 +1,82 @@
+//! The scripts that check something, each as a test, so that one runner schedules and reports everything.
+//!
+//! `cargo test` leaves this program out. `scripts/test --only 'binary(scripts)'` installs what it needs and runs it.
+
+use std::process::{Command, Stdio};
+
+use test_support::files::repository;
+use test_support::programs::binary;
+
+/// Runs a line of the shell in the repository. `QUORATE` names the program of this build.
+#[track_caller]
+fn passes(line: &str) {
+    let mut shell = Command::new("sh");
+    shell.args(["-c", line]).current_dir(repository()).env("QUORATE", binary()).stdin(Stdio::null());
+    let status = shell.status().expect("a shell starts");
+    assert!(status.success(), "{line}: {status}");
+}
+
+#[test]
+fn demo() {
+    passes("scripts/demo --quiet");
+}
+
+#[test]
+fn haproxy_example() {
+    passes("examples/haproxy/run --quiet");
+}
+
+#[test]
+fn site_example() {
+    passes("examples/site/run");
+}
+
+#[test]
+fn inventories() {
+    passes("scripts/inventory-test http-sd");
+}
+
+#[test]
+fn packages() {
+    passes(r#"scripts/package --programs "${QUORATE%/*}" --out "${QUORATE%/*/*}/dist" --check"#);
+}
+
+#[test]
+fn compose() {
+    passes("scripts/compose-test");
+}
+
+#[test]
+fn newest_terraform() {
+    passes(r#"scripts/test-newest-terraform "${TERRAFORM_TESTS:?scripts/test sets it}""#);
+}
+
+#[test]
+fn dependencies() {
+    passes("scripts/deny");
+}
+
+#[test]
+fn surface_of_releases() {
+    passes(r#"python3 -B tests/upgrade/surface.py check "$QUORATE""#);
+}
+
+#[test]
+fn data_of_releases() {
+    passes(r#"python3 -B tests/upgrade/stored.py check "$QUORATE""#);
+}
+
+#[test]
+fn shell_lints() {
+    passes("scripts/lint-scripts shell");
+}
+
+#[test]
+fn python_lints() {
+    passes("scripts/lint-scripts python");
+}
+
+#[test]
+fn javascript_lints() {
+    passes("scripts/lint-scripts javascript");
+}
