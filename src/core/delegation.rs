@@ -35,7 +35,7 @@ use std::time::Duration;
 pub use executor::{Answer, DelegatedRuns, RunDecision, Taken};
 pub use inherited::Inherited;
 pub use leader::{Assignment, Attempt, Delegations, RunsAnswer};
-#[cfg(feature = "testing")]
+#[cfg(any(test, feature = "testing"))]
 pub use rules::Rule;
 pub use rules::Rules;
 

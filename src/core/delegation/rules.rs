@@ -24,22 +24,22 @@ pub enum Rule {
 /// The rules in force.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct Rules {
-    #[cfg(feature = "testing")]
+    #[cfg(any(test, feature = "testing"))]
     removed: Option<Rule>,
 }
 
 impl Rules {
     /// All rules except one. Only in builds for the model.
-    #[cfg(feature = "testing")]
+    #[cfg(any(test, feature = "testing"))]
     pub fn without(rule: Rule) -> Self {
         Self { removed: Some(rule) }
     }
 
     /// Whether the rule is in force: `true` in every build that users get.
     pub fn keep(self, rule: Rule) -> bool {
-        #[cfg(feature = "testing")]
+        #[cfg(any(test, feature = "testing"))]
         return self.removed != Some(rule);
-        #[cfg(not(feature = "testing"))]
+        #[cfg(not(any(test, feature = "testing")))]
         {
             let _: (Self, Rule) = (self, rule);
             true

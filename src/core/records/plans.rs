@@ -206,7 +206,7 @@ pub fn all(values: &Values) -> BTreeMap<TaskName, PlanView> {
 }
 
 /// A plan for tests.
-#[cfg(feature = "testing")]
+#[cfg(any(test, feature = "testing"))]
 pub fn sample(run: u128) -> Record {
     Record {
         run: RunId::from_u128(run),
