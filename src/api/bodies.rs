@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 mod access;
 mod deployments;
+mod errors;
 mod executors;
 mod health;
 mod holds;
@@ -34,6 +35,7 @@ pub use self::access::{
     AccessBody, TokenBody, TokenMade, TokenRevoked, TokenRole, TokenSelf, TokenText, TokenWanted, Tokens,
 };
 pub use self::deployments::{DefinitionChange, DeployRequest, DeploymentBody, ListedRevision, SentModule, TaskHistory};
+pub use self::errors::{ErrorBody, ErrorCode, Failure};
 pub use self::executors::{DrainWanted, Drained, ExecutorBody, Executors};
 pub use self::health::{Check, Health, Liveness, Readiness, Reason, StandbyBody};
 pub use self::holds::HoldBody;
@@ -605,17 +607,6 @@ pub struct Reloaded {
     pub needs_restart: Vec<String>,
     /// Id of the request.
     pub request_id: String,
-}
-
-/// An error in either shape.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "Error"))]
-pub struct Failure {
-    /// The text.
-    pub error: Message,
-    /// Id of the request; not in all answers.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub request_id: Option<String>,
 }
 
 /// `GET /v1/status/tasks`.

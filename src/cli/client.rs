@@ -16,7 +16,7 @@ use super::color::{clean, clean_lines};
 use super::leader_wait::LeaderWait;
 use super::token_source::Token;
 use crate::api::Endpoint;
-use crate::api::bodies::Failure;
+use crate::api::bodies::{ErrorBody, Failure};
 use crate::tls::{self, Probe, TlsProblem, causes};
 
 /// Timeout of an answer: the agent itself needs up to 65 s for commands.
@@ -231,12 +231,13 @@ impl Client {
     }
 
     fn refusal(&self, status: StatusCode, body: &[u8]) -> ClientError {
-        let (message, request_id) = match serde_json::from_slice::<Failure>(body) {
-            Ok(failure) => (failure.error.message, failure.request_id),
-            Err(_) => (super::table::cut(String::from_utf8_lossy(body).trim(), 300), None),
-        };
-        let (message, hint) = (clean_lines(message.trim()), self.hint(status));
-        ClientError::Refusal { status, message, request_id, hint }
+        let Failure { error, request_id } = serde_json::from_slice(body).unwrap_or_else(|_| {
+            let message = super::table::cut(String::from_utf8_lossy(body).trim(), 300);
+            Failure { error: ErrorBody { message, code: None }, request_id: None }
+        });
+        let code = error.code_or_inferred(status.as_u16());
+        let message = clean_lines(error.message.trim());
+        ClientError::Refusal { status, code, message, request_id, hint: self.hint(status) }
     }
 
     /// A hint what to do about a refusal.
@@ -368,7 +369,8 @@ mod tests {
     fn a_refusal_has_its_reason_and_the_request() {
         let status = StatusCode::BAD_REQUEST;
         let (message, request_id) = ("no".to_owned(), Some("r-1".to_owned()));
-        let refusal = ClientError::Refusal { status, message, request_id, hint: String::new() };
+        let code = crate::api::bodies::ErrorCode::Invalid;
+        let refusal = ClientError::Refusal { status, code, message, request_id, hint: String::new() };
         assert_eq!(refusal.with_reason(), "400 Bad Request: no, see logs for more details (Request ID: r-1)");
         assert_eq!(refusal.to_string(), "request returned 400 status code with error: no");
     }

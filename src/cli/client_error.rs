@@ -5,6 +5,7 @@ use reqwest::StatusCode;
 use super::color::clean_lines;
 use super::tls::explain;
 use super::token_source::TokenError;
+use crate::api::bodies::ErrorCode;
 use crate::tls::TlsProblem;
 
 /// Why a request to an agent failed.
@@ -38,6 +39,8 @@ pub(super) enum ClientError {
     Refusal {
         /// HTTP status.
         status: StatusCode,
+        /// The kind of the error.
+        code: ErrorCode,
         /// The text of the answer.
         message: String,
         /// The id of this request in the agent's log.
@@ -51,9 +54,14 @@ pub(super) enum ClientError {
 }
 
 impl ClientError {
+    /// Whether the agent has refused the request with this code.
+    pub(super) fn has_code(&self, wanted: ErrorCode) -> bool {
+        matches!(self, Self::Refusal { code, .. } if *code == wanted)
+    }
+
     /// The text that CTS uses when a task was not created or deleted.
     pub(super) fn with_reason(&self) -> String {
-        let Self::Refusal { status, message, request_id, hint } = self else { return self.to_string() };
+        let Self::Refusal { status, message, request_id, hint, .. } = self else { return self.to_string() };
         let id = request_id.as_ref().map_or_else(String::new, |id| format!(" (Request ID: {})", clean_lines(id)));
         format!("{status}: {message}, see logs for more details{id}{hint}")
     }

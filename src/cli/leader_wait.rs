@@ -3,16 +3,12 @@
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use reqwest::StatusCode;
-
 use super::client_error::ClientError;
 use super::output::print_stderr;
+use crate::api::bodies::ErrorCode;
 use crate::clock;
 use crate::task::duration;
 
-/// Agents of all releases use these words if a request has done nothing for lack of a leader. After another 503,
-/// such as that for a leader that was lost, the request may have taken effect.
-const NO_LEADER: &str = "no agent leads at the moment";
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
 /// One wait for all requests of a command, so that a command with 200 requests does not wait 200 times.
@@ -30,8 +26,8 @@ impl LeaderWait {
 
     /// Whether to repeat the request that got this error. If so, this returns after a pause.
     pub(super) fn retries(&self, error: &ClientError) -> bool {
-        let ClientError::Refusal { status: StatusCode::SERVICE_UNAVAILABLE, message, .. } = error else { return false };
-        if self.limit.is_zero() || !message.contains(NO_LEADER) {
+        let ClientError::Refusal { code: ErrorCode::NoLeader, message, .. } = error else { return false };
+        if self.limit.is_zero() {
             return false;
         }
         let now = clock::now().mono;

@@ -45,6 +45,7 @@ fn without_a_leader_a_follower_says_so_and_when_to_come_back() {
         assert_eq!(answer.header("x-quorate-stale"), None);
         let body = answer.json();
         assert_eq!(body["error"]["message"], "no agent leads at the moment: 2 of 3 voters are down");
+        assert_eq!(body["error"]["code"].as_str(), with_id.then_some("no-leader"), "{path}");
         assert_eq!(body.get("request_id").is_some(), with_id, "{path}");
     }
 }
@@ -179,10 +180,9 @@ fn a_task_is_disabled_and_deleted_with_a_run_under_way() {
 
     let client = agent.spawn("PATCH", "/v1/tasks/new?run=now", r#"{"enabled":true}"#);
     let Message::Request(Request::SetEnabled { .. }, reply) = agent.asked() else { panic!("a flag") };
-    reply
-        .send(Err(ChangeError::Conflict("task 'new' is active and cannot be updated at this time".to_owned())))
-        .unwrap();
-    assert_eq!(client.join().unwrap().status, 409);
+    reply.send(Err(ChangeError::Active("task 'new' is active and cannot be updated at this time".to_owned()))).unwrap();
+    let answer = client.join().unwrap();
+    assert_eq!((answer.status, answer.json()["error"]["code"].as_str()), (409, Some("task-active")));
 }
 
 #[test]

@@ -26,7 +26,7 @@ pub(crate) enum Refused {
     /// Too many wrong tokens.
     Locked(Duration),
     /// This agent does not know the token, and the leader did not answer whether it does.
-    Unsettled { status: u16, text: String, retry_after: Option<Duration> },
+    Unsettled { error: ApiError, retry_after: Option<Duration> },
 }
 
 impl Refused {
@@ -55,9 +55,7 @@ impl From<Refused> for ApiError {
                     format!("too many wrong tokens: tokens from this address are refused for another {seconds} s");
                 Self::new(StatusCode::TOO_MANY_REQUESTS, text)
             }
-            Refused::Unsettled { status, text, .. } => {
-                Self::new(StatusCode::from_u16(status).unwrap_or(StatusCode::BAD_GATEWAY), text)
-            }
+            Refused::Unsettled { error, .. } => error,
         }
     }
 }

@@ -6,7 +6,7 @@ use actix_web::http::StatusCode;
 
 use super::call::Call;
 use crate::agent::handle::{ApiResponse, AskError, ChangeError, RunMode};
-use crate::api::bodies::{Failure, Message};
+use crate::api::bodies::{ErrorBody, ErrorCode, Failure};
 
 /// The `Content-Type` of most answers.
 pub(crate) const JSON: &str = "application/json";
@@ -21,8 +21,8 @@ pub(crate) enum ApiError {
     #[error("no agent leads at the moment")]
     NotLeading,
     /// An error in the shape of its route.
-    #[error("{1}")]
-    Status(StatusCode, String),
+    #[error("{2}")]
+    Status(StatusCode, ErrorCode, String),
     /// An error that CTS sends without `request_id`, although other errors of its route have one.
     #[error("{1}")]
     Plain(StatusCode, String),
@@ -30,7 +30,19 @@ pub(crate) enum ApiError {
 
 impl ApiError {
     pub(crate) fn new(status: StatusCode, message: impl Display) -> Self {
-        Self::Status(status, format!("{message}"))
+        Self::coded(status, ErrorCode::of_status(status.as_u16()), message)
+    }
+
+    /// An error whose code says more than its status.
+    pub(crate) fn coded(status: StatusCode, code: ErrorCode, message: impl Display) -> Self {
+        Self::Status(status, code, format!("{message}"))
+    }
+
+    /// The error in an answer of the leader; `None`: its body has none.
+    pub(crate) fn of_response(response: &ApiResponse) -> Option<Self> {
+        let Failure { error, .. } = serde_json::from_slice(&response.body).ok()?;
+        let status = StatusCode::from_u16(response.status).unwrap_or(StatusCode::BAD_GATEWAY);
+        Some(Self::coded(status, error.code_or_inferred(response.status), &error.message))
     }
 
     /// 400: the request is wrong.
@@ -53,13 +65,15 @@ impl ApiError {
 
     /// For routes that answer every refusal of the agent with one status.
     pub(crate) fn refused_with(status: StatusCode, error: AskError) -> Self {
-        if let AskError::Refused(why) = error { Self::new(status, why) } else { error.into() }
+        if let AskError::Refused(why) = error { Self::coded(status, code_of(&why), why) } else { error.into() }
     }
 
     /// For requests with the parameter `run`. CTS answers 400 if an inspection fails.
     pub(crate) fn of_run(run: RunMode, error: AskError) -> Self {
         match error {
-            AskError::Refused(ChangeError::Failed(why)) if run == RunMode::Inspect => Self::invalid(why),
+            AskError::Refused(ChangeError::Failed(why)) if run == RunMode::Inspect => {
+                Self::coded(StatusCode::BAD_REQUEST, ErrorCode::Failed, why)
+            }
             error => error.into(),
         }
     }
@@ -72,13 +86,41 @@ impl ApiError {
     pub(crate) fn status(&self) -> StatusCode {
         match self {
             Self::NotLeading => StatusCode::SERVICE_UNAVAILABLE,
-            Self::Status(status, _) | Self::Plain(status, _) => *status,
+            Self::Status(status, ..) | Self::Plain(status, _) => *status,
+        }
+    }
+
+    pub(crate) fn code(&self) -> ErrorCode {
+        match self {
+            Self::NotLeading => ErrorCode::NoLeader,
+            Self::Status(_, code, _) => *code,
+            Self::Plain(status, _) => ErrorCode::of_status(status.as_u16()),
         }
     }
 
     pub(crate) fn response(&self, call: &Call<'_>) -> ApiResponse {
         let shape = if matches!(self, Self::Plain(..)) { Shape::Plain } else { call.shape };
-        error(self.status(), shape, &self.to_string(), call.request_id)
+        self.in_shape(shape, call.request_id)
+    }
+
+    pub(crate) fn in_shape(&self, shape: Shape, request_id: &str) -> ApiResponse {
+        let is_full = shape == Shape::WithId;
+        let error = ErrorBody { message: self.to_string(), code: is_full.then(|| self.code()) };
+        json(self.status(), &Failure { error, request_id: is_full.then(|| request_id.to_owned()) })
+    }
+}
+
+fn code_of(error: &ChangeError) -> ErrorCode {
+    match error {
+        ChangeError::NotLeading => ErrorCode::NoLeader,
+        ChangeError::Exists(_) => ErrorCode::TaskExists,
+        ChangeError::Unknown(_) => ErrorCode::UnknownTask,
+        ChangeError::Active(_) => ErrorCode::TaskActive,
+        ChangeError::Invalid(_) => ErrorCode::Invalid,
+        ChangeError::Conflict(_) => ErrorCode::Conflict,
+        ChangeError::Cancelled(_) => ErrorCode::Cancelled,
+        ChangeError::Failed(_) => ErrorCode::Failed,
+        ChangeError::Lost => ErrorCode::OutcomeUnknown,
     }
 }
 
@@ -88,11 +130,11 @@ impl From<ChangeError> for ApiError {
             ChangeError::NotLeading => return Self::NotLeading,
             ChangeError::Exists(_) | ChangeError::Invalid(_) => StatusCode::BAD_REQUEST,
             ChangeError::Unknown(_) => StatusCode::NOT_FOUND,
-            ChangeError::Conflict(_) | ChangeError::Cancelled(_) => StatusCode::CONFLICT,
+            ChangeError::Active(_) | ChangeError::Conflict(_) | ChangeError::Cancelled(_) => StatusCode::CONFLICT,
             ChangeError::Failed(_) => StatusCode::INTERNAL_SERVER_ERROR,
             ChangeError::Lost => StatusCode::GATEWAY_TIMEOUT,
         };
-        Self::new(status, error)
+        Self::coded(status, code_of(&error), error)
     }
 }
 
@@ -118,7 +160,7 @@ impl From<ApiResponse> for ApiResult {
 pub(crate) enum Shape {
     /// `{"error":{"message":"..."}}`, for the paths of CTS's first API.
     Plain,
-    /// The same with `request_id`.
+    /// The same with `error.code` and `request_id`.
     WithId,
 }
 
@@ -141,8 +183,7 @@ pub(crate) fn text(status: StatusCode, body: &str) -> ApiResponse {
 
 /// An error in one of the shapes.
 pub(crate) fn error(status: StatusCode, shape: Shape, message: &str, request_id: &str) -> ApiResponse {
-    let request_id = (shape == Shape::WithId).then(|| request_id.to_owned());
-    json(status, &Failure { error: Message { message: message.to_owned() }, request_id })
+    ApiError::new(status, message).in_shape(shape, request_id)
 }
 
 /// The message in the body of an error.

@@ -53,13 +53,16 @@ impl Wanted {
 /// A failed update, with the text and status of CTS.
 fn failure(name: &str, error: AskError) -> ApiError {
     let status = match error {
-        AskError::Refused(ChangeError::Conflict(_) | ChangeError::Cancelled(_)) => StatusCode::CONFLICT,
+        AskError::Refused(ChangeError::Active(_) | ChangeError::Conflict(_) | ChangeError::Cancelled(_)) => {
+            StatusCode::CONFLICT
+        }
         AskError::Refused(ChangeError::Exists(_) | ChangeError::Invalid(_) | ChangeError::Failed(_)) => {
             StatusCode::INTERNAL_SERVER_ERROR
         }
         _ => return error.into(),
     };
-    ApiError::new(status, format!("Error updating task '{name}'. {error}"))
+    let error = ApiError::from(error);
+    ApiError::coded(status, error.code(), format!("Error updating task '{name}'. {error}"))
 }
 
 /// The parameter `run`. It may occur once and must have a known value, in any case.

@@ -5,6 +5,7 @@ use actix_web::http::StatusCode;
 use super::call::{AtAgent, AtLeader, Call};
 use super::error::{ApiError, ApiResult, text};
 use crate::agent::handle::ClusterSnapshot;
+use crate::api::bodies::ErrorCode;
 
 /// The answer if this agent is asked as the leader but does not lead.
 pub(crate) fn no_leader(cluster: &ClusterSnapshot) -> ApiError {
@@ -16,7 +17,7 @@ pub(crate) fn no_leader(cluster: &ClusterSnapshot) -> ApiError {
         (None, reason) => reason.to_owned(),
     };
     let text = format!("no agent leads at the moment: {why}");
-    ApiError::new(StatusCode::SERVICE_UNAVAILABLE, text)
+    ApiError::coded(StatusCode::SERVICE_UNAVAILABLE, ErrorCode::NoLeader, text)
 }
 
 /// The answer to a path with an empty part.

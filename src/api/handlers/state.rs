@@ -8,7 +8,7 @@ use super::query::number;
 use super::refusal::at_leader;
 use crate::access::{Role, ScopedRoles};
 use crate::agent::handle::{ApiResponse, TasksSnapshot};
-use crate::api::bodies::{RequestId, StatePushed, States, TaskState};
+use crate::api::bodies::{ErrorCode, RequestId, StatePushed, States, TaskState};
 use crate::coordinator;
 use crate::state::{Caller, Request, StateAnswer, StateCall, StateService};
 use crate::task::TaskName;
@@ -160,11 +160,17 @@ fn write(call: &Call<'_>, answer: StateAnswer) -> ApiResult {
         StateAnswer::Done => json(StatusCode::OK, &RequestId { request_id }),
         StateAnswer::Shown(summary) => json(StatusCode::OK, &TaskState { state: *summary, request_id }),
         StateAnswer::Listed(states) => json(StatusCode::OK, &States { states, request_id }),
-        other => {
-            let (status, why) = refusal(&other);
-            return Err(ApiError::new(status, why));
-        }
+        other => return Err(error_of(&other)),
     })
+}
+
+/// The error for an answer that is not a success.
+pub(crate) fn error_of(answer: &StateAnswer) -> ApiError {
+    let (status, why) = refusal(answer);
+    match answer {
+        StateAnswer::NoLeader(_) => ApiError::coded(status, ErrorCode::NoLeader, why),
+        _ => ApiError::new(status, why),
+    }
 }
 
 /// Status and text for an answer that is not a success.

@@ -107,7 +107,7 @@ impl States<'_> {
             StateAnswer::Unavailable(_) | StateAnswer::Nothing => Ok(StateAnswer::Nothing),
             answer => match state::refusal(&answer) {
                 (StatusCode::OK, _) => Ok(answer),
-                (status, why) => Err(ApiError::new(status, why)),
+                _ => Err(state::error_of(&answer)),
             },
         }
     }

@@ -49,10 +49,7 @@ pub(crate) async fn list(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
     let turn = READING.acquire().await;
     let content = match service.handle(asked).await {
         StateAnswer::Content { content, .. } => content,
-        other => {
-            let (status, why) = state::refusal(&other);
-            return Err(ApiError::new(status, why));
-        }
+        other => return Err(state::error_of(&other)),
     };
     let request_id = call.id();
     let read = tokio::task::spawn_blocking(move || {

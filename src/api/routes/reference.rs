@@ -6,6 +6,7 @@ use serde_json::{Map, Value};
 
 use super::{Operation, openapi};
 use crate::access::{OPEN_BY_DEFAULT, OPENABLE, Scope};
+use crate::api::bodies::ErrorCode;
 use crate::generated;
 
 const HEAD: &str = "\
@@ -22,11 +23,22 @@ This page is generated from the code.
   each caller only its tasks.
 - **Answered by**: the leader, or the agent that gets the request.
 - A change of state is sent with `Content-Type: application/json`. `HEAD` works where `GET` does.
-- Errors are `{\"error\": {\"message\": ..}, \"request_id\": ..}`, as in CTS. `/leader` and paths that do not exist answer in plain text, `/readyz` with its reasons.
+- Errors are `{\"error\": {\"message\": .., \"code\": ..}, \"request_id\": ..}`: as in CTS, with a [code](#codes-of-errors) added. `/leader` and paths that do not exist answer in plain text, `/readyz` with its reasons.
 
 | request | role | answered by | what it does |
 |---|---|---|---|
 ";
+
+fn error_codes() -> String {
+    let mut text = "\n## Codes of errors\n\nThe wording of a message may change; a code never does, and later releases add codes. \
+                    Errors that CTS sends without `request_id` have none, nor do those of a leader before 0.4.\n\n\
+                    | `error.code` | meaning |\n|---|---|\n"
+        .to_owned();
+    for (name, meaning) in ErrorCode::DESCRIBED {
+        writeln!(text, "| `{name}` | {meaning} |").unwrap();
+    }
+    text
+}
 
 fn role(method: &str, path: &str) -> String {
     let need = Operation::parse(method, path).need();
@@ -99,5 +111,5 @@ fn the_page_of_the_api_is_current() {
             writeln!(details, "\n{}", parameters.join("\n")).unwrap();
         }
     }
-    generated::check("docs/api.md", &format!("{table}\n## Each request\n{details}"));
+    generated::check("docs/api.md", &format!("{table}{}\n## Each request\n{details}", error_codes()));
 }

@@ -1,6 +1,7 @@
 //! Finds out who sends a request, from its token, certificate or socket, and checks the permission of that caller.
 
 use actix_web::HttpRequest;
+use actix_web::http::StatusCode;
 use actix_web::http::header::AUTHORIZATION;
 
 use super::answer::Answer;
@@ -8,7 +9,7 @@ use super::forward;
 use crate::access::{Identity, Locked, Secret, TokenError, TokenIdentity, Unknown};
 use crate::agent::handle::{ApiRequest, Caller, Handle};
 use crate::api::handlers::access::{Refused, allow};
-use crate::api::handlers::error::message;
+use crate::api::handlers::error::ApiError;
 use crate::api::routes::Operation;
 use crate::api::{ApiContext, FollowerRequests, limits};
 
@@ -100,9 +101,11 @@ async fn ask_leader(handle: &Handle, caller: &Caller) -> Result<(), Refused> {
         200 => Ok(()),
         401 => Err(Unknown.into()),
         status => {
-            let text = message(&response.body)
-                .unwrap_or_else(|| "the leader did not answer whether the token is valid".to_owned());
-            Err(Refused::Unsettled { status, text, retry_after })
+            let error = ApiError::of_response(&response).unwrap_or_else(|| {
+                let status = StatusCode::from_u16(status).unwrap_or(StatusCode::BAD_GATEWAY);
+                ApiError::new(status, "the leader did not answer whether the token is valid")
+            });
+            Err(Refused::Unsettled { error, retry_after })
         }
     }
 }

@@ -11,6 +11,7 @@ use super::{large_state, leader, stale};
 use crate::agent::handle::{
     ApiRequest, ApiResponse, AskError, ClusterSnapshot, Forward, ForwardError, Forwarded, Handle,
 };
+use crate::api::bodies::ErrorCode;
 use crate::api::handlers::call::Call;
 use crate::api::handlers::error::ApiError;
 use crate::api::routes::{Operation, WithoutLeader};
@@ -107,13 +108,14 @@ pub(crate) async fn send(handle: &Handle, operation: &Operation, request: ApiReq
     match outcome {
         Ok(Ok(response)) => response.into(),
         Ok(Err(error @ ForwardError::Lost { .. })) => Answer {
-            response: ApiError::new(StatusCode::SERVICE_UNAVAILABLE, error).response(&call),
+            response: ApiError::coded(StatusCode::SERVICE_UNAVAILABLE, ErrorCode::OutcomeUnknown, error)
+                .response(&call),
             // The leader may have done the work already, so the client must not repeat the request automatically.
             retry_after: None,
             stale: None,
         },
         Ok(Err(error @ ForwardError::NoLeader { retry_after, .. })) => Answer {
-            response: ApiError::new(StatusCode::SERVICE_UNAVAILABLE, error).response(&call),
+            response: ApiError::coded(StatusCode::SERVICE_UNAVAILABLE, ErrorCode::NoLeader, error).response(&call),
             retry_after: Some(retry_after),
             stale: None,
         },

@@ -41,12 +41,13 @@ impl Transfer {
         let stale = flag(self.operation.call(&self.request).query, "stale");
         self.is_stale = stale.map_err(|why| why.response(&self.operation.call(&self.request)))?;
         let (id, left) = self.begin(Step::BeginSave { stale: self.is_stale }).await.map_err(|refused| {
-            let (status, advice) = match refused.status {
-                503 | 504 => (StatusCode::SERVICE_UNAVAILABLE, message(&refused.body).unwrap_or_default()),
-                404 => (StatusCode::CONFLICT, "the leader is too old to save a snapshot".to_owned()),
+            let (status, why) = match (refused.status, ApiError::of_response(&refused)) {
+                (503 | 504, Some(why)) => (StatusCode::SERVICE_UNAVAILABLE, why),
+                (404, _) => (StatusCode::CONFLICT, ApiError::conflict("the leader is too old to save a snapshot")),
                 _ => return refused,
             };
-            self.error(status, &format!("{advice}; -stale saves the copy of this agent"))
+            let advice = format!("{why}; -stale saves the copy of this agent");
+            ApiError::coded(status, why.code(), advice).in_shape(Shape::WithId, &self.request.request_id)
         })?;
         let head = ApiResponse { status: 200, content_type: snapshot::MEDIA.to_owned(), body: Vec::new() };
         let (open, dropped) = oneshot::channel::<()>();

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use clap::Args;
-use reqwest::StatusCode;
 use serde_json::Value;
 
 use super::super::address::Address;
@@ -17,7 +16,7 @@ use super::super::output::{Failure, pretty, print_stdout};
 use super::super::pause::Force;
 use super::names::one_name;
 use crate::api::Endpoint;
-use crate::api::bodies::{ClusterTasksBody, RevisionBody, Upgrade};
+use crate::api::bodies::{ClusterTasksBody, ErrorCode, RevisionBody, Upgrade};
 use crate::api::endpoints::{GET_CLUSTER_TASKS, GET_PLAN, UPGRADE_TASK};
 
 /// Interval of the check whether the run of the task has ended.
@@ -97,9 +96,7 @@ pub(super) fn when_free(
         }
         let answer = during_run(name, &request);
         // The plan of another caller makes the task active too, and the list of tasks does not show it.
-        let active = crate::task::TaskError::Active(name.into()).to_string();
-        if !matches!(&answer, Err(ClientError::Refusal { status: StatusCode::CONFLICT, message, .. }) if message.contains(&active))
-        {
+        if !answer.as_ref().is_err_and(|error| error.has_code(ErrorCode::TaskActive)) {
             return answer;
         }
         std::thread::sleep(POLL_INTERVAL);

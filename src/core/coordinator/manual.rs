@@ -38,7 +38,7 @@ pub(super) fn begin(task: TaskName, run: ManualRun, by: Caller, cx: &mut Context
     let (has_disabled, time) = (spec.enabled && matches!(run, ManualRun::Destroy { .. }), cx.state.time);
     let id = match cx.state.tasks.begin_manual(spec, run.clone(), by.kept(), time.moment()) {
         Err(TaskError::Active(_)) => {
-            return Err(ChangeError::Conflict(format!(
+            return Err(ChangeError::Active(format!(
                 "task '{task}' is active: wait for the end of its run, or end it (quorate task cancel {task})"
             )));
         }

@@ -260,7 +260,10 @@ pub enum ChangeError {
     /// The trial run or another step failed, for this reason.
     #[error("{0}")]
     Failed(String),
-    /// The task is busy, or has nothing that the request could apply to. Nothing changed; ask again later.
+    /// The task has a run. Nothing changed; ask again after it.
+    #[error("{0}")]
+    Active(String),
+    /// The task is stopped, or has nothing that the request could apply to. Nothing changed; ask again later.
     #[error("{0}")]
     Conflict(String),
     /// Somebody cancelled the trial run. The text says who.
@@ -313,7 +316,8 @@ impl From<TaskError> for ChangeError {
         match error {
             TaskError::Unknown(task) => Self::Unknown(task),
             TaskError::NotLeading => Self::NotLeading,
-            TaskError::Active(_) | TaskError::Idle(..) | TaskError::Disabled(_) => Self::Conflict(error.to_string()),
+            TaskError::Active(_) => Self::Active(error.to_string()),
+            TaskError::Idle(..) | TaskError::Disabled(_) => Self::Conflict(error.to_string()),
         }
     }
 }

@@ -1,0 +1,117 @@
+//! The body of an error, and the codes by which programs tell errors apart.
+
+use serde::{Deserialize, Serialize};
+
+/// An error in either shape.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "Error"))]
+pub struct Failure {
+    /// What went wrong.
+    pub error: ErrorBody,
+    /// Id of the request; not in all answers.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub request_id: Option<String>,
+}
+
+/// What went wrong, for people and for programs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(inline))]
+pub struct ErrorBody {
+    /// The text. Its wording may change.
+    pub message: String,
+    /// A stable name, such as `no-leader`; docs/api.md lists them. Absent in errors without `request_id`, and in those of
+    /// an older leader.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schemars(with = "Option<String>"))]
+    pub code: Option<ErrorCode>,
+}
+
+impl ErrorBody {
+    /// Its code. Releases before 0.4 send none; their sentences, which can no longer change, identify the two errors
+    /// after which a request is repeated.
+    pub fn code_or_inferred(&self, status: u16) -> ErrorCode {
+        self.code.unwrap_or_else(|| match status {
+            503 if self.message.contains("no agent leads at the moment") => ErrorCode::NoLeader,
+            409 if self.message.contains("is active and cannot be updated at this time") => ErrorCode::TaskActive,
+            _ => ErrorCode::of_status(status),
+        })
+    }
+}
+
+macro_rules! error_codes {
+    ($($code:ident = $name:literal, $meaning:literal;)*) => {
+        /// The kinds of errors. Their names never change.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+        pub enum ErrorCode {
+            $(#[doc = $meaning] #[serde(rename = $name)] $code,)*
+            /// A code of a later release.
+            #[serde(other, rename = "other")]
+            Other,
+        }
+
+        impl ErrorCode {
+            /// The name and the meaning of each, for the manual.
+            #[cfg(test)]
+            pub(crate) const DESCRIBED: &[(&str, &str)] = &[$(($name, $meaning)),*];
+        }
+    };
+}
+
+error_codes! {
+    NoLeader = "no-leader", "No agent leads. Nothing has changed; repeat the request.";
+    OutcomeUnknown = "outcome-unknown", "The leader was lost or did not answer. The request may have taken effect.";
+    TaskActive = "task-active", "The task has a run. Nothing has changed; repeat the request after the run.";
+    TaskExists = "task-exists", "A task with this name exists already.";
+    UnknownTask = "unknown-task", "No task has this name.";
+    Cancelled = "cancelled", "Somebody has cancelled the run that the request needed.";
+    Invalid = "invalid", "The request is wrong.";
+    Unauthenticated = "unauthenticated", "The request needs a valid token or certificate.";
+    Forbidden = "forbidden", "The caller may not make this request.";
+    NotFound = "not-found", "What the request names does not exist.";
+    Conflict = "conflict", "The request is not possible in the present state.";
+    TooLarge = "too-large", "The body exceeds its limit.";
+    TooManyRequests = "too-many-requests", "The caller must wait before its next request.";
+    Unsupported = "unsupported", "This path or this agent does not offer it.";
+    Unavailable = "unavailable", "The agent cannot serve the request now.";
+    Failed = "failed", "A run or another step has failed.";
+}
+
+impl ErrorCode {
+    /// The code of an error that has no more exact one.
+    pub fn of_status(status: u16) -> Self {
+        match status {
+            401 => Self::Unauthenticated,
+            403 => Self::Forbidden,
+            404 | 410 => Self::NotFound,
+            405 | 501 => Self::Unsupported,
+            409 | 423 => Self::Conflict,
+            413 => Self::TooLarge,
+            429 => Self::TooManyRequests,
+            503 => Self::Unavailable,
+            504 => Self::OutcomeUnknown,
+            ..500 => Self::Invalid,
+            _ => Self::Failed,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_sentence_counts_only_where_the_agent_sends_no_code() {
+        let active = "task 'a' is active and cannot be updated at this time";
+        for (error, expected) in [
+            (json!({"message": "other words", "code": "task-active"}), ErrorCode::TaskActive),
+            (json!({"message": active, "code": "conflict"}), ErrorCode::Conflict),
+            (json!({"message": active, "code": "of-a-later-release"}), ErrorCode::Other),
+            (json!({"message": active}), ErrorCode::TaskActive),
+            (json!({"message": "other words"}), ErrorCode::Conflict),
+        ] {
+            assert_eq!(ErrorBody::deserialize(&error).unwrap().code_or_inferred(409), expected, "{error}");
+        }
+    }
+}
