@@ -4,6 +4,7 @@
 //! - `routes` has the table of all routes, and parses a request into an operation;
 //! - `handlers` answer the operations;
 //! - [`bodies`] are the types of requests and answers;
+//! - `attention` decides what needs a person;
 //! - `ui` is the web page.
 //!
 //! A forwarded request arrives at the leader over a control connection as [`Forwarded`]. It is parsed with the same table,
@@ -16,6 +17,7 @@
 //!
 //! CORS: the API sends no such headers, so pages of other origins cannot read anything.
 
+pub(crate) mod attention;
 pub mod bodies;
 mod fuzzing;
 mod handlers;
@@ -162,6 +164,7 @@ pub fn serve(
     shutdown: CancellationToken,
 ) -> Result<Server, ServeError> {
     let tls = settings.tls.as_ref().map(|tls| tls.load_for(Some(handle.metrics.clone()))).transpose()?;
+    let (tls, certificate) = tls.unzip();
     let bind = |source| ServeError::Bind { addr: settings.addr.clone(), source };
     let (listener, addr) = Listener::bind(&settings.addr).map_err(bind)?;
     let admin = settings.admin.as_ref().map(|path| {
@@ -185,7 +188,12 @@ pub fn serve(
     std::thread::Builder::new()
         .name("http".to_owned())
         .spawn(move || {
-            let outcome = server::system().block_on(run(context, listener, admin, tls, limits, forwarded));
+            let outcome = server::system().block_on(async {
+                if let Some(certificate) = certificate {
+                    actix_web::rt::spawn(certificate.watch());
+                }
+                run(context, listener, admin, tls, limits, forwarded).await
+            });
             if let Err(error) = &outcome {
                 tracing::error!(%error, "the HTTP API stopped");
             }

@@ -54,6 +54,9 @@ pub struct MemberHealth {
     /// The offsets of that zone in each month, in seconds.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub utc_offsets: Vec<i32>,
+    /// When the certificate of its API expires, in seconds since 1970; absent: it has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub certificate_expiry: Option<i64>,
     /// The commit of its program; absent: unknown, or an older release.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commit: Option<String>,
@@ -132,6 +135,7 @@ impl MemberHealthService {
             health_score: self.metrics.health_score(),
             lease_left_ms: lease.map(|left| u64::try_from(left.as_millis()).unwrap_or(u64::MAX)),
             not_ready: self.health.borrow().not_ready.clone(),
+            certificate_expiry: self.metrics.api_certificate_expiry(),
             commit: crate::build_commit::ours().map(str::to_owned),
             survey: self.survey.borrow().clone(),
         }

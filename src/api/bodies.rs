@@ -10,6 +10,7 @@ use quorate_proto::identity::AgentRole;
 use serde::{Deserialize, Serialize};
 
 mod access;
+mod attention;
 mod deployments;
 mod errors;
 mod executors;
@@ -34,6 +35,7 @@ mod tasks;
 pub use self::access::{
     AccessBody, TokenBody, TokenMade, TokenRevoked, TokenRole, TokenSelf, TokenText, TokenWanted, Tokens,
 };
+pub use self::attention::{AttentionBody, ProblemBody, Severity, Subject};
 pub use self::deployments::{DefinitionChange, DeployRequest, DeploymentBody, ListedRevision, SentModule, TaskHistory};
 pub use self::errors::{ErrorBody, ErrorCode, Failure};
 pub use self::executors::{DrainWanted, Drained, ExecutorBody, Executors};

@@ -7,6 +7,7 @@ pub(super) mod access;
 mod activity;
 pub(super) mod agent;
 pub(super) mod approve;
+pub(super) mod attention;
 pub(super) mod call;
 pub(super) mod cancel;
 pub(super) mod cluster;

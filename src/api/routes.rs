@@ -30,8 +30,9 @@ use self::route::{
 pub(crate) use self::route::{Handler, Streamed, WithoutLeader};
 use super::handlers::state_resources;
 use super::handlers::{
-    agent, approve, cancel, cluster, deploy, events, executors, health, hidden, history, inventories, keyring, manual,
-    members, patch, pause, peers, refusal, rollout, runs, snapshot, state, state_move, status, tasks, tokens, upgrade,
+    agent, approve, attention, cancel, cluster, deploy, events, executors, health, hidden, history, inventories,
+    keyring, manual, members, patch, pause, peers, refusal, rollout, runs, snapshot, state, state_move, status, tasks,
+    tokens, upgrade,
 };
 use super::limits::{DEPLOY_BODY, SNAPSHOT_BODY, STATE_BODY, STATE_CALL_BODY, STATE_CONTENT};
 use super::ui;
@@ -63,6 +64,13 @@ routes! {
                 "Also ask the members for their health (vitals), and return the stored list of past leaders \
                  (leaderships).")
             .ok::<Cluster>()
+            .fails(&[400]);
+    GET "/v1/attention", GET_ATTENTION => agent async attention::list, READ =>
+        describe("getAttention", "What needs a person, with the commands that help; an addition to CTS")
+            .about("The list that quorate status and the web page print. It also comes without a leader.")
+            .text("task", "Only the problems of this task, of its state, and of the whole cluster.")
+            .flag("local", "true: only the problems of the cluster and its agents that need no answer of the leader.")
+            .ok::<AttentionBody>()
             .fails(&[400]);
 
     // This agent.

@@ -4,8 +4,8 @@
 //! members follow. A few tasks are listed with their activity; many are only counted.
 
 mod attention;
-mod copies;
 mod holds;
+mod report;
 #[cfg(test)]
 pub(super) mod samples;
 mod standby;
@@ -13,13 +13,10 @@ pub(super) mod sync;
 mod tasks;
 #[cfg(test)]
 mod tests;
-mod unable;
-mod without_task;
-mod zones;
 
 use chrono::{DateTime, FixedOffset};
 use clap::Args;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::address::Address;
 use super::client::Client;
@@ -30,11 +27,10 @@ use super::stale;
 use super::table::{Cell, Table, WIDTH, cell, plain, wrap, yes};
 use super::time;
 use super::watch::{RenderedReport, watch};
-use crate::api::bodies::{AccessBody, Cluster, ClusterTasksBody, ExecutorBody, SourceBody, States, WitnessBody};
-use crate::api::endpoints::{GET_CLUSTER, GET_CLUSTER_TASKS, GET_STATES};
+use crate::api::bodies::{AccessBody, Cluster, ClusterTasksBody, ExecutorBody, ProblemBody, WitnessBody};
 use crate::clock;
-use crate::state::SetAsideSummary;
 
+use self::attention::Section;
 pub(super) use self::holds::holds;
 use self::tasks::task_table;
 pub(super) use self::tasks::{activity, add_reason, ended, run_took, status, status_style};
@@ -44,9 +40,6 @@ const INDENT: usize = 9;
 
 /// More tasks than this are only counted.
 const LISTED_MAX: usize = 12;
-
-/// Interval for tasks while watching, because the long poll returns only for changes of the cluster.
-const WATCH_WAIT: &str = "2s";
 
 /// Flags of `status`.
 #[derive(Debug, Args)]
@@ -71,56 +64,16 @@ pub(super) fn run(args: &StatusArgs) -> Result<(), Failure> {
 }
 
 fn fetch(client: &Client, args: &StatusArgs, color: Color, index: Option<u64>) -> Result<RenderedReport, ClientError> {
-    let value = client.call(GET_CLUSTER.with_some("index", index).with_some("wait", index.and(Some(WATCH_WAIT))))?;
-    let cluster: Cluster = client.typed(&value)?;
-    let tasks = client.call(GET_CLUSTER_TASKS);
-    // Agents that store no state refuse this request. Then there is nothing to show.
-    let states = client.fetch::<States>(GET_STATES);
-    let known = tasks.as_ref().ok().and_then(|tasks| client.typed::<ClusterTasksBody>(tasks).ok());
-    let left = states.as_ref().map(|states| without_task::names(&states.states, known.as_ref())).unwrap_or_default();
-    let aside: Vec<SetAsideSummary> =
-        states.map(|states| states.states.into_iter().flat_map(|state| state.errored).collect()).unwrap_or_default();
-    let (found, error) = match &tasks {
-        Ok(tasks) => (tasks.clone(), Value::Null),
-        Err(error) => (Value::Null, Value::String(error.to_string())),
-    };
-    let mut report = json!({"cluster": value, "tasks": found, "tasks_error": error, "set_aside": aside});
-    let reported = copies::members(client, client.typed(&found).ok().as_ref());
-    report["differing_copies"] = json!(copies::by_agent(&reported, |member| &member.differing_copies));
-    report["terraform_too_old_for"] = json!(copies::by_agent(&reported, |member| &member.terraform_too_old_for));
-    report["standby"] = json!(standby::by_agent(&reported));
-    report["states_without_task"] = json!(left);
-    let unable = unable::fetch(client, &cluster);
-    report["cannot_work"] = json!(unable);
-    let key = one_line(report.clone());
+    let report = report::fetch(client, index)?;
+    let key = one_line(report.json.clone());
     let text = match (args.json, args.watch) {
         (true, true) => key.clone(),
-        (true, false) => pretty(&report),
+        (true, false) => pretty(&report.json),
         (false, _) => {
-            let tasks = tasks.and_then(|tasks| client.typed::<ClusterTasksBody>(&tasks)).map_err(|error| match error {
-                ClientError::Refusal { message, .. } => message,
-                error => error.to_string(),
-            });
-            let mut zones = StatusOutput { text: String::new(), color };
-            for line in unable::lines(&unable) {
-                zones.text.push('\n');
-                zones.line("Unable", Style::Bad, &line);
-            }
-            if let Some(warning) = tasks.as_ref().ok().and_then(|tasks| zones::warning(client, &cluster, tasks)) {
-                zones.text.push('\n');
-                zones.line("Time", Style::Warn, &warning);
-            }
-            for (style, text) in standby::lines(&reported) {
-                zones.line("Standby", style, &text);
-            }
-            for (name, text) in copies::warnings(&reported, cluster.leader.as_deref()) {
-                zones.line(name, Style::Warn, &text);
-            }
-            let notes = set_aside(&aside, color) + &without_task::render(&left, color);
-            render(&cluster, &tasks, clock::wall().fixed_offset(), color) + &zones.text + &notes
+            render(&report.cluster, report.tasks.as_ref(), &report.problems, clock::wall().fixed_offset(), color)
         }
     };
-    Ok(RenderedReport { text, key, index: cluster.index })
+    Ok(RenderedReport { text, key, index: report.cluster.index })
 }
 
 /// The report in one line, without the request ids, which always differ.
@@ -135,85 +88,53 @@ pub(super) fn one_line(mut value: Value) -> String {
     format!("{value}\n")
 }
 
-/// The addresses at which members do not answer.
-fn unanswered(cluster: &Cluster) -> Option<String> {
-    let own = cluster.members.iter().find(|member| member.id == cluster.observed_by)?;
-    let down = cluster.members.iter().filter(|member| member.state == "down" && !member.gossip_address.is_empty());
-    let down: Vec<String> = down.map(|member| format!("{} at {}", member.id, member.gossip_address)).collect();
-    (!down.is_empty()).then(|| format!("this agent at {} gets no answer from {}", own.gossip_address, down.join(", ")))
-}
-
 fn render(
     cluster: &Cluster,
-    tasks: &Result<ClusterTasksBody, String>,
+    tasks: Option<&ClusterTasksBody>,
+    problems: &[ProblemBody],
     now: DateTime<FixedOffset>,
     color: Color,
 ) -> String {
-    let mut screen = StatusOutput { text: String::new(), color };
-    for alarm in &cluster.alarms {
-        screen.line("ALARM", Style::Bad, alarm);
-    }
-    let pause = tasks.as_ref().ok().and_then(|tasks| tasks.pause.as_ref());
-    if let Some(pause) = pause {
+    let section = |section| attention::render(problems, section, now, color);
+    let mut screen = StatusOutput { text: section(Section::Alarms), color };
+    if let Some(pause) = tasks.and_then(|tasks| tasks.pause.as_ref()) {
         screen.line("PAUSED", Style::Warn, &super::pause::text(pause, now));
     }
-    let all = tasks.as_ref().map_or(&[][..], |tasks| &tasks.tasks);
-    let problems = attention::render(all, now, color);
-    let mut summary = attention::summary(all);
-    if !problems.is_empty() {
+    let stopped = section(Section::Tasks);
+    let mut summary = tasks.and_then(|tasks| sync::summary(&tasks.tasks));
+    if !stopped.is_empty() {
         screen.line("Tasks", Style::Bad, &summary.take().unwrap_or_else(|| "some need a person".to_owned()));
-        screen.text.push_str(&problems);
+        screen.text.push_str(&stopped);
     }
     if !screen.text.is_empty() {
         screen.text.push('\n');
     }
     head(&mut screen, cluster, now);
     screen.text.push('\n');
-    let executors = tasks.as_ref().map_or(&[][..], |tasks| &tasks.executors);
+    let executors = tasks.map_or(&[][..], |tasks| &tasks.executors);
     screen.text.push_str(&members(cluster, executors, now).render(color));
     screen.text.push('\n');
-    // Without a leader, the reason names these addresses.
-    if let Some(text) = unanswered(cluster).filter(|_| cluster.leader.is_some()) {
-        screen.line("Down", Style::Warn, &text);
+    screen.text.push_str(&section(Section::Notes));
+    let Some(tasks) = tasks else { return screen.text };
+    if let Some(age) = stale::age(tasks, now) {
+        screen.line("Tasks", Style::Warn, &age);
     }
-    for (agent, differs) in tasks.iter().flat_map(|tasks| &tasks.differences) {
-        let list: Vec<String> = differs.iter().map(|(task, how)| format!("{task} {}", how.as_str())).collect();
-        let text = format!("the configuration files of {agent} differ from those that count: {}", list.join(", "));
-        screen.line("Files", Style::Warn, &text);
+    if !tasks.deleted.is_empty() {
+        screen.line("Deleted", Style::Plain, &deleted(&tasks.deleted));
     }
-    if let Ok(tasks) = &tasks {
-        // A leader of an older release sends only `consul`.
-        let sources = if tasks.sources.is_empty() { tasks.consul.as_slice() } else { &tasks.sources };
-        for source in sources {
-            source_lines(&mut screen, source, now);
+    if let Some(summary) = summary {
+        screen.line("Tasks", Style::Plain, &summary);
+    }
+    match tasks.tasks.len() {
+        0 => screen.line("Tasks", Style::Plain, "none configured"),
+        1..=LISTED_MAX => screen.text.push_str(&task_table(&tasks.tasks, problems, now).render(color)),
+        count => {
+            let text = format!("`quorate task list` shows all {count} tasks; -behind only those that are behind");
+            screen.line("List", Style::Plain, &text);
         }
     }
-    match tasks {
-        Err(why) => {
-            // The reason stands at the top already.
-            let short = why.strip_suffix(&cluster.reason).and_then(|why| why.strip_suffix(": ")).unwrap_or(why);
-            screen.line("Tasks", Style::Warn, &format!("not known: {short}"));
-        }
-        Ok(tasks) => {
-            if let Some(age) = stale::age(tasks, now) {
-                screen.line("Tasks", Style::Warn, &age);
-            }
-            if !tasks.deleted.is_empty() {
-                screen.line("Deleted", Style::Plain, &deleted(&tasks.deleted));
-            }
-            if let Some(summary) = summary {
-                screen.line("Tasks", Style::Plain, &summary);
-            }
-            if tasks.tasks.is_empty() {
-                screen.line("Tasks", Style::Plain, "none configured");
-            } else if tasks.tasks.len() > LISTED_MAX {
-                let text =
-                    format!("`quorate task list` shows all {} tasks; -behind only those that are behind", all.len());
-                screen.line("List", Style::Plain, &text);
-            } else {
-                screen.text.push_str(&task_table(&tasks.tasks, now).render(color));
-            }
-        }
+    if let Some(text) = standby::summary(cluster) {
+        screen.line("Standby", Style::Plain, &text);
     }
     screen.text
 }
@@ -226,44 +147,6 @@ fn deleted(tasks: &[String]) -> String {
     )
 }
 
-/// Shows only queries that fail or wait. The last data of a failed query remains valid.
-fn source_lines(screen: &mut StatusOutput, source: &SourceBody, now: DateTime<FixedOffset>) {
-    let (label, place) = match source.name.as_str() {
-        "" => ("Consul", format!("at {}", source.address)),
-        name => ("Source", format!("{} {name:?}", source.kind)),
-    };
-    for warning in &source.warnings {
-        screen.line(label, Style::Warn, &format!("{place}: {warning}"));
-    }
-    for fault in &source.faults {
-        let since = time::parse(&fault.since, &now);
-        let since = since.map_or_else(String::new, |since| format!(" for {}", time::span(now - since)));
-        let what = match &fault.queries[..] {
-            [one] => one.clone(),
-            all => format!("{} of {} queries", all.len(), source.watched),
-        };
-        let text = format!("{place}: {what} not read{since}, trying again: {}", fault.error);
-        screen.line(label, Style::Warn, &text);
-    }
-    if source.faults.is_empty() && source.waiting > 0 {
-        let text = format!("{place}: {} of {} queries wait for their first answer", source.waiting, source.watched);
-        screen.line(label, Style::Plain, &text);
-    }
-}
-
-/// Terraform states that runs could not write. Without them resources could be lost.
-fn set_aside(states: &[SetAsideSummary], color: Color) -> String {
-    let mut screen = StatusOutput { text: String::new(), color };
-    for state in states {
-        screen.text.push('\n');
-        // The text ends with the command. Here the command has its own line, which is never wrapped or cut, so that it
-        // can be copied.
-        screen.line("State", Style::Bad, state.text.strip_suffix(&state.command).unwrap_or(&state.text));
-        screen.text.extend([" ".repeat(INDENT).as_str(), &clean(&state.command), "\n"]);
-    }
-    screen.text
-}
-
 struct StatusOutput {
     text: String,
     color: Color,
@@ -273,7 +156,7 @@ impl StatusOutput {
     /// Writes a name and its text. The text is wrapped in its own column.
     fn line(&mut self, name: &str, style: Style, text: &str) {
         // Reasons are whole. The other texts may list thousands of tasks.
-        let is_reason = ["ALARM", "Leader", "PAUSED", "Held", "Marked", "State", "Standby", "Unable"].contains(&name);
+        let is_reason = ["Leader", "PAUSED", "Held", "Marked"].contains(&name);
         self.lines(name, style, &wrap(&clean(text), WIDTH - INDENT, if is_reason { usize::MAX } else { 4 }));
     }
 
@@ -323,17 +206,13 @@ fn head(screen: &mut StatusOutput, cluster: &Cluster, now: DateTime<FixedOffset>
             screen.line("Quorum", Style::Warn, &format!("not held: {count}; this agent knows no leader yet"));
         }
     }
-    if let Some(witness) = details.and_then(|details| details.witness.as_ref()) {
+    if let Some(witness) = details.and_then(|details| details.witness.as_ref()).filter(|it| it.error.is_none()) {
         let (style, text) = witness_line(witness);
         screen.line("Witness", style, &text);
     }
     screen.text.push_str(&version_line(cluster, screen.color));
     if cluster.leader.is_some() && !cluster.reason.is_empty() {
         screen.line("Note", Style::Warn, &cluster.reason);
-    }
-    let not_ready = details.and_then(|details| details.not_ready.as_ref());
-    if let Some(why) = not_ready.filter(|why| cluster.leader.is_some() || **why != cluster.reason) {
-        screen.line("Ready", Style::Warn, &format!("{} is not: {why}", cluster.observed_by));
     }
     if let Some(access) = details.and_then(|details| details.access.as_ref()).filter(|access| access.enabled) {
         screen.line("Access", Style::Good, access_line(access));
@@ -372,9 +251,6 @@ pub(super) fn version_line(cluster: &Cluster, color: Color) -> String {
 
 /// Whether the tasks would survive the loss of one of two agents now.
 fn witness_line(witness: &WitnessBody) -> (Style, String) {
-    if let Some(error) = &witness.error {
-        return (Style::Warn, format!("in Consul: no answer, so the loss of one agent stops all tasks: {error}"));
-    }
     match &witness.names[..] {
         [] => (Style::Warn, "in Consul: names nobody yet".to_owned()),
         [one] => (Style::Warn, format!("in Consul: names {one} alone; a second agent counts when it has everything")),

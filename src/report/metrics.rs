@@ -259,6 +259,10 @@ impl MetricsText for Metrics {
         classic::text(&self.text())
     }
 
+    fn api_certificate_expiry(&self) -> Option<i64> {
+        self.scrape.api_certificate()
+    }
+
     fn api_certificate(&self, ends: i64) {
         self.scrape.set_api_certificate(ends);
     }

@@ -41,6 +41,23 @@ pub(crate) fn first(site: &ApiSite, agent: usize) -> String {
     secret.trim().to_owned()
 }
 
+#[test]
+fn the_list_of_problems_shows_each_caller_only_what_it_may_read() {
+    let site = site();
+    let root = first(&site, 0);
+    let (reader, _) = site.create(0, &root, &["-role", "read"]);
+    let (team, _) = site.create(0, &root, &["-role", "operate", "-tasks", "web-*"]);
+    let of_db = |token: &str| {
+        let (status, body) = site.call(2, "GET", "/v1/attention", Some(token));
+        assert_eq!(status, 200, "{body}");
+        body["problems"].as_array().unwrap().iter().find(|it| it["subject"]["name"] == "db").map(ToString::to_string)
+    };
+    until("db has failed", || of_db(&root).is_some_and(|problem| problem.contains("tiger")));
+    assert!(!of_db(&reader).unwrap().contains("tiger"));
+    assert_eq!(of_db(&team), None);
+    assert_eq!(site.call(2, "GET", "/v1/attention", None).1["error"]["code"], "unauthenticated");
+}
+
 /// Goes from no token at all to roles that hold on every agent. No secret may be left anywhere.
 #[test]
 fn the_first_token_is_made_once_and_roles_hold_on_every_agent() {

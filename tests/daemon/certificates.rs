@@ -3,7 +3,7 @@
 use std::net::TcpStream;
 use std::process::{Command, Stdio};
 
-use test_support::programs::stderr;
+use test_support::programs::{stderr, stdout};
 use test_support::{Running, Sandbox, eventually, free_port};
 
 const P224: &str = "ec -pkeyopt ec_paramgen_curve:P-224";
@@ -74,6 +74,29 @@ fn a_redirect_from_https_to_http_is_not_followed() {
     sandbox.start(&format!("{vault}\n{task}")).wait_log("redirects from https to http://127.0.0.1");
     plain.set_nonblocking(true).unwrap();
     assert!(plain.accept().is_err(), "nobody has connected without TLS");
+}
+
+#[test]
+fn status_warns_before_the_certificate_ends_and_until_it_is_renewed() {
+    let sandbox = with_authority(P384);
+    issue(&sandbox, "server", P384, "sha256");
+    let sign = |days: u32| {
+        make(
+            &sandbox,
+            &format!("x509 -req -in request -CA ca.pem -CAkey ca.key -days {days} -extfile names -out server.pem"),
+        );
+    };
+    sign(3);
+    let _agent = sandbox.start(r#"tls { cert = "server.pem" key = "server.key" } access { default = "deny" }"#);
+    // Without TLS, so that no handshake makes the agent look at its files.
+    let socket = format!("unix://{}", sandbox.path("data/admin.sock").display());
+    let status = || stdout(&sandbox.run(&["status", "-http-addr", &socket]));
+    eventually("status warns", || status().contains(" quorate config init -out DIR -renew\n"));
+    sign(90);
+    eventually("the warning ends", || {
+        let shown = status();
+        shown.contains("Leader") && !shown.contains("-renew")
+    });
 }
 
 fn openssl(sandbox: &Sandbox, line: &str) -> Command {

@@ -49,7 +49,6 @@ fn the_first_page_shows_a_failure_a_drift_and_a_waiting_plan() {
     browser.wait_for("Nothing needs attention.");
     push_state(&site, 1, "small", "swordfish");
     assert!(site.quorate(0, None, &["task", "delete", "-auto-approve", "idle"]).status.success());
-    browser
-        .wait("a state is left", |page| page.contains("state without a task idle") && page.contains("state move idle"));
+    browser.wait("a state is left", |page| page.contains("without a task: idle") && page.contains("state move idle"));
     assert_eq!(browser.errors(), Vec::<String>::new());
 }

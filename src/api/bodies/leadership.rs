@@ -43,6 +43,9 @@ pub struct MemberHealthBody {
     /// The offsets of that zone from UTC in each month of this year, in seconds.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub utc_offsets: Vec<i32>,
+    /// When the certificate of its API expires, RFC 3339; absent: it has none, or is an older agent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub certificate_expiry: Option<String>,
     /// The commit of its program; absent: unknown, or an older release.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commit: Option<String>,

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix_web::http::StatusCode;
+use chrono::DateTime;
 use quorate_proto::MemberId;
 use quorate_proto::identity::AgentRole;
 
@@ -42,14 +43,24 @@ pub(crate) async fn status(at: &AtAgent<'_>, call: &Call<'_>) -> ApiResult {
 
 /// `GET /v1/cluster`: the same with details, also for a single agent.
 pub(crate) async fn overview(at: &AtAgent<'_>, call: &Call<'_>) -> ApiResult {
-    let context = at.api;
-    let snapshot = poll(context, call).await?;
-    let mut details = details(context, &snapshot);
-    add_leader_account(context, &snapshot, &mut details).await;
-    if form_pairs(call.query).iter().any(|(key, value)| key == "full" && value == "true") {
-        add_full(context, &snapshot, call, &mut details).await;
+    let snapshot = poll(at.api, call).await?;
+    let is_full = form_pairs(call.query).iter().any(|(key, value)| key == "full" && value == "true");
+    Ok(json(StatusCode::OK, &with_details(at.api, &snapshot, call, is_full).await))
+}
+
+/// The cluster with its details. `is_full`: the members are asked for their health.
+pub(super) async fn with_details(
+    context: &ApiContext,
+    snapshot: &ClusterSnapshot,
+    call: &Call<'_>,
+    is_full: bool,
+) -> Cluster {
+    let mut details = details(context, snapshot);
+    add_leader_account(context, snapshot, &mut details).await;
+    if is_full {
+        add_full(context, snapshot, call, &mut details).await;
     }
-    let mut answer = Cluster { details: Some(details), ..body(&snapshot, &context.service_name, call.request_id) };
+    let mut answer = Cluster { details: Some(details), ..body(snapshot, &context.service_name, call.request_id) };
     if context.insecure {
         answer.alarms.push(format!(
             "everybody who reaches the API of {} may run and change everything: it is not limited to the loopback \
@@ -57,7 +68,7 @@ pub(crate) async fn overview(at: &AtAgent<'_>, call: &Call<'_>) -> ApiResult {
             snapshot.view.observer
         ));
     }
-    Ok(json(StatusCode::OK, &answer))
+    answer
 }
 
 /// The cluster now, or at the end of a long poll.
@@ -170,6 +181,7 @@ async fn add_full(context: &ApiContext, snapshot: &ClusterSnapshot, call: &Call<
         not_ready: vitals.not_ready.clone(),
         timezone: vitals.timezone.clone(),
         utc_offsets: vitals.utc_offsets.clone(),
+        certificate_expiry: vitals.certificate_expiry.and_then(|end| DateTime::from_timestamp(end, 0)).map(rfc3339),
         commit: vitals.commit.clone(),
         differing_copies: vitals.survey.differing.iter().filter(sees).cloned().collect(),
         terraform: vitals.survey.terraform.clone(),

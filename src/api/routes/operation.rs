@@ -138,6 +138,7 @@ mod tests {
         ("GET", "/v1/status/tasks/{name}", "read task"),
         ("GET", "/v1/status/cluster", "read any"),
         ("GET", "/status/cluster", "read any"),
+        ("GET", "/v1/attention", "read any"),
         ("GET", "/v1/cluster", "read any"),
         ("GET", "/v1/cluster/tasks", "read any"),
         ("GET", "/v1/tasks", "read any"),

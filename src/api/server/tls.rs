@@ -11,6 +11,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use rustls::ServerConfig;
 use rustls::crypto::CryptoProvider;
@@ -20,6 +21,9 @@ use rustls::sign::CertifiedKey;
 use crate::agent::handle::MetricsText;
 pub use crate::tls::Authorities;
 use crate::tls::{FileError, certificates, client_refusal, not_after, private_key, provider};
+
+/// The time between two looks at the files of the certificate.
+const RENEWAL_CHECK: Duration = Duration::from_secs(5);
 
 /// The `tls` block.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -61,13 +65,16 @@ impl TlsError {
 impl Tls {
     /// Reads and checks all files.
     pub fn load(&self) -> Result<ServerConfig, TlsError> {
-        self.load_for(None)
+        self.load_for(None).map(|(config, _)| config)
     }
 
     /// The same, and reports the expiry of the certificate to the metrics.
-    pub(crate) fn load_for(&self, metrics: Option<Arc<dyn MetricsText>>) -> Result<ServerConfig, TlsError> {
+    pub(crate) fn load_for(
+        &self,
+        metrics: Option<Arc<dyn MetricsText>>,
+    ) -> Result<(ServerConfig, Arc<Served>), TlsError> {
         let provider = provider();
-        let served = Served::new(self.clone(), Arc::clone(&provider), metrics)?;
+        let served = Arc::new(Served::new(self.clone(), Arc::clone(&provider), metrics)?);
         let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_safe_default_protocol_versions()
             .map_err(|error| wrong("cert", &self.cert, &error))?;
@@ -75,7 +82,7 @@ impl Tls {
             Some(authorities) => builder.with_client_cert_verifier(authorities.client_verifier()?),
             None => builder.with_no_client_auth(),
         };
-        Ok(builder.with_cert_resolver(Arc::new(served)))
+        Ok((builder.with_cert_resolver(served.clone()), served))
     }
 
     /// Reads the certificate and the key, and checks that they belong together.
@@ -124,7 +131,7 @@ type Stamp = (Option<(u64, u64, i64, i64)>, Option<(u64, u64, i64, i64)>);
 /// The certificate and key of the API. Each handshake checks whether the files have changed, so a renewed certificate
 /// needs no restart. Files that do not belong together are ignored, because one of them may still be the old one.
 #[derive(Debug)]
-struct Served {
+pub(crate) struct Served {
     tls: Tls,
     provider: Arc<CryptoProvider>,
     current: Mutex<(Stamp, Arc<CertifiedKey>)>,
@@ -145,10 +152,18 @@ impl Served {
             metrics.api_certificate(ends);
         }
     }
-}
 
-impl ResolvesServerCert for Served {
-    fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+    /// Looks for a renewed certificate regularly, so that the warning about its expiry also ends on an agent that gets no
+    /// new connections. Never returns.
+    pub(crate) async fn watch(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(RENEWAL_CHECK).await;
+            self.newest();
+        }
+    }
+
+    /// The certificate and key, read again if their files have changed.
+    fn newest(&self) -> Arc<CertifiedKey> {
         // The pair is complete even if a thread panicked while it held the lock.
         let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
         let stamp = self.tls.stamp();
@@ -164,6 +179,12 @@ impl ResolvesServerCert for Served {
                 Err(error) => tracing::warn!("the API keeps its old certificate: {error}"),
             }
         }
-        Some(Arc::clone(&current.1))
+        Arc::clone(&current.1)
+    }
+}
+
+impl ResolvesServerCert for Served {
+    fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        Some(self.newest())
     }
 }

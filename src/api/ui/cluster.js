@@ -2,7 +2,7 @@
 
 import { badge, facts, h, moment, span, table, when } from "./dom.js";
 import { get } from "./api.js";
-import { ofCluster, problemList } from "./attention.js";
+import { fetchProblems, grouped, problemList } from "./attention.js";
 import { confirmed } from "./ask.js";
 import { listen } from "./live.js";
 import { because, guarded, rights } from "./rights.js";
@@ -187,8 +187,8 @@ export function clusterPage(context) {
     cares: () => true,
     leave: unlisten,
     async look(signal) {
-      const cluster = await context.get("v1/cluster?full=true", signal);
-      const render = () => context.show(problemList(ofCluster(cluster)), overview(cluster), h("h2", {}, "Members"), members(cluster, executors, act, why), because(why), epochs(cluster), happenings(events, told));
+      const [cluster, problems] = await Promise.all([context.get("v1/cluster?full=true", signal), fetchProblems("?local=true", signal)]);
+      const render = () => context.show(problemList(grouped(problems)), overview(cluster), h("h2", {}, "Members"), members(cluster, executors, act, why), because(why), epochs(cluster), happenings(events, told));
       // This agent's own view must not wait for a leader that hangs.
       render();
       executors = cluster.leader ? await makers(signal) : [];

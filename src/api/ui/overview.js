@@ -1,9 +1,9 @@
 // The first page: what needs a person, and the rest in a few lines.
 
 import { badge, brief, h, table, to, when } from "./dom.js";
-import { failedRun, grouped, ofAllTasks, ofCluster, ofState, ofTask, problemList } from "./attention.js";
+import { fetchProblems, grouped, problemList, worstOf } from "./attention.js";
 import { changeCounts } from "./resources.js";
-import { isBehind } from "./sync.js";
+import { failedRun, isBehind } from "./sync.js";
 
 /** Problems of tasks on this page. With a thousand failing tasks, the list of tasks has the others. */
 const PROBLEMS = 12;
@@ -50,65 +50,37 @@ function newestRuns(tasks) {
   return [h("h2", {}, "Newest runs"), table("Newest runs", ["Task", "Outcome", "Changes", "Ended", "Trigger", "Run"], rows, "Nothing has run yet.")];
 }
 
-/** What could not be read must not look as if all were well. */
-function unknown(what, { error }) {
-  return error ? [{ severity: "busy", word: "not known", text: `The ${what} cannot be read: ${error.message}` }] : [];
+function attention(problems) {
+  const groups = grouped(problems);
+  const leftOut = new Set(groups.filter(({ subject }) => subject.kind === "task").slice(PROBLEMS));
+  const all = h("a", { href: "#/tasks?show=attention" }, `All ${worstOf("task", problems).size} tasks that need attention`);
+  return [h("h2", {}, "Needs attention"), problemList(groups.filter((one) => !leftOut.has(one))), leftOut.size ? h("p", {}, all) : null];
 }
 
 export function overviewPage(context) {
-  // `body` or `error` of the two answers that need the leader; neither until the first one comes.
-  let tasks = {};
-  let states = {};
+  // The last answers that need the leader.
+  let tasks = null;
+  let problems = null;
 
-  async function read(path, signal) {
-    try {
-      return { body: await context.get(path, signal) };
-    } catch (error) {
-      if (error.name === "AbortError" || error.status === 0 || error.status === 401) throw error;
-      return { error };
-    }
-  }
-
-  function render(cluster) {
-    const all = tasks.body?.tasks || [];
-    const names = new Set(all.map((task) => task.name));
-    const isComplete = tasks.body && !tasks.body.stale_since;
-    const troubled = all.map((task) => ofTask(task)).filter((problems) => problems.length > 0);
-    const isSevere = (problem) => Number(problem.severity === "bad");
-    const groups = grouped(troubled.flat()).sort((one, other) => isSevere(other) - isSevere(one) || other.others.length - one.others.length);
-    const problems = [
-      ...ofCluster(cluster),
-      ...unknown("tasks", tasks),
-      // 501: the cluster stores no states. Without a leader, that problem says it all.
-      ...(cluster.leader && states.error?.status !== 501 ? unknown("Terraform states", states) : []),
-      ...(tasks.body ? ofAllTasks(tasks.body) : []),
-      ...(states.body?.states || []).flatMap((state) => ofState(state, !isComplete || names.has(state.task))),
-      ...groups.slice(0, PROBLEMS),
-    ];
-    const calm = tasks.body && (states.body || states.error)
-      ? h("p", { class: "calm" }, "Nothing needs attention.")
-      : h("p", { class: "none" }, "Asking the leader about the tasks.");
-    document.title = `${problems.length ? `(${problems.length}) ` : ""}Overview – Quorate`;
-    context.show(
-      clusterLine(cluster),
-      tasks.body ? tasksLine(all) : null,
-      problems.length ? [h("h2", {}, "Needs attention"), problemList(problems)] : calm,
-      troubled.length > Math.min(groups.length, PROBLEMS) ? h("p", {}, h("a", { href: "#/tasks?show=attention" }, `All ${troubled.length} tasks that need attention`)) : null,
-      tasks.body ? newestRuns(all) : null);
+  function render(cluster, shown) {
+    const calm = problems ? h("p", { class: "calm" }, "Nothing needs attention.") : h("p", { class: "none" }, "Asking the leader about the tasks.");
+    document.title = `${shown.length ? `(${grouped(shown).length}) ` : ""}Overview – Quorate`;
+    context.show(clusterLine(cluster), tasks && tasksLine(tasks.tasks), shown.length ? attention(shown) : calm, tasks && newestRuns(tasks.tasks));
   }
 
   return {
     every: 4000,
     async look(signal) {
-      const cluster = await context.get("v1/cluster?full=true", signal);
+      const [cluster, local] = await Promise.all([context.get("v1/cluster?full=false", signal), fetchProblems("?local=true", signal)]);
       // This agent's own view must not wait for a leader that hangs.
-      const slow = setTimeout(() => render(cluster), 500);
+      const slow = setTimeout(() => render(cluster, cluster.leader && problems?.length ? problems : local), 500);
       try {
-        [tasks, states] = await Promise.all([read("v1/cluster/tasks", signal), read("v1/cluster/state", signal)]);
+        // If the tasks cannot be read, a problem says why.
+        [tasks, problems] = await Promise.all([context.get("v1/cluster/tasks", signal).catch(() => null), fetchProblems("", signal)]);
       } finally {
         clearTimeout(slow);
       }
-      render(cluster);
+      render(cluster, problems);
     },
   };
 }

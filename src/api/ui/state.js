@@ -3,7 +3,7 @@
 import { badge, brief, bytes, facts, h, moment, notice, table, to } from "./dom.js";
 import { get, part } from "./api.js";
 import { confirmed } from "./ask.js";
-import { ofState, problemList } from "./attention.js";
+import { fetchProblems, problemList } from "./attention.js";
 import { Contents } from "./contents.js";
 import { Listing } from "./listing.js";
 import { because, guarded, rights } from "./rights.js";
@@ -141,6 +141,7 @@ export function statePage(task, context) {
   let chosen = null;
   let why = "";
   let compared = null;
+  let problems = [];
   let hasTask = true;
   const current = new Contents(task, render);
 
@@ -195,7 +196,7 @@ export function statePage(task, context) {
       ],
     }));
     context.show(
-      problemList(ofState(state, hasTask).map((problem) => ({ ...problem, subject: null }))),
+      problemList(problems.filter(({ subject }) => subject.kind === "state"), task),
       facts([
         ["Task", hasTask ? to(task, "tasks", task) : "none"],
         ["Current version", state.current === null ? "none" : String(state.current)],
@@ -219,6 +220,7 @@ export function statePage(task, context) {
         return;
       }
       hasTask = (await context.get(`v1/cluster/tasks?task=${part(task)}`, signal)).tasks.length > 0;
+      problems = await fetchProblems(`?task=${part(task)}`, signal);
       why = (await rights(signal))("admin", task);
       current.read(state.current);
       render();

@@ -1,6 +1,7 @@
 // Whether a task is in sync. If it is behind: since when, why, and what ends that. The words are those of `quorate status`.
 
 import { badge, h, moment, when, withCode } from "./dom.js";
+import { plain } from "./ansi.js";
 
 export const isBehind = (task) => task.sync?.state === "behind";
 
@@ -26,4 +27,18 @@ export function syncView(task) {
   if (!isBehind(task)) return syncBadge(task);
   const command = task.sync.reason?.command;
   return [syncBadge(task), " ", behindText(task.sync), command ? h("code", { class: "command" }, command) : null];
+}
+
+/** The line of an error that says most: Terraform's first error, or else the last line. */
+export function gist(error) {
+  // The error of a run with retries quotes that of each attempt, the newest first.
+  const newest = error?.match(/^retry attempt #\d+ failed '(.*?)'(?:: retry attempt #|$)/s)?.[1] ?? error;
+  const lines = plain(newest || "").split("\n").map((line) => line.trim()).filter(Boolean);
+  return lines.find((line) => line.startsWith("Error: ")) || lines.at(-1) || "";
+}
+
+/** The newest run of a task, if it did not succeed. An interrupted run is repeated, so it does not count. */
+export function failedRun(task) {
+  const newest = task.events.find((run) => run.outcome !== "interrupted");
+  return newest && !newest.success ? newest : null;
 }

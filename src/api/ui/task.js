@@ -3,13 +3,13 @@
 import { badge, brief, facts, h, link, moment, notice, say, span, table, to, when } from "./dom.js";
 import { change, get, part } from "./api.js";
 import { confirmed, sure, tell } from "./ask.js";
-import { allOfTask, gist, problemList } from "./attention.js";
+import { fetchProblems, problemList } from "./attention.js";
 import { historySection } from "./history.js";
 import { inputsView } from "./inputs.js";
 import { changeCounts, planText, resourceList, resourcesIn, summaryText, summaryView } from "./resources.js";
 import { because, guarded, rights } from "./rights.js";
 import { chainView, outputsView } from "./rollout.js";
-import { syncBadge } from "./sync.js";
+import { gist, syncBadge } from "./sync.js";
 import { activity, conditionText, result } from "./tasks.js";
 
 /** A run as rows of a table show it. */
@@ -46,6 +46,15 @@ function plot(runs) {
   return h("figure", {},
     h("svg", { class: "plot", viewBox: "0 0 1000 100", preserveAspectRatio: "none", role: "img", "aria-label": label }, bars),
     h("figcaption", { class: "hint" }, `${ended.length} runs, oldest left; the tallest took ${span(longest)}`));
+}
+
+/** The obstacles that are no problems, such as a closed window, in the form of problems. */
+function otherWaits({ name, sync, obstacles = [] }, problems) {
+  const isListed = (obstacle) => problems.some((problem) => (problem.obstacle?.name ?? problem.kind) === obstacle.name);
+  const reason = sync?.reason;
+  const all = [reason, ...obstacles.filter((one) => one.name !== reason?.name)];
+  return all.filter((one) => one && !isListed(one)).map((obstacle) => (
+    { kind: obstacle === reason ? "behind" : "obstacle", subject: { name }, since: sync?.since, obstacle, command: obstacle.command }));
 }
 
 /** The drift of the task's resources. */
@@ -204,10 +213,11 @@ export function taskPage(name, context) {
     every: 4000,
     cares: (event) => event.kind !== "member" && (!event.data?.task || event.data.task === name),
     async look(signal) {
-      const [answer, { task }, { runs }] = await Promise.all([
+      const [answer, { task }, { runs }, problems] = await Promise.all([
         context.get(`v1/cluster/tasks?task=${part(name)}`, signal),
         context.get(path, signal),
         context.get(`v1/runs?limit=100&task=${part(name)}`, signal),
+        fetchProblems(`?task=${part(name)}`, signal),
       ]);
       const refusal = await rights(signal);
       const why = refusal("operate", name);
@@ -224,7 +234,7 @@ export function taskPage(name, context) {
       const changed = now.changed ? `${now.changed.what} ${moment(now.changed.at)} by ${now.changed.by}` : null;
       context.show(
         task.description ? h("p", {}, task.description) : null,
-        problemList(allOfTask(now)),
+        problemList([...problems.filter(({ kind }) => !kind.startsWith("drift")), ...otherWaits(now, problems)], name),
         buttons(now, task, why, context.again),
         facts([
           ["Sync", syncBadge(now)],

@@ -1,9 +1,9 @@
 // All tasks, with a filter that is quick with a thousand.
 
 import { badge, brief, h, moment, to, when } from "./dom.js";
-import { failedRun, gist, ofAllTasks, ofTask, problemList } from "./attention.js";
+import { fetchProblems, grouped, problemList, worstOf } from "./attention.js";
 import { instant, Listing } from "./listing.js";
-import { isBehind, syncView } from "./sync.js";
+import { failedRun, gist, isBehind, syncView } from "./sync.js";
 
 const names = (of) => (of.names ? of.names.join(", ") : `~ ${of.regexp}`);
 
@@ -87,6 +87,7 @@ export function tasksPage(given, context) {
   let all = [];
   let defined = new Map();
   let answer = null;
+  let problems = [];
   let definedAt = -Infinity;
 
   function form(only) {
@@ -118,7 +119,7 @@ export function tasksPage(given, context) {
       ],
     });
     const empty = all.length ? "No task matches." : "There are no tasks, or none that you may see.";
-    context.show(problemList(ofAllTasks(answer)), form(only),
+    context.show(problemList(grouped(problems.filter(({ subject }) => subject.kind === "source"))), form(only),
       h("p", { class: "hint", role: "status" }, `${shown.length} of ${all.length} tasks, as reported by ${answer.answered_by}`),
       listing.table({ caption: "Tasks", heads, items: shown, row, orders: ORDERS, empty }));
   }
@@ -127,7 +128,8 @@ export function tasksPage(given, context) {
     every: 5000,
     cares: (event) => event.kind !== "member",
     async look(signal) {
-      answer = await context.get("v1/cluster/tasks", signal);
+      [answer, problems] = await Promise.all([context.get("v1/cluster/tasks", signal), fetchProblems("", signal)]);
+      const troubled = worstOf("task", problems);
       const fresh = answer.tasks.some((now) => !defined.has(now.name));
       // Definitions change rarely, and are the larger half.
       if (fresh || performance.now() - definedAt > 60000) {
@@ -137,7 +139,7 @@ export function tasksPage(given, context) {
       }
       all = answer.tasks.map((now) => {
         const condition = conditionText(defined.get(now.name));
-        return { ...now, condition, needsAttention: ofTask(now).length > 0 };
+        return { ...now, condition, needsAttention: troubled.has(now.name) };
       });
       render();
     },

@@ -1,5 +1,7 @@
 //! Says whether a task is in sync. If it is behind: since when, why, and what ends that. The words are the API's.
 
+use std::collections::BTreeMap;
+
 use chrono::{DateTime, FixedOffset};
 
 use super::super::color::{Style, clean};
@@ -30,11 +32,30 @@ pub(in crate::cli) fn beside(activity: Cell, task: &ClusterTaskBody) -> Cell {
     }
 }
 
+/// Such as `160 of 200 in sync, 40 behind (38 failed, 2 guard)`. `None`: the agent does not know.
+pub(super) fn summary(tasks: &[ClusterTaskBody]) -> Option<String> {
+    tasks.first()?.sync.as_ref()?;
+    let behind = tasks.iter().filter_map(behind).count();
+    let mut reasons: BTreeMap<&str, usize> = BTreeMap::new();
+    for reason in tasks.iter().filter_map(reason) {
+        *reasons.entry(&reason.name).or_default() += 1;
+    }
+    let reasons: Vec<String> = reasons.iter().map(|(name, count)| format!("{count} {name}")).collect();
+    let rest = if behind == 0 { String::new() } else { format!(", {behind} behind ({})", reasons.join(", ")) };
+    let drifted = tasks.iter().filter_map(|task| task.drift.as_ref()?.found.as_ref()).count();
+    let drift = if drifted == 0 { String::new() } else { format!("; {drifted} with drift") };
+    Some(format!("{} of {} in sync{rest}{drift}", tasks.len() - behind, tasks.len()))
+}
+
+/// Such as ` since 04:00:00 (3m13s)`; empty if the time is not known.
+pub(super) fn since(at: Option<&str>, now: DateTime<FixedOffset>) -> String {
+    let at = at.and_then(|at| time::parse(at, &now));
+    at.map_or_else(String::new, |at| format!(" since {} ({})", time::moment(at, now), time::span(now - at)))
+}
+
 /// The whole answer for a task that is behind, in lines of this width. `subject` begins it.
 pub(in crate::cli) fn explain(subject: &str, sync: &SyncBody, width: usize, now: DateTime<FixedOffset>) -> Vec<String> {
-    let since = sync.since.as_deref().and_then(|since| time::parse(since, &now));
-    let since =
-        since.map_or_else(String::new, |at| format!(" since {} ({})", time::moment(at, now), time::span(now - at)));
+    let since = since(sync.since.as_deref(), now);
     match &sync.reason {
         Some(reason) => obstacle(&format!("{subject}behind{since}, reason: "), reason, width, now),
         None => vec![clean(&format!("{subject}behind{since}"))],

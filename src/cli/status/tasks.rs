@@ -5,12 +5,9 @@ use chrono::{DateTime, FixedOffset};
 use super::super::color::Style;
 use super::super::table::{Cell, Table, WIDTH, cell, plain};
 use super::super::time;
-use super::{attention, sync};
-use crate::api::bodies::{ActiveRunBody, Activity, ClusterTaskBody, Progress};
+use super::sync;
+use crate::api::bodies::{ActiveRunBody, Activity, ClusterTaskBody, ProblemBody, Progress};
 use crate::task::Trigger;
-
-/// Lines of an error; `task show` has more.
-const ERROR_LINES: usize = 3;
 
 /// Longest reason for waiting that fits in the table; a longer one is printed below the row.
 const WAITS_MAX: usize = 26;
@@ -18,10 +15,12 @@ const WAITS_MAX: usize = 26;
 /// If more tasks wait, the line above the table counts their reasons.
 const REASONS_MAX: usize = 4;
 
-/// One row per task. If its last run failed, the error is below.
-pub(super) fn task_table(tasks: &[ClusterTaskBody], now: DateTime<FixedOffset>) -> Table {
+/// One row per task. Below it is the reason why it waits, unless one of the problems says that.
+pub(super) fn task_table(tasks: &[ClusterTaskBody], problems: &[ProblemBody], now: DateTime<FixedOffset>) -> Table {
     let mut table = Table::new(&["TASK", "STATUS", "LAST RUN", "TOOK", "TRIGGER", "NOW"]);
-    let waiting = tasks.iter().filter(|task| sync::behind(task).is_some() && !attention::is_urgent(task)).count();
+    let is_explained =
+        |task: &ClusterTaskBody| problems.iter().any(|it| it.kind == "behind" && it.subject.name == task.name);
+    let waiting = tasks.iter().filter(|task| sync::behind(task).is_some() && !is_explained(task)).count();
     for task in tasks {
         let last = task.events.first();
         table.row(vec![
@@ -32,17 +31,8 @@ pub(super) fn task_table(tasks: &[ClusterTaskBody], now: DateTime<FixedOffset>) 
             plain(last.map_or("", |run| &run.trigger)),
             activity(task, now),
         ]);
-        // The reason and the error of an urgent task stand at the top of the screen.
-        if attention::is_urgent(task) {
-            continue;
-        }
-        if waiting <= REASONS_MAX {
+        if waiting <= REASONS_MAX && !is_explained(task) {
             add_reason(&mut table, task, now);
-        }
-        // An error before the last run is past. `task show` has it.
-        if let Some(run) = last.filter(|run| !run.success) {
-            let error = run.error.as_deref().unwrap_or("no text");
-            table.note(Style::Bad, &format!("last error, {}: {error}", ended(run, now)), ERROR_LINES);
         }
     }
     table

@@ -1,11 +1,26 @@
 //! Tests of the status screen.
 
+use serde_json::json;
+
 use super::super::table::WIDTH;
 use super::samples::{sample, sample_tasks};
 use super::*;
-use crate::api::bodies::{AccessBody, Quorum, SourceFaultBody};
+use crate::api::attention::{Answers, problems};
+use crate::api::bodies::{AccessBody, Quorum, SourceBody, SourceFaultBody, Subject};
 
 const NO_COLOUR: Color = Color { enabled: false };
+
+/// The screen with the problems that an agent finds in these answers.
+fn render(
+    cluster: &Cluster,
+    tasks: &Result<ClusterTasksBody, String>,
+    now: DateTime<FixedOffset>,
+    color: Color,
+) -> String {
+    let tasks = tasks.as_ref().map_err(String::as_str);
+    let problems = problems(Answers { cluster, tasks, states: Ok(&[]), definitions: &[] }, now.to_utc());
+    super::render(cluster, tasks.ok(), &problems, now, color)
+}
 
 #[test]
 fn an_unreadable_consul_is_reported() {
@@ -27,9 +42,12 @@ fn an_unreadable_consul_is_reported() {
     let screen =
         |consul| render(&cluster, &Ok(ClusterTasksBody { consul: Some(consul), ..sample_tasks() }), now, NO_COLOUR);
     let away = screen(consul(vec![fault(&["service \"web\"", "key \"a\""])], 0));
-    assert!(away.contains("Consul   at localhost:8500: 2 of 3 queries not read for 1h59m"), "{away}");
+    assert!(
+        away.contains("Consul at localhost:8500: 2 of 3 queries not read") && away.contains("(for 1h59m)"),
+        "{away}"
+    );
     let one = screen(consul(vec![fault(&["service \"web\""])], 0));
-    assert!(one.contains("service \"web\" not read for 1h59m"), "{one}");
+    assert!(one.contains("service \"web\" not read"), "{one}");
     assert!(screen(consul(Vec::new(), 2)).contains("2 of 3 queries wait for their first answer"));
     assert!(!screen(consul(Vec::new(), 0)).contains("Consul"), "nothing to tell");
 }
@@ -47,11 +65,12 @@ cts-01  alive  3m12s  yes    10.0.0.1:8558  0.1.0    leader
 cts-02  alive  6h50m  yes    10.0.0.2:8558  0.1.0    this agent
 cts-03  down   -      yes    10.0.0.3:8558  0.1.0
 
+Failed   task db: its last run has failed (for 2m0s)
+         Last error: [31mcannot reach the firewall
 Down     this agent at 10.0.0.2:8559 gets no answer from cts-03 at 10.0.0.3:8559
 TASK  STATUS      LAST RUN              TOOK   TRIGGER    NOW
 web   successful  04:00:02 (3m10s ago)  1.2s   take-over  idle, next at 04:05:00
 db    errored     04:01:13 (2m0s ago)   1m12s  take-over  tries again in 7s
-    last error, 04:01:13 (2m0s ago): exit status 1 [31mcannot reach the firewall
 new   unknown     never                                   disabled
 dns   unknown     never                                   running for 12s
 ";
@@ -81,22 +100,12 @@ fn deleted_tasks_of_the_files_are_named() {
 }
 
 #[test]
-fn the_command_for_an_unsaved_state_is_there_once_and_can_be_copied() {
+fn the_command_for_an_unsaved_state_can_be_copied() {
     let command = format!("quorate state push fw /w/{}/errored.tfstate", "d".repeat(200));
-    let state = SetAsideSummary {
-        lineage: "l".to_owned(),
-        serial: 9,
-        size: 3,
-        run: "07".to_owned(),
-        epoch: 6,
-        agent: "a1".to_owned(),
-        path: String::new(),
-        found_ms: 0,
-        text: format!("task fw: a run of a1 could not save its state; look at it, then on a1 run: {command}"),
-        command: command.clone(),
-    };
-    let text = set_aside(&[state], NO_COLOUR);
-    let expected = "\nState    task fw: a run of a1 could not save its state; look at it, then on a1 run:\n";
+    let said = "task fw: a run of a1 could not save its state; look at it, then on a1 run:";
+    let problem = ProblemBody::critical("state-not-saved", Subject::state("fw"), said).with_command(&command);
+    let text = attention::render(&[problem], Section::Notes, sample().1, NO_COLOUR);
+    let expected = format!("State    {said}\n");
     assert_eq!(text, format!("{expected}         {command}\n"));
 }
 

@@ -54,6 +54,10 @@ impl Scrape {
         *self.api_certificate.lock().unwrap_or_else(PoisonError::into_inner) = Some(ends);
     }
 
+    pub(super) fn api_certificate(&self) -> Option<i64> {
+        *self.api_certificate.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// The existing tasks. Only the leader knows them.
     pub(super) fn task_names(&self) -> Option<BTreeSet<String>> {
         let snapshot = self.sources.get()?.tasks.borrow().clone();
@@ -66,8 +70,7 @@ impl Collector for Scrape {
         let to = &mut encoder;
         let version = [([("version", env!("CARGO_PKG_VERSION"))], 1_i64)];
         labelled(to, "build_info", "The version of this agent; always 1", version)?;
-        let certificate = *self.api_certificate.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(ends) = certificate {
+        if let Some(ends) = self.api_certificate() {
             let help = "Expiry of the API's certificate, in seconds since 1970";
             gauge(to, "api_certificate_expiry_timestamp_seconds", help, &ends)?;
         }

@@ -17,6 +17,11 @@ pub trait MetricsText: std::fmt::Debug + Send + Sync {
         let _ = ends;
     }
 
+    /// That end; `None`: the API has no certificate.
+    fn api_certificate_expiry(&self) -> Option<i64> {
+        None
+    }
+
     /// The remaining lease of this agent; `None`: it has none.
     fn lease_left(&self) -> Option<Duration> {
         None

@@ -1,0 +1,147 @@
+//! The problems of the cluster and of its agents.
+
+use std::collections::BTreeMap;
+
+use chrono::{DateTime, TimeDelta, Utc};
+
+use super::listed;
+use crate::api::bodies::{Cluster, ClusterTasksBody, Details, MemberHealthBody, ProblemBody, Severity, Subject};
+
+/// How long before its end a certificate is a problem. The alert `QuorateCertificateExpires` has the same time.
+const CERTIFICATE_NOTICE: TimeDelta = TimeDelta::days(14);
+/// A single late probe raises the health score of an agent up to this.
+const HEALTH_SCORE_NORMAL: u8 = 2;
+
+pub(super) fn problems(cluster: &Cluster, now: DateTime<Utc>) -> Vec<ProblemBody> {
+    let alarms = cluster.alarms.iter().map(|text| ProblemBody::critical("alarm", Subject::cluster(), text));
+    let mut found: Vec<_> = alarms.chain(no_leader(cluster)).chain(down(cluster)).collect();
+    let Some(details) = &cluster.details else { return found };
+    if let Some(error) = details.witness.as_ref().and_then(|witness| witness.error.as_ref()) {
+        let text = format!("in Consul: no answer, so the loss of one agent stops all tasks: {error}");
+        found.push(ProblemBody::warning("witness", Subject::cluster(), text));
+    }
+    for id in details.cluster_version.iter().flat_map(|version| &version.too_old) {
+        let text = format!("{id} is older than the cluster, so it cannot lead or execute runs; upgrade it");
+        found.push(ProblemBody::warning("too-old", Subject::agent(id), text));
+    }
+    found.extend(not_ready(cluster, details));
+    for (id, health) in &details.vitals {
+        found.extend(of_machine(id, health));
+        found.extend(not_prepared(id, health));
+        found.extend(differing_copies(id, health, cluster));
+        found.extend(certificate(id, health, now));
+    }
+    found
+}
+
+/// The agents whose configuration defines tasks in another way than the cluster has them.
+pub(super) fn differing_files(tasks: &ClusterTasksBody) -> impl Iterator<Item = ProblemBody> {
+    tasks.differences.iter().map(|(id, differs)| {
+        let tasks: Vec<String> = differs.iter().map(|(task, how)| format!("{task} {}", how.as_str())).collect();
+        let text = format!("the configuration files of {id} differ from those that count: {}", listed(&tasks));
+        ProblemBody::warning("files-differ", Subject::agent(id), text)
+    })
+}
+
+fn no_leader(cluster: &Cluster) -> Option<ProblemBody> {
+    let Cluster { quorum, observed_by, reason, .. } = cluster;
+    if cluster.leader.is_some() {
+        return None;
+    }
+    let is_formed = cluster.details.as_ref().is_none_or(|details| details.formed);
+    let state =
+        if is_formed && quorum.alive < quorum.needed { "is cut off from the majority" } else { "knows no leader" };
+    let why = if reason.is_empty() { "an election is under way" } else { reason };
+    Some(ProblemBody::critical("no-leader", Subject::cluster(), format!("{observed_by} {state}: {why}")))
+}
+
+fn down(cluster: &Cluster) -> impl Iterator<Item = ProblemBody> {
+    let at = |address: &str| if address.is_empty() { String::new() } else { format!(" at {address}") };
+    let own = cluster.members.iter().find(|member| member.id == cluster.observed_by);
+    let own = own.map(|own| at(&own.gossip_address)).unwrap_or_default();
+    cluster.members.iter().filter(|member| member.state == "down").map(move |member| {
+        let text = format!("this agent{own} gets no answer from {}{}", member.id, at(&member.gossip_address));
+        ProblemBody {
+            since: member.state_since.clone(),
+            ..ProblemBody::warning("down", Subject::agent(&member.id), text)
+        }
+    })
+}
+
+fn not_ready(cluster: &Cluster, details: &Details) -> Vec<ProblemBody> {
+    let mut reasons = BTreeMap::from([(&cluster.observed_by, details.not_ready.as_ref())]);
+    if cluster.leader.is_some() {
+        for (id, health) in &details.vitals {
+            reasons.entry(id).or_insert(health.not_ready.as_ref());
+        }
+    } else {
+        // Without a leader nobody is ready, and `no-leader` says why.
+        reasons.retain(|_, why| *why != Some(&cluster.reason));
+    }
+    let problem =
+        |id: &str, why| ProblemBody::warning("not-ready", Subject::agent(id), format!("{id} is not ready: {why}"));
+    reasons.into_iter().filter_map(|(id, why)| Some(problem(id, why?))).collect()
+}
+
+/// What must be repaired on the machine of an agent.
+fn of_machine(id: &str, health: &MemberHealthBody) -> Vec<ProblemBody> {
+    let mut found = Vec::new();
+    for why in health.cannot_work.values() {
+        found.push(ProblemBody::critical("cannot-work", Subject::agent(id), format!("{id} cannot do the work: {why}")));
+    }
+    if !health.terraform_too_old_for.is_empty() {
+        let program = health.terraform.as_deref().unwrap_or("Terraform");
+        let tasks = listed(&health.terraform_too_old_for);
+        let text = format!("{program} of {id} is too old for the stored state of: {tasks}; upgrade it there");
+        found.push(ProblemBody::critical("terraform-too-old", Subject::agent(id), text));
+    }
+    if health.health_score > HEALTH_SCORE_NORMAL {
+        let text = format!("{id} misses its own timers: its machine or its network is overloaded");
+        found.push(ProblemBody::warning("slow", Subject::agent(id), text));
+    }
+    found
+}
+
+/// One problem for each reason why an agent could not prepare tasks.
+fn not_prepared(id: &str, health: &MemberHealthBody) -> Vec<ProblemBody> {
+    let mut by_reason: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for (task, why) in health.standby.iter().flat_map(|standby| &standby.reasons) {
+        by_reason.entry(why).or_default().push(task);
+    }
+    let texts = by_reason.iter().map(|(why, tasks)| format!("{id} is not ready for {}: {why}", listed(tasks)));
+    texts.map(|text| ProblemBody::warning("not-prepared", Subject::agent(id), text)).collect()
+}
+
+fn differing_copies(id: &str, health: &MemberHealthBody, cluster: &Cluster) -> Option<ProblemBody> {
+    let task = match &health.differing_copies[..] {
+        [] => return None,
+        [only] => only,
+        _ => "NAME",
+    };
+    let problem = |meaning| {
+        let text =
+            format!("the files of {id} differ from the revision of: {}; {meaning}", listed(&health.differing_copies));
+        ProblemBody::warning("copies-differ", Subject::agent(id), text)
+    };
+    if cluster.leader.as_deref() != Some(id) {
+        return Some(problem("runs use the revision"));
+    }
+    let meaning = "a new edit of the module counts from the next run on, older files only if you deploy them";
+    Some(problem(meaning).with_command(format!("quorate task deploy {task}")))
+}
+
+fn certificate(id: &str, health: &MemberHealthBody, now: DateTime<Utc>) -> Option<ProblemBody> {
+    let end = DateTime::parse_from_rfc3339(health.certificate_expiry.as_deref()?).ok()?.to_utc();
+    if end - now >= CERTIFICATE_NOTICE {
+        return None;
+    }
+    let (severity, verb) =
+        if end <= now { (Severity::Critical, "has expired") } else { (Severity::Warning, "expires") };
+    let text = format!(
+        "the certificate of {id} {verb} on {}. Get a new one from your own authority, or with the command below if \
+         `config init` made it. Then copy it to {id}, which needs no restart",
+        end.format("%Y-%m-%d at %H:%M UTC")
+    );
+    let problem = ProblemBody { severity, ..ProblemBody::warning("certificate", Subject::agent(id), text) };
+    Some(problem.with_command("quorate config init -out DIR -renew"))
+}

@@ -1,0 +1,35 @@
+//! The problems of Consul and the inventories.
+
+use crate::api::bodies::{ClusterTasksBody, ProblemBody, SourceBody, Subject};
+
+pub(super) fn problems(tasks: &ClusterTasksBody) -> Vec<ProblemBody> {
+    // A leader of an older release sends only `consul`.
+    let sources = if tasks.sources.is_empty() { tasks.consul.as_slice() } else { &tasks.sources };
+    sources.iter().flat_map(of_source).collect()
+}
+
+fn of_source(source: &SourceBody) -> Vec<ProblemBody> {
+    let subject = || Subject::source(&source.name);
+    let place = match source.name.as_str() {
+        "" => format!("Consul at {}", source.address),
+        name => format!("{} {name:?}", source.kind),
+    };
+    let mut found = Vec::new();
+    for warning in &source.warnings {
+        found.push(ProblemBody::warning("source-warning", subject(), format!("{place}: {warning}")));
+    }
+    for fault in &source.faults {
+        let queries = match &fault.queries[..] {
+            [one] => one.clone(),
+            all => format!("{} of {} queries", all.len(), source.watched),
+        };
+        let text = format!("{place}: {queries} not read, trying again: {}", fault.error);
+        let since = Some(fault.since.clone());
+        found.push(ProblemBody { since, ..ProblemBody::critical("source-failing", subject(), text) });
+    }
+    if source.faults.is_empty() && source.waiting > 0 {
+        let text = format!("{place}: {} of {} queries wait for their first answer", source.waiting, source.watched);
+        found.push(ProblemBody::warning("source-waiting", subject(), text));
+    }
+    found
+}

@@ -1,0 +1,34 @@
+//! The problems of the Terraform states that the cluster stores.
+
+use std::collections::BTreeSet;
+
+use crate::api::bodies::{ClusterTasksBody, ProblemBody, Subject};
+use crate::state::Summary;
+
+pub(super) fn problems(states: &[Summary], tasks: Option<&ClusterTasksBody>) -> Vec<ProblemBody> {
+    let mut found = Vec::new();
+    for state in states {
+        for unsaved in &state.errored {
+            let text = unsaved.text.strip_suffix(&unsaved.command).unwrap_or(&unsaved.text).trim_end();
+            let problem = ProblemBody::critical("state-not-saved", Subject::state(&state.task), text);
+            found.push(problem.with_command(&unsaved.command));
+        }
+    }
+    for name in without_task(states, tasks) {
+        let text = format!(
+            "without a task: {name}, so nothing manages its resources. Delete the state with \
+             `quorate state delete {name}`, or give it to a task"
+        );
+        let problem = ProblemBody::warning("unused-state", Subject::state(name), text);
+        found.push(problem.with_command(format!("quorate state move {name} TASK")));
+    }
+    found
+}
+
+/// The names of the states that belong to no task. Empty without a leader, because the tasks may then be incomplete.
+pub(crate) fn without_task<'a>(states: &'a [Summary], tasks: Option<&ClusterTasksBody>) -> Vec<&'a str> {
+    let Some(tasks) = tasks.filter(|tasks| tasks.stale_since.is_none()) else { return Vec::new() };
+    let names: BTreeSet<&str> = tasks.tasks.iter().map(|task| task.name.as_str()).collect();
+    let stored = states.iter().filter(|state| state.current.is_some()).map(|state| state.task.as_str());
+    stored.filter(|name| !names.contains(name)).collect()
+}

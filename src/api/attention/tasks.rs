@@ -1,0 +1,134 @@
+//! The problems of one task.
+
+use crate::api::bodies::{ActiveRunBody, ClusterTaskBody, HoldBody, ObstacleBody, ProblemBody, Severity, Subject};
+use crate::task::{ObstacleKind, Trigger};
+
+/// Obstacles that are a person's decision, or wait for one. Nothing is broken.
+const DECISIONS: [ObstacleKind; 3] = [ObstacleKind::Approval, ObstacleKind::Rejected, ObstacleKind::Cancelled];
+/// The resources that a drift names. `task show` has more.
+const RESOURCES_MAX: usize = 5;
+
+pub(super) fn problems(task: &ClusterTaskBody) -> Vec<ProblemBody> {
+    let mut found = Vec::from_iter(behind(task).or_else(|| failed(task)).or_else(|| only_planned(task)));
+    let holds = task.holds.iter().map(|it| hold(task, it));
+    let needs_person =
+        |it: &&ObstacleBody| task.enabled && it.command.is_some() && !it.chosen && it.name != ObstacleKind::Held.name();
+    let obstacles = task.obstacles.iter().filter(needs_person).map(|it| of_obstacle("obstacle", task, it));
+    for problem in holds.chain(obstacles) {
+        // The reason why the task is behind may be this one. A command that is advised already ends both.
+        let covers = |known: &ProblemBody| {
+            known.text.contains(&problem.text) || problem.obstacle.is_some() && known.command == problem.command
+        };
+        if !found.iter().any(covers) {
+            found.push(problem);
+        }
+    }
+    found.extend(drift(task));
+    if task.revision.as_ref().is_some_and(|revision| !revision.stored) {
+        let text = "its module is too large for the cluster, so only agents with the same files can run it";
+        found.push(ProblemBody::warning("module-not-stored", Subject::task(&task.name), text));
+    }
+    found
+}
+
+/// A task that is behind is no problem while it waits in the ordinary way.
+fn behind(task: &ClusterTaskBody) -> Option<ProblemBody> {
+    let sync = task.sync.as_ref()?;
+    let reason = sync.reason.as_ref()?;
+    let run = failed_run(task);
+    let is_stuck = !reason.chosen && (run.is_some() || task.unplaced.is_some());
+    (sync.needs_person || sync.overdue || is_stuck).then(|| ProblemBody {
+        since: sync.since.clone(),
+        error: run.and_then(|run| gist(run.error.as_deref()?)),
+        run: run.map(|run| run.id.clone()),
+        ..of_obstacle("behind", task, reason)
+    })
+}
+
+fn of_obstacle(kind: &str, task: &ClusterTaskBody, obstacle: &ObstacleBody) -> ProblemBody {
+    let is_decision = obstacle.chosen || DECISIONS.iter().any(|kind| kind.name() == obstacle.name);
+    ProblemBody {
+        severity: if is_decision { Severity::Warning } else { Severity::Critical },
+        command: obstacle.command.clone(),
+        obstacle: Some(obstacle.clone()),
+        ..ProblemBody::warning(kind, Subject::task(&task.name), &obstacle.text)
+    }
+}
+
+/// A failure that no obstacle explains: the task waits for a window, for example, or nobody leads.
+fn failed(task: &ClusterTaskBody) -> Option<ProblemBody> {
+    let run = failed_run(task)?;
+    // A disabled task is no problem, unless its resources are half destroyed.
+    if !task.enabled && Trigger::parse(&run.trigger) != Some(Trigger::Destroy) {
+        return None;
+    }
+    let (severity, text) = match run.outcome.as_str() {
+        "cancelled" => (Severity::Warning, "its last run was cancelled"),
+        "timed-out" => (Severity::Critical, "its last run has timed out"),
+        _ => (Severity::Critical, "its last run has failed"),
+    };
+    Some(ProblemBody {
+        severity,
+        since: Some(run.end_time.clone()),
+        error: run.error.as_deref().and_then(gist),
+        run: Some(run.id.clone()),
+        ..ProblemBody::warning("failed", Subject::task(&task.name), text)
+    })
+}
+
+/// Without a leader, only the last run shows that a plan waits.
+fn only_planned(task: &ClusterTaskBody) -> Option<ProblemBody> {
+    let run = task.events.first()?;
+    (task.sync.is_none() && run.outcome == "planned").then(|| ProblemBody {
+        run: Some(run.id.clone()),
+        ..ProblemBody::warning("not-applied", Subject::task(&task.name), "its last run has only made a plan")
+    })
+}
+
+fn hold(task: &ClusterTaskBody, hold: &HoldBody) -> ProblemBody {
+    let (kind, severity) = if hold.held { ("held", Severity::Critical) } else { ("marked", Severity::Warning) };
+    ProblemBody {
+        severity,
+        since: Some(hold.since.clone()),
+        run: hold.run.clone(),
+        ..ProblemBody::warning(kind, Subject::task(&task.name), &hold.text).with_command(&hold.command)
+    }
+}
+
+fn drift(task: &ClusterTaskBody) -> Option<ProblemBody> {
+    let check = task.drift.as_ref()?;
+    let subject = Subject::task(&task.name);
+    let Some(found) = &check.found else {
+        let error = gist(check.error.as_deref()?);
+        return Some(ProblemBody {
+            error,
+            ..ProblemBody::warning("drift-unknown", subject, "its last drift check has failed")
+        });
+    };
+    Some(ProblemBody {
+        since: Some(found.since.clone()),
+        run: Some(found.run.clone()),
+        resources: found.resources.iter().take(RESOURCES_MAX).cloned().collect(),
+        ..ProblemBody::warning("drift", subject, &found.text)
+    })
+}
+
+/// The newest run, if it did not succeed. An interrupted run is repeated, so it does not count.
+fn failed_run(task: &ClusterTaskBody) -> Option<&ActiveRunBody> {
+    task.events.iter().find(|run| run.outcome != "interrupted").filter(|run| !run.success)
+}
+
+/// The line that says most about a failure: Terraform's first error, or else the last line.
+fn gist(error: &str) -> Option<String> {
+    let mut lines = last_attempt(error).lines().map(str::trim);
+    let of_terraform = lines.clone().find(|line| line.starts_with("Error: "));
+    of_terraform.or_else(|| lines.rfind(|line| !line.is_empty())).map(str::to_owned)
+}
+
+/// As in CTS, the error of a run with retries quotes that of each attempt, the newest first.
+fn last_attempt(error: &str) -> &str {
+    let Some((_, rest)) = error.strip_prefix("retry attempt #").and_then(|it| it.split_once(" failed '")) else {
+        return error;
+    };
+    rest.split_once("': retry attempt #").map_or(rest.strip_suffix('\'').unwrap_or(rest), |(newest, _)| newest)
+}

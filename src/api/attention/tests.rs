@@ -1,0 +1,92 @@
+//! Tests of what counts as a problem, and of the order.
+
+use serde_json::{Value, json};
+
+use super::*;
+use crate::api::bodies::Severity;
+
+#[test]
+fn an_ordinary_wait_is_no_problem() {
+    let buffer = json!({"name": "buffer-period", "text": "it gathers", "ends": "at", "chosen": false});
+    assert_eq!(list(&json!({}), &[task("a", &[buffer]), task("b", &[window()])]), []);
+}
+
+#[test]
+fn a_chosen_wait_hides_no_obstacle_that_needs_a_person() {
+    let found = list(&json!({}), &[task("a", &[window(), by_person("guard", "a")])]);
+    assert_eq!(found.len(), 1, "{found:?}");
+    assert_eq!(found[0].command.as_deref(), Some("quorate task run a"));
+}
+
+#[test]
+fn equal_problems_form_a_group_and_decisions_come_last() {
+    let tasks = [("plan", "approval"), ("a", "guard"), ("b", "parked"), ("c", "guard")];
+    let found = list(&json!({}), &tasks.map(|(name, reason)| task(name, &[by_person(reason, name)])));
+    let order: Vec<_> = found.iter().map(|problem| (problem.subject.name.as_str(), problem.group)).collect();
+    assert_eq!(order, [("a", 0), ("c", 0), ("b", 1), ("plan", 2)]);
+}
+
+#[test]
+fn only_the_files_of_the_leader_can_be_deployed() {
+    let differs = json!({"health_score": 0, "differing_copies": ["fw"]});
+    let found = list(&json!({"a1": differs, "a2": differs}), &[]);
+    let advice: Vec<_> = found.iter().map(|it| (it.subject.name.as_str(), it.command.as_deref())).collect();
+    assert_eq!(advice, [("a1", Some("quorate task deploy fw")), ("a2", None)]);
+}
+
+#[test]
+fn a_certificate_is_a_problem_from_two_weeks_before_its_end() {
+    for (day, expected) in [("25", None), ("23", Some(Severity::Warning)), ("09", Some(Severity::Critical))] {
+        let health = json!({"health_score": 0, "certificate_expiry": format!("2026-11-{day}T00:00:00Z")});
+        assert_eq!(list(&json!({"a2": health}), &[]).first().map(|problem| problem.severity), expected, "{day}");
+    }
+}
+
+#[test]
+fn zones_differ_by_their_offsets_and_not_by_their_names() {
+    let member = |zone: &str, offset: i32| json!({"health_score": 0, "timezone": zone, "utc_offsets": [offset]});
+    let beside_utc = |other: Value| list(&json!({"a1": member("UTC", 0), "a2": other}), &[]);
+    assert_eq!(beside_utc(member("Etc/UTC", 0)), []);
+    assert_eq!(beside_utc(json!({"health_score": 0})), []);
+    let text = &beside_utc(member("Asia/Tokyo", 32_400))[0].text;
+    assert!(text.contains("(a1 UTC, a2 Asia/Tokyo)") && text.ends_with(": nightly"), "{text}");
+}
+
+/// The problems on 10 November of two agents, of which `a1` leads.
+fn list(vitals: &Value, tasks: &[Value]) -> Vec<ProblemBody> {
+    let member = |id: &str| {
+        json!({"id": id, "service_name": "", "healthy": true, "leader": id == "a1", "state": "alive", "voter": true,
+               "incarnation": 0, "gossip_address": "", "api_address": "", "version": ""})
+    };
+    let cluster = json!({
+        "cluster_name": "edge", "members": [member("a1"), member("a2")], "leader": "a1", "epoch": 1,
+        "quorum": {"mode": "quorum", "voters": 2, "alive": 2, "needed": 2, "held": true},
+        "observed_by": "a2", "index": 1, "request_id": "r",
+        "details": {"high_availability": true, "formed": true, "leading": false, "leader_why": "", "vitals": vitals},
+    });
+    let cluster: Cluster = serde_json::from_value(cluster).unwrap();
+    let tasks: ClusterTasksBody =
+        serde_json::from_value(json!({"answered_by": "a1", "tasks": tasks, "request_id": "r"})).unwrap();
+    let definitions = &[TaskObject(json!({"name": "nightly", "condition": {"schedule": {"cron": "0 3 * * *"}}}))];
+    let answers = Answers { cluster: &cluster, tasks: Ok(&tasks), states: Ok(&[]), definitions };
+    problems(answers, "2026-11-10T00:00:00Z".parse().unwrap())
+}
+
+/// A task that is behind because of its first obstacle.
+fn task(name: &str, obstacles: &[Value]) -> Value {
+    let reason = &obstacles[0];
+    json!({
+        "name": name, "status": "successful", "enabled": true, "activity": {"state": "idle"}, "source": "",
+        "providers": [], "events": [], "obstacles": obstacles,
+        "sync": {"state": "behind", "reason": reason, "needs_person": reason["ends"] == "by-person", "overdue": false},
+    })
+}
+
+fn window() -> Value {
+    json!({"name": "window", "text": "it is closed", "ends": "at", "chosen": true})
+}
+
+fn by_person(name: &str, task: &str) -> Value {
+    json!({"name": name, "text": format!("{name} stops '{task}'"), "ends": "by-person",
+           "command": format!("quorate task run {task}"), "chosen": false})
+}

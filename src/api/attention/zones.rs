@@ -1,0 +1,40 @@
+//! Warns when a schedule in local time would move with the leadership.
+
+use super::listed;
+use crate::api::bodies::{Cluster, ProblemBody, Subject, TaskObject};
+
+/// Whether the list depends on the definitions of the tasks, which are costly to read.
+pub(crate) fn need_definitions(cluster: &Cluster) -> bool {
+    differing(cluster).is_some()
+}
+
+pub(super) fn problem(cluster: &Cluster, definitions: &[TaskObject]) -> Option<ProblemBody> {
+    let zones = differing(cluster)?;
+    let is_local = |task: &&TaskObject| {
+        task.0["condition"].get("schedule").is_some_and(|schedule| schedule.get("timezone").is_none())
+    };
+    let local: Vec<&str> = definitions.iter().filter(is_local).filter_map(|task| task.0["name"].as_str()).collect();
+    if local.is_empty() {
+        return None;
+    }
+    let text = format!(
+        "agents differ in their time zone ({zones}); set `timezone`, or these schedules move with the leader: {}",
+        listed(&local)
+    );
+    Some(ProblemBody::warning("time-zones", Subject::cluster(), text))
+}
+
+/// Each agent that can lead with its zone, unless their clocks always show the same time.
+fn differing(cluster: &Cluster) -> Option<String> {
+    let vitals = &cluster.details.as_ref()?.vitals;
+    let agents = cluster.members.iter().filter(|member| !member.is_witness());
+    let known: Vec<_> = agents
+        .filter_map(|member| {
+            let health = vitals.get(&member.id)?;
+            Some((format!("{} {}", member.id, health.timezone.as_ref()?), &health.utc_offsets))
+        })
+        .collect();
+    let (_, first) = known.first()?;
+    let zones: Vec<&String> = known.iter().map(|(zone, _)| zone).collect();
+    known.iter().any(|(_, offsets)| offsets != first).then(|| listed(&zones))
+}

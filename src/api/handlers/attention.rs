@@ -1,0 +1,73 @@
+//! `GET /v1/attention`: collects the answers from which [`attention`] makes its list.
+
+use actix_web::http::StatusCode;
+use serde::de::DeserializeOwned;
+
+use super::call::{AtAgent, Call};
+use super::cluster;
+use super::error::{ApiError, ApiResult, json};
+use crate::agent::handle::{ApiRequest, AskError};
+use crate::api::attention::{self, Answers};
+use crate::api::bodies::{
+    AttentionBody, Cluster, ClusterTasksBody, ErrorCode, ProblemBody, States, Subject, TasksResponse,
+};
+use crate::api::endpoints::{GET_CLUSTER_TASKS, GET_STATES, GET_TASKS};
+use crate::api::routes::Operation;
+use crate::api::server::forward;
+use crate::api::{Endpoint, FollowerRequests, limits};
+use crate::clock;
+
+/// Every agent answers by itself, so that the list also comes without a leader, and with one of an older release.
+pub(crate) async fn list(at: &AtAgent<'_>, call: &Call<'_>) -> ApiResult {
+    let task = call.value("task");
+    let cluster = cluster::with_details(at.api, &at.api.handle.cluster(), call, task.is_none()).await;
+    let mut problems = if call.flag("local")? {
+        attention::local_problems(&cluster, clock::utc())
+    } else {
+        all_problems(at, call, &cluster, task.as_deref()).await
+    };
+    if let Some(name) = task {
+        // What is wrong with the whole cluster concerns each task.
+        let subjects = [Subject::task(&name), Subject::state(&name), Subject::cluster()];
+        problems.retain(|problem| subjects.contains(&problem.subject));
+    }
+    Ok(json(StatusCode::OK, &AttentionBody { problems, request_id: call.id() }))
+}
+
+async fn all_problems(at: &AtAgent<'_>, call: &Call<'_>, cluster: &Cluster, task: Option<&str>) -> Vec<ProblemBody> {
+    let tasks = ask_leader::<ClusterTasksBody>(at, call, GET_CLUSTER_TASKS.with_some("task", task));
+    let states = tokio::time::timeout(limits::READ_TIMEOUT, ask_leader::<States>(at, call, GET_STATES));
+    let (tasks, states) = tokio::join!(tasks, states);
+    let tasks = tasks.map_err(|error| error.to_string());
+    let states = match states.unwrap_or_else(|_| Err(AskError::NoAnswer.into())) {
+        Ok(answer) => Ok(answer.states),
+        // This cluster stores no states.
+        Err(error) if error.code() == ErrorCode::Unsupported => Ok(Vec::new()),
+        Err(error) => Err(error.to_string()),
+    };
+    let definitions = if attention::need_definitions(cluster) {
+        ask_leader::<TasksResponse>(at, call, GET_TASKS).await.map(|answer| answer.tasks).unwrap_or_default()
+    } else {
+        Vec::new()
+    };
+    let answers = Answers {
+        cluster,
+        tasks: tasks.as_ref().map_err(String::as_str),
+        states: states.as_deref().map_err(String::as_str),
+        definitions: &definitions,
+    };
+    attention::problems(answers, clock::utc())
+}
+
+/// Reads a route of the leader in the name of the caller, whose rights therefore apply.
+async fn ask_leader<T: DeserializeOwned>(at: &AtAgent<'_>, call: &Call<'_>, endpoint: Endpoint) -> ApiResult<T> {
+    let (method, target) = endpoint.into_parts();
+    let request =
+        ApiRequest { method: method.to_owned(), target, body: Vec::new(), request_id: call.id(), caller: call.by() };
+    let operation = Operation::of_forwarded(&request);
+    let answer = Box::pin(forward::resolve(&at.api.handle, FollowerRequests::Forward, &operation, request)).await;
+    serde_json::from_slice(&answer.response.body).map_err(|error| {
+        let unreadable = || ApiError::new(StatusCode::BAD_GATEWAY, format!("cannot read the leader's answer: {error}"));
+        ApiError::of_response(&answer.response).unwrap_or_else(unreadable)
+    })
+}

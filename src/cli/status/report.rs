@@ -1,0 +1,88 @@
+//! Asks an agent for all that `status` shows.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Map, Value, json};
+
+use crate::api::attention::{self, Answers};
+use crate::api::bodies::{
+    AttentionBody, Cluster, ClusterTasksBody, MemberHealthBody, ProblemBody, States, TasksResponse,
+};
+use crate::api::endpoints::{GET_ATTENTION, GET_CLUSTER, GET_CLUSTER_TASKS, GET_STATES, GET_TASKS};
+use crate::cli::client::Client;
+use crate::cli::client_error::ClientError;
+use crate::clock;
+
+/// Interval for tasks while watching, because the long poll returns only for changes of the cluster.
+const WATCH_WAIT: &str = "2s";
+
+/// What `status` shows.
+pub(super) struct Report {
+    /// With the health of the members.
+    pub(super) cluster: Cluster,
+    /// `None`: a problem says why they are not known.
+    pub(super) tasks: Option<ClusterTasksBody>,
+    pub(super) problems: Vec<ProblemBody>,
+    /// The output of `-json`.
+    pub(super) json: Value,
+}
+
+/// With an `index`, it first waits a moment for the cluster to change.
+pub(super) fn fetch(client: &Client, index: Option<u64>) -> Result<Report, ClientError> {
+    let cluster_json =
+        client.call(GET_CLUSTER.with_some("index", index).with_some("wait", index.and(Some(WATCH_WAIT))))?;
+    let mut cluster: Cluster = client.typed(&cluster_json)?;
+    let full = client.fetch::<Cluster>(GET_CLUSTER.with("full", true)).ok();
+    let vitals = full.and_then(|full| full.details).map(|details| details.vitals).unwrap_or_default();
+    if let Some(details) = &mut cluster.details {
+        details.vitals.clone_from(&vitals);
+    }
+    let answer = client.call(GET_CLUSTER_TASKS);
+    let tasks = match &answer {
+        Ok(value) => client.typed::<ClusterTasksBody>(value).map_err(|error| error.to_string()),
+        Err(ClientError::Refusal { message, .. }) => Err(message.clone()),
+        Err(error) => Err(error.to_string()),
+    };
+    // Agents that store no state refuse this request.
+    let states = client.fetch::<States>(GET_STATES).map(|answer| answer.states).unwrap_or_default();
+    let answers = Answers {
+        cluster: &cluster,
+        tasks: tasks.as_ref().map_err(String::as_str),
+        states: Ok(&states),
+        definitions: &[],
+    };
+    let problems = problems(client, answers);
+    let json = json!({
+        "cluster": cluster_json,
+        "tasks": answer.as_ref().ok(),
+        "tasks_error": answer.as_ref().err().map(ToString::to_string),
+        "set_aside": states.iter().flat_map(|state| &state.errored).collect::<Vec<_>>(),
+        "differing_copies": by_agent(&vitals, "differing_copies"),
+        "terraform_too_old_for": by_agent(&vitals, "terraform_too_old_for"),
+        "standby": super::standby::by_agent(&cluster),
+        "states_without_task": attention::states_without_task(&states, tasks.as_ref().ok()),
+        "cannot_work": by_agent(&vitals, "cannot_work"),
+        "problems": problems,
+    });
+    Ok(Report { cluster, tasks: tasks.ok(), problems, json })
+}
+
+/// The agent's list. The same function makes it here if the agent is older than 0.4, or if the leader has just failed to
+/// answer: the agent would wait for it a second time.
+fn problems(client: &Client, answers: Answers<'_>) -> Vec<ProblemBody> {
+    let leader_answers = answers.tasks.is_ok_and(|tasks| tasks.stale_since.is_none());
+    if leader_answers && let Ok(list) = client.fetch::<AttentionBody>(GET_ATTENTION) {
+        return list.problems;
+    }
+    let definitions = if attention::need_definitions(answers.cluster) {
+        client.fetch::<TasksResponse>(GET_TASKS).map(|answer| answer.tasks).unwrap_or_default()
+    } else {
+        Vec::new()
+    };
+    attention::problems(Answers { definitions: &definitions, ..answers }, clock::utc())
+}
+
+/// One field of the members' health, for those that have it.
+fn by_agent(vitals: &BTreeMap<String, MemberHealthBody>, field: &str) -> Map<String, Value> {
+    vitals.iter().filter_map(|(id, health)| Some((id.clone(), json!(health).get(field)?.clone()))).collect()
+}
