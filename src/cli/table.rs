@@ -78,6 +78,16 @@ impl Table {
         }
     }
 
+    /// Removes the text below the rows and returns it, each piece after the first cell of its row.
+    pub(super) fn take_notes(&mut self) -> String {
+        let mut text = String::new();
+        for notes in std::mem::take(&mut self.notes).chunk_by(|one, next| one.0 == next.0) {
+            text.extend([&self.rows[notes[0].0][0].text, ":\n"]);
+            text.extend(notes.iter().flat_map(|(_, note)| ["    ", &note.text, "\n"]));
+        }
+        text
+    }
+
     pub(super) fn render(&self, color: Color) -> String {
         let widths = self.widths();
         let mut text = String::new();

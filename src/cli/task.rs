@@ -350,7 +350,7 @@ fn limits(task: &ClusterTaskBody) -> String {
 mod tests {
     use super::super::exit::Exit;
     use super::super::status::samples::{sample, sample_tasks};
-    use super::list::render_list;
+    use super::list::list_table;
     use super::*;
 
     const NO_COLOUR: Color = Color { enabled: false };
@@ -365,8 +365,7 @@ db    yes      errored     04:01:13 (2m0s ago)   tries again in 7s       ./db
 new   no       unknown     never                 disabled                ./new
 dns   yes      unknown     never                 running for 12s         ./dns
 ";
-        assert_eq!(render_list(&sample_tasks().tasks, now, NO_COLOUR), expected);
-        assert_eq!(render_list(&[], now, NO_COLOUR), "no tasks configured\n");
+        assert_eq!(list_table(&sample_tasks().tasks, now).render(NO_COLOUR), expected);
     }
 
     #[test]
@@ -385,7 +384,7 @@ db    yes      errored     04:01:13 (2m0s ago)   -       waits                  
 new   no       unknown     never                 -       disabled                ./new
 dns   yes      unknown     never                 cts-01  running for 12s         ./dns
 ";
-        assert_eq!(render_list(&tasks, now, NO_COLOUR), expected);
+        assert_eq!(list_table(&tasks, now).render(NO_COLOUR), expected);
         assert!(render_one(&tasks[0], &BTreeMap::new(), now, NO_COLOUR).contains("\nWhere      cts-02 ran it last\n"));
         assert!(render_one(&tasks[3], &BTreeMap::new(), now, NO_COLOUR).contains("\nWhere      cts-01\n"));
         tasks[1].agent = Some("cts-03".to_owned());

@@ -113,7 +113,7 @@ fn a_task_without_an_executor_waits_and_says_why() {
     });
     assert_eq!(ran(site, 1, "third", 1), "a3", "others run meanwhile");
 
-    let list = says(site, 1, &["task", "list"]);
+    let list = test_support::stderr(&site.command(1, &["task", "list"]));
     assert!(list.contains(&format!("    {why}\n")), "{list}");
     let shown = says(site, 1, &["task", "show", "lost"]);
     assert!(shown.contains(&format!("Where      {why}\n")), "{shown}");

@@ -17,5 +17,6 @@ mod restart;
 mod socket;
 mod support;
 mod syslog;
+mod task_list;
 mod tasks;
 mod tls;

@@ -1,7 +1,7 @@
 //! Two hundred tasks, of which forty fail for two reasons: in the terminal and on the page.
 
 use serde_json::Value;
-use test_support::{ApiSite, stdout, until};
+use test_support::{ApiSite, stderr, stdout, until};
 
 use crate::browser::Browser;
 use crate::site::{fits, page, screenshot, task};
@@ -36,7 +36,9 @@ fn equal_failures_are_one_problem_and_long_lists_are_searched_sorted_and_paged()
         "{status}"
     );
     assert!(status.contains("Last error: sh ended with exit code 1: wrong password\n"), "{status}");
-    assert!(explains(&said("task list lb-31")) && explains(&said("task show lb-31")));
+    assert!(
+        explains(&stderr(&site.quorate(0, None, &["task", "list", "lb-31"]))) && explains(&said("task show lb-31"))
+    );
     assert!(said("task show web-41").contains("in sync"));
     let listed = |line| serde_json::from_str::<Value>(&said(line)).unwrap()["tasks"].as_array().unwrap().len();
     assert_eq!((listed("task list -json -behind"), listed("task list -json -behind lb-* web-*")), (40, 10));

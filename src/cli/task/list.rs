@@ -11,7 +11,7 @@ use crate::api::endpoints::GET_CLUSTER_TASKS;
 use crate::cli::client::Client;
 use crate::cli::color::{Color, Style};
 use crate::cli::list_args::ListArgs;
-use crate::cli::output::{Failure, pretty, print_stdout};
+use crate::cli::output::{Failure, on_terminal, pretty, print_message, print_stdout};
 use crate::cli::status::{activity, add_reason, ended, holds, status, sync};
 use crate::cli::table::{Table, cell, plain, yes};
 use crate::clock;
@@ -50,18 +50,22 @@ pub(super) fn list(args: &TaskListArgs) -> Result<(), Failure> {
         return print_stdout(&pretty(&value));
     }
     let now = clock::wall().fixed_offset();
-    let table = if args.behind && answer.tasks.is_empty() {
-        "no task is behind\n".to_owned()
-    } else {
-        render_list(&answer.tasks, now, Color::detect())
-    };
-    print_stdout(&(stale_head(&answer, now) + &table))
+    let color = Color::detect();
+    // A script gets the heading and one line for each task. All prose goes to standard error then.
+    let is_piped = !on_terminal();
+    let print_prose = |text: &str| if text.is_empty() { Ok(()) } else { print_message(is_piped, text) };
+    print_prose(&stale_head(&answer, now))?;
+    if answer.tasks.is_empty() {
+        return print_stdout(if args.behind { "no task is behind\n" } else { "no tasks configured\n" });
+    }
+    let mut table = list_table(&answer.tasks, now);
+    let reasons = if is_piped { table.take_notes() } else { String::new() };
+    print_stdout(&table.render(color))?;
+    print_prose(&(reasons + &holds(&answer.tasks, color)))
 }
 
-pub(super) fn render_list(tasks: &[ClusterTaskBody], now: DateTime<FixedOffset>, color: Color) -> String {
-    if tasks.is_empty() {
-        return "no tasks configured\n".to_owned();
-    }
+/// One row for each task, with the reason why it waits below.
+pub(super) fn list_table(tasks: &[ClusterTaskBody], now: DateTime<FixedOffset>) -> Table {
     // Whether members execute runs.
     let is_shared = tasks.iter().any(|task| task.agent.is_some() || task.unplaced.is_some());
     let mut head = vec!["TASK", "ENABLED", "STATUS", "LAST RUN", "NOW", "SOURCE"];
@@ -85,5 +89,5 @@ pub(super) fn render_list(tasks: &[ClusterTaskBody], now: DateTime<FixedOffset>,
         table.row(row);
         add_reason(&mut table, task, now);
     }
-    table.render(color) + &holds(tasks, color)
+    table
 }
