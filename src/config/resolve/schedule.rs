@@ -43,18 +43,47 @@ pub(super) fn timezone(raw: Option<&Spanned<String>>, problems: &mut Problems) -
     let raw = given(raw)?;
     let zone = Zone::named(&raw.value);
     if zone.is_none() {
-        let is_city = |name: &&str| name.rsplit('/').next().is_some_and(|city| city.eq_ignore_ascii_case(&raw.value));
-        let names: Vec<&str> = Zone::names().collect();
-        let near = names.iter().copied().find(is_city);
-        let help = match near.or_else(|| nearest(raw.value.get(..64).unwrap_or(&raw.value), &names)) {
-            Some(near) => format!("did you mean {near:?}?"),
-            None => "write a name of the IANA database, such as \"Europe/Berlin\" or \"UTC\"".to_owned(),
-        };
+        let help = zone_advice(&raw.value);
         problems.add(
             Diagnostic::error(CronError::Zone(raw.value.clone()).to_string()).at(&raw.span, "no such zone").help(help),
         );
     }
     zone.map(|zone| zone.name().to_owned())
+}
+
+/// What to write in place of an unknown zone. Only names of places are corrected by their spelling: a similar offset or
+/// abbreviation is a zone with another time.
+fn zone_advice(given: &str) -> String {
+    const GENERAL: &str = "write a name of the IANA database, such as \"Europe/Berlin\" or \"UTC\"";
+    let has_digit = |text: &str| text.contains(|it: char| it.is_ascii_digit());
+    if has_digit(given) {
+        let fixed = whole_hours(given).and_then(|hours| Some((hours, Zone::named(&format!("Etc/GMT{:+}", -hours))?)));
+        let Some((hours, zone)) = fixed else { return GENERAL.to_owned() };
+        return format!(
+            "did you mean {:?}? That is UTC{hours:+03}:00, because the IANA database inverts the sign. The name of a \
+             place, such as \"Europe/Berlin\", also follows summer time",
+            zone.name()
+        );
+    }
+    let places: Vec<&str> = Zone::names().filter(|name| name.contains('/') && !has_digit(name)).collect();
+    let given = given.get(..64).unwrap_or(given).replace(' ', "_");
+    let city = |name: &str| name.rsplit('/').next().map(str::to_ascii_lowercase);
+    let same_city = places.iter().copied().find(|name| city(name) == city(&given));
+    // `WEST` is the summer time of Lisbon, not `Australia/West`.
+    let is_abbreviation = given.len() <= 4 && given.chars().all(|it| it.is_ascii_uppercase());
+    match same_city.or_else(|| nearest(&given, &places)) {
+        Some(near) if !is_abbreviation => format!("did you mean {near:?}?"),
+        _ => GENERAL.to_owned(),
+    }
+}
+
+/// The hours by which an offset such as `GMT+8`, `UTC-05:00` or `+0200` is ahead of UTC.
+fn whole_hours(offset: &str) -> Option<i32> {
+    let offset = offset.to_ascii_uppercase().replace([' ', ':'], "");
+    let signed = offset.trim_start_matches("GMT").trim_start_matches("UTC");
+    let digits = signed.strip_prefix(['+', '-'])?;
+    let hours = if digits.len() > 2 { signed.strip_suffix("00")? } else { signed };
+    hours.parse::<i8>().ok().map(i32::from)
 }
 
 fn refused(cron: &Spanned<String>, error: &CronError) -> Diagnostic {
@@ -79,4 +108,27 @@ fn inside(text: &Spanned<String>, part: Range<usize>) -> Option<Span> {
     let plain = file.text.get(range.clone())?.strip_prefix('"')?.strip_suffix('"')? == text.value;
     let start = range.start + 1;
     (plain && part.end <= text.value.len()).then(|| Span::new(file, start + part.start..start + part.end))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_advised_zone_has_the_time_that_was_meant() {
+        let advised_hours = |given| {
+            let advice = zone_advice(given);
+            let name = advice.strip_prefix("did you mean \"")?.split('"').next()?;
+            // In January 2026.
+            Some(Zone::named(name).unwrap().offset(1_768_000_000) / 3600)
+        };
+        for (given, hours) in
+            [("GMT+8", 8), ("utc-5", -5), ("+02:00", 2), ("UTC +1000", 10), ("New York", -5), ("Europe/Berln", 1)]
+        {
+            assert_eq!(advised_hours(given), Some(hours), "{given}");
+        }
+        for given in ["GMT+5:30", "GMT+99", "GMT8", "Etc/GMT+08", "PST", "IST", "CEST", "WEST"] {
+            assert_eq!(advised_hours(given), None, "{given}");
+        }
+    }
 }
