@@ -2,12 +2,11 @@
 
 use chrono::{DateTime, FixedOffset, TimeDelta};
 
-/// Converts days to hours, because the API reads Go's durations, which have no days.
-pub(super) fn in_hours(ttl: &str) -> String {
-    match ttl.strip_suffix('d').and_then(|days| days.parse::<u64>().ok()) {
-        Some(days) => format!("{}h", days.saturating_mul(24)),
-        None => ttl.to_owned(),
-    }
+use crate::task::duration;
+
+/// Converts days and weeks to hours, because agents before 0.4 read only Go's units.
+pub(super) fn in_hours(text: &str) -> String {
+    duration::parse(text).map_or_else(|_| text.to_owned(), duration::show)
 }
 
 /// A time from an answer in the reader's zone; `None` if the text is not a time.

@@ -143,7 +143,7 @@ impl Read for Duration {
                 let help = match error {
                     DurationError::NoUnit => format!("write a unit, such as \"{}s\"", text.trim()),
                     DurationError::Malformed => "durations look like \"300ms\", \"5s\" or \"1h2m\"; units are ns, us, \
-                                                 ms, s, m and h"
+                                                 ms, s, m, h, d and w"
                         .to_owned(),
                     DurationError::Negative => "give zero or more".to_owned(),
                     DurationError::TooLong => "give less than 292 years".to_owned(),

@@ -1,8 +1,9 @@
-//! Durations in Go's notation, as in CTS and Consul: `300ms`, `1.5h`, `1h2m3s`.
+//! Durations in Go's notation, as in CTS and Consul: `300ms`, `1.5h`, `1h2m3s`. Days of 24 hours and weeks are read too, but
+//! never written, because CTS's clients and older agents do not know them.
 
 use std::time::Duration;
 
-const UNITS: [(&str, u64); 8] = [
+const UNITS: [(&str, u64); 10] = [
     ("ns", 1),
     ("us", 1_000),
     ("µs", 1_000),
@@ -11,6 +12,8 @@ const UNITS: [(&str, u64); 8] = [
     ("s", 1_000_000_000),
     ("m", 60 * 1_000_000_000),
     ("h", 3_600 * 1_000_000_000),
+    ("d", 24 * 3_600 * 1_000_000_000),
+    ("w", 7 * 24 * 3_600 * 1_000_000_000),
 ];
 
 /// Why a text is not a duration.
@@ -136,13 +139,20 @@ mod tests {
     }
 
     #[test]
+    fn days_and_weeks_are_read_and_shown_as_hours() {
+        for (text, hours) in [("14d", "336h"), ("2w", "336h"), ("1d12h", "36h"), ("0.5d", "12h")] {
+            assert_eq!(parse(text).map(show).as_deref(), Ok(hours), "{text}");
+        }
+    }
+
+    #[test]
     fn an_invalid_duration_is_refused() {
         for (text, error) in [
             ("", DurationError::Malformed),
             ("5", DurationError::NoUnit),
             ("5 s", DurationError::Malformed),
             ("s", DurationError::Malformed),
-            ("5d", DurationError::Malformed),
+            ("5y", DurationError::Malformed),
             ("1s1", DurationError::NoUnit),
             ("1e3s", DurationError::Malformed),
             ("1.2.3s", DurationError::Malformed),
