@@ -37,6 +37,7 @@ pub mod install;
 pub mod last_backend;
 pub mod literal;
 pub mod location;
+pub mod module_syntax;
 pub mod module_variables;
 pub mod outputs;
 pub mod plan_json;

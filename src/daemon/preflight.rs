@@ -24,7 +24,7 @@ use crate::source::{consul, vault};
 use crate::task::spec::{TaskSpec, Work};
 use crate::terraform::revision::{Sources, VariableFiles};
 use crate::terraform::template::{self, Lookup, RunTexts, Texts};
-use crate::terraform::{handler, module_variables, workspace};
+use crate::terraform::{handler, module_syntax, module_variables, workspace};
 
 /// The resources that a start will use.
 #[derive(Debug, Clone, Copy)]
@@ -93,7 +93,8 @@ pub(crate) fn start_problems(
     }
     for task in &settings.tasks {
         // This finds only what can be checked without a server.
-        for why in secrets_missing(task, settings, env).into_iter().chain(module_variables::mismatches(task)) {
+        let of_module = module_syntax::errors(task).into_iter().chain(module_variables::mismatches(task));
+        for why in secrets_missing(task, settings, env).into_iter().chain(of_module) {
             add(Err(cannot_run(task, &why)));
         }
     }

@@ -1,7 +1,7 @@
 //! Compares the variables that a task passes to its module with those that a local module declares.
 //!
 //! Terraform reports the same mistakes, but only during a run. If a file of the module cannot be read or parsed, nothing
-//! is reported here, because Terraform gives a more exact error.
+//! is reported here: `module_syntax` or Terraform says why.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -10,6 +10,7 @@ use serde_json::Value;
 
 use super::hcl::reader::{self, Content};
 use super::inputs::agents_own;
+use super::module_syntax::configuration_files;
 use crate::task::spec::{TaskSpec, Work};
 
 /// Largest file of a module that is read, in bytes.
@@ -46,27 +47,20 @@ pub fn mismatches(task: &TaskSpec) -> Vec<String> {
 /// `None`: the directory is not a module, or a file of it cannot be read.
 fn declared(dir: &Path) -> Option<Declared> {
     let mut declared = Declared::new();
-    let mut is_module = false;
-    for entry in std::fs::read_dir(dir).ok()? {
-        let path = entry.ok()?.path();
-        let name = path.file_name()?.to_str()?;
-        let has_end = |ends: [&str; 2]| ends.iter().any(|end| name.ends_with(end));
-        let (plain, json) = (has_end([".tf", ".tofu"]), has_end([".tf.json", ".tofu.json"]));
-        if name.starts_with('.') || !(plain || json) {
-            continue;
-        }
-        is_module = true;
+    let files = configuration_files(dir);
+    for path in &files {
+        let json = path.extension().is_some_and(|extension| extension == "json");
         if path.metadata().ok()?.len() > FILE_MAX {
             return None;
         }
-        let text = std::fs::read_to_string(&path).ok()?;
+        let text = std::fs::read_to_string(path).ok()?;
         let found = if json { from_json(&text)? } else { from_hcl(&text)? };
         for (name, needed) in found {
             // An override file may add a default.
             declared.entry(name).and_modify(|known| *known &= needed).or_insert(needed);
         }
     }
-    is_module.then_some(declared)
+    (!files.is_empty()).then_some(declared)
 }
 
 fn from_hcl(text: &str) -> Option<Declared> {

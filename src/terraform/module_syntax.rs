@@ -1,0 +1,104 @@
+//! Finds syntax errors in a local module and in the local modules that it calls, before Terraform does in a run.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use serde_json::Value;
+
+use super::directory::read_regular;
+use super::hcl::reader::{self, Content, Item, Mistake, SyntaxError};
+use crate::task::spec::{TaskSpec, Work};
+
+/// Larger files are left to Terraform. In bytes.
+const FILE_MAX: u64 = 8 * 1024 * 1024;
+
+/// The first error of each file, with its place. Empty for a module that is not in a directory of this machine.
+pub fn errors(task: &TaskSpec) -> Vec<String> {
+    let Work::Terraform(work) = &task.work else { return Vec::new() };
+    let module = Path::new(work.module.strip_prefix("file://").unwrap_or(&work.module));
+    if module.is_absolute() { errors_from(module) } else { Vec::new() }
+}
+
+fn errors_from(module: &Path) -> Vec<String> {
+    let mut errors = Vec::new();
+    let mut seen = BTreeSet::new();
+    let mut pending = vec![module.to_owned()];
+    while let Some(dir) = pending.pop() {
+        let Ok(dir) = dir.canonicalize() else { continue };
+        if !seen.insert(dir.clone()) {
+            continue;
+        }
+        for path in configuration_files(&dir) {
+            let Ok(bytes) = read_regular(&path, FILE_MAX) else { continue };
+            let text = String::from_utf8_lossy(&bytes);
+            let is_json = path.extension().is_some_and(|extension| extension == "json");
+            match if is_json { calls_in_json(&text) } else { calls_in_hcl(&text) } {
+                Ok(sources) => {
+                    let local = sources.iter().filter(|source| source.starts_with("./") || source.starts_with("../"));
+                    pending.extend(local.map(|source| dir.join(source)));
+                }
+                Err(why) => errors.push(format!("{} has a syntax error: {why}", path.display())),
+            }
+        }
+    }
+    errors
+}
+
+/// The files of a directory that Terraform or OpenTofu reads.
+pub(super) fn configuration_files(dir: &Path) -> BTreeSet<PathBuf> {
+    let is_read = |name: &str| {
+        !name.starts_with('.') && [".tf", ".tofu", ".tf.json", ".tofu.json"].iter().any(|end| name.ends_with(end))
+    };
+    let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
+    entries.filter(|entry| is_read(&entry.file_name().to_string_lossy())).map(|entry| entry.path()).collect()
+}
+
+/// The sources of the modules that a file calls, or its first error.
+fn calls_in_hcl(text: &str) -> Result<Vec<String>, String> {
+    match reader::file(text) {
+        Ok(items) => Ok(items.iter().filter(|item| item.name == "module").filter_map(source_of).collect()),
+        // That limit is ours, not Terraform's.
+        Err(SyntaxError { mistake: Mistake::Depth, .. }) => Ok(Vec::new()),
+        Err(SyntaxError { at, mistake }) => {
+            let line = text.bytes().take(at).filter(|byte| *byte == b'\n').count() + 1;
+            Err(format!("{mistake} at line {line}"))
+        }
+    }
+}
+
+fn source_of(module: &Item) -> Option<String> {
+    let Content::Block(_, arguments) = &module.content else { return None };
+    let Content::Attribute(source) = &arguments.iter().find(|item| item.name == "source")?.content else { return None };
+    source.value.as_ref()?.as_str().map(str::to_owned)
+}
+
+fn calls_in_json(text: &str) -> Result<Vec<String>, String> {
+    let file: Value = serde_json::from_str(text).map_err(|error| error.to_string())?;
+    let modules = file["module"].as_object().into_iter().flatten();
+    Ok(modules.filter_map(|(_, module)| module["source"].as_str().map(str::to_owned)).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_files_that_terraform_reads_are_checked_and_no_others() {
+        let dir = tempfile::tempdir().unwrap();
+        for (name, text) in [
+            ("fw/main.tf", "module \"a\" { source = \"../common\" }\nmodule \"again\" { source = \"./\" }\n"),
+            ("fw/more.tf.json", "{\n\n\"locals\": }"),
+            ("fw/.draft.tf", "{"),
+            ("fw/examples/main.tf", "{"),
+            ("common/main.tf", "locals {\n  password = hunter2 hunter2\n}\n"),
+        ] {
+            let path = dir.path().join(name);
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            std::fs::write(path, text).unwrap();
+        }
+        let found = errors_from(&dir.path().join("fw"));
+        let [json, hcl] = &found[..] else { panic!("{found:?}") };
+        assert!(json.contains("fw/more.tf.json has a syntax error") && json.contains("line 3"), "{json}");
+        assert!(hcl.contains("common/main.tf") && hcl.ends_with("line 2") && !hcl.contains("hunter2"), "{hcl}");
+    }
+}
