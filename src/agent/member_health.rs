@@ -57,6 +57,9 @@ pub struct MemberHealth {
     /// When the certificate of its API expires, in seconds since 1970; absent: it has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate_expiry: Option<i64>,
+    /// What is wrong with its service in Consul.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub registration_warning: Option<String>,
     /// The commit of its program; absent: unknown, or an older release.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commit: Option<String>,
@@ -95,6 +98,7 @@ pub struct MemberHealthService {
     control: Control,
     replica: Replica,
     survey: watch::Receiver<Survey>,
+    registration_warning: watch::Sender<Option<String>>,
     /// The last answers with their time (`Now::mono`). Simultaneous requests wait for the same answers.
     heard: Mutex<Option<CachedAnswers>>,
 }
@@ -108,7 +112,21 @@ impl MemberHealthService {
         replica: Replica,
         survey: watch::Receiver<Survey>,
     ) -> Self {
-        Self { views, health, metrics, control, replica, survey, heard: Mutex::default() }
+        Self {
+            views,
+            health,
+            metrics,
+            control,
+            replica,
+            survey,
+            registration_warning: watch::Sender::default(),
+            heard: Mutex::default(),
+        }
+    }
+
+    /// Sets or clears what this agent reports about its service in Consul.
+    pub fn set_registration_warning(&self, warning: Option<String>) {
+        self.registration_warning.send_replace(warning);
     }
 
     /// Past leaders, oldest first: the stored list combined with those that this agent has `seen`.
@@ -136,6 +154,7 @@ impl MemberHealthService {
             lease_left_ms: lease.map(|left| u64::try_from(left.as_millis()).unwrap_or(u64::MAX)),
             not_ready: self.health.borrow().not_ready.clone(),
             certificate_expiry: self.metrics.api_certificate_expiry(),
+            registration_warning: self.registration_warning.borrow().clone(),
             commit: crate::build_commit::ours().map(str::to_owned),
             survey: self.survey.borrow().clone(),
         }

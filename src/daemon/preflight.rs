@@ -115,6 +115,9 @@ pub(crate) fn start_problems(
         let handler = handler::for_task(&settings.terraform, work, env);
         add(handler.map(drop).map_err(|why| cannot_run(task, &why)));
     }
+    if uses.listens {
+        found.extend(super::registration::unreachable_check(settings).map(StartProblem::note));
+    }
     found
 }
 

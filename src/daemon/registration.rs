@@ -3,6 +3,7 @@
 //! The id of the service is that of the agent. A second agent with the same id by mistake is told to stop before it has
 //! a leader, so it must not replace or remove the registration of the first one.
 
+use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -19,6 +20,10 @@ use crate::source::consul::{Client, ConsulError, Registrar};
 const LEADER_WAIT: Duration = Duration::from_secs(10);
 /// How long a clean stop waits for Consul to take the registration away.
 const DEREGISTER_TIMEOUT: Duration = Duration::from_secs(5);
+/// The time between two questions for the result of Consul's check. Consul checks as often.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+const CHECK_ADVICE: &str = "In `consul { service_registration { .. } }`, set `default_check { address }` to a URL at which \
+                            Consul reaches this API (`http_addr`), or set `enabled = false`";
 
 /// A registration that exists or is in progress.
 pub(super) struct Registered {
@@ -63,9 +68,61 @@ pub(super) async fn register(
                 tracing::error!(%error, "this agent will continue without registering itself as a service with Consul");
             }
         }
-        own.keep(|| registered.store(true, Ordering::Relaxed)).await;
+        tokio::join!(own.keep(|| registered.store(true, Ordering::Relaxed)), watch_check(&own, &agent));
     });
     Ok(Some(Registered { registrar, registering, is_accepted, rng }))
+}
+
+/// Reports in the log and in `quorate status` that Consul's check fails although this agent is healthy. Never returns.
+async fn watch_check(registrar: &Registrar, agent: &Handle) {
+    let mut is_reported = false;
+    let mut was_healthy = true;
+    loop {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        let Ok(output) = registrar.failing_check().await else { continue };
+        // The result may be as old as the interval.
+        let is_healthy = agent.health().not_ready.is_none();
+        let unexplained = if was_healthy && is_healthy { output } else { None };
+        let warning =
+            unexplained.map(|output| format!("its health check in Consul is critical: {output}. {CHECK_ADVICE}"));
+        if !is_reported && let Some(warning) = &warning {
+            tracing::warn!("this agent is healthy, but {warning}");
+        }
+        is_reported = warning.is_some();
+        was_healthy = is_healthy;
+        if let Some(health) = &agent.member_health {
+            health.set_registration_warning(warning);
+        }
+    }
+}
+
+/// A warning if the configuration alone shows that the default check, which asks `localhost`, will not reach this agent.
+pub(super) fn unreachable_check(settings: &Settings) -> Option<String> {
+    let consul = settings.sources.consul.as_ref()?;
+    let registration = consul.registration.as_ref()?;
+    if !registration.default_check || !registration.check_address.is_empty() {
+        return None;
+    }
+    let why = why_localhost_fails(&consul.address, settings.api.addr.tcp()?)?;
+    Some(format!(
+        "this agent registers a health check on localhost in Consul, which stays critical {why}. {CHECK_ADVICE}"
+    ))
+}
+
+fn why_localhost_fails(consul: &str, api: SocketAddr) -> Option<String> {
+    if !api.ip().is_loopback() && !api.ip().is_unspecified() {
+        return Some(format!("because the API listens only on {}", api.ip()));
+    }
+    let url = if consul.contains("://") { consul.to_owned() } else { format!("http://{consul}") };
+    let url = reqwest::Url::parse(&url).ok().filter(|url| url.scheme() != "unix")?;
+    let host = url.host_str()?;
+    match host.trim_matches(['[', ']']).parse::<IpAddr>() {
+        // Only an address of this machine can be bound. Nothing is sent.
+        Ok(ip) if ip.is_loopback() || UdpSocket::bind((ip, 0)).is_ok() => None,
+        Ok(_) => Some(format!("because Consul at {host} is on another machine")),
+        Err(_) if host == "localhost" => None,
+        Err(_) => Some(format!("if Consul at {host} is on another machine")),
+    }
 }
 
 impl Registered {
@@ -81,6 +138,22 @@ impl Registered {
             Ok(Ok(())) => {}
             Ok(Err(error)) => tracing::warn!(%error, "the service could not be deregistered from Consul"),
             Err(_) => tracing::warn!("Consul did not deregister the service in time"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn localhost_reaches_the_api_only_from_the_same_machine_and_on_the_loopback() {
+        let fails = |consul, api: &str| why_localhost_fails(consul, api.parse().unwrap()).is_some();
+        for local in ["localhost:8500", "https://127.0.0.1:8501", "[::1]:8500", "unix:///run/consul.sock"] {
+            assert!(!fails(local, "0.0.0.0:8558") && fails(local, "192.0.2.1:8558"), "{local}");
+        }
+        for remote in ["203.0.113.9:8500", "https://consul.example.com"] {
+            assert!(fails(remote, "0.0.0.0:8558") && fails(remote, "127.0.0.1:8558"), "{remote}");
         }
     }
 }

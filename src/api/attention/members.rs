@@ -95,6 +95,9 @@ fn of_machine(id: &str, health: &MemberHealthBody) -> Vec<ProblemBody> {
         let text = format!("{program} of {id} is too old for the stored state of: {tasks}; upgrade it there");
         found.push(ProblemBody::critical("terraform-too-old", Subject::agent(id), text));
     }
+    if let Some(warning) = &health.registration_warning {
+        found.push(ProblemBody::warning("registration", Subject::agent(id), format!("{id} is healthy, but {warning}")));
+    }
     if health.health_score > HEALTH_SCORE_NORMAL {
         let text = format!("{id} misses its own timers: its machine or its network is overloaded");
         found.push(ProblemBody::warning("slow", Subject::agent(id), text));

@@ -46,6 +46,9 @@ pub struct MemberHealthBody {
     /// When the certificate of its API expires, RFC 3339; absent: it has none, or is an older agent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate_expiry: Option<String>,
+    /// What is wrong with its service in Consul.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub registration_warning: Option<String>,
     /// The commit of its program; absent: unknown, or an older release.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commit: Option<String>,

@@ -182,6 +182,7 @@ async fn add_full(context: &ApiContext, snapshot: &ClusterSnapshot, call: &Call<
         timezone: vitals.timezone.clone(),
         utc_offsets: vitals.utc_offsets.clone(),
         certificate_expiry: vitals.certificate_expiry.and_then(|end| DateTime::from_timestamp(end, 0)).map(rfc3339),
+        registration_warning: vitals.registration_warning.clone(),
         commit: vitals.commit.clone(),
         differing_copies: vitals.survey.differing.iter().filter(sees).cloned().collect(),
         terraform: vitals.survey.terraform.clone(),

@@ -73,6 +73,7 @@ fn place(problem: &ProblemBody) -> (Section, &'static str) {
         "files-differ" => (Section::Notes, "Files"),
         "not-prepared" => (Section::Notes, "Standby"),
         "not-ready" => (Section::Notes, "Ready"),
+        "registration" => (Section::Notes, "Consul"),
         "source-failing" | "source-waiting" | "source-warning" => (Section::Notes, "Source"),
         "state-not-saved" => (Section::Notes, "State"),
         "states" | "unused-state" => (Section::Notes, "States"),

@@ -21,6 +21,8 @@ const REGISTER: [&str; 4] = ["v1", "agent", "service", "register"];
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Longest time for the answer to such a check.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
+/// The most characters of the output of a check that are passed on.
+const OUTPUT_MAX: usize = 200;
 
 /// Retries of one call, as in CTS; the first after 1 to 1.5 s, each further one after twice as long.
 const RETRIES: u32 = 8;
@@ -82,12 +84,32 @@ impl Registrar {
         Ok(true)
     }
 
-    async fn is_known(&self) -> Result<bool, ConsulError> {
-        let mut url = self.client.url(&["v1", "agent", "service", &self.id]);
+    /// The first line of the output of this agent's check, if Consul has run the check and it has failed.
+    pub async fn failing_check(&self) -> Result<Option<String>, ConsulError> {
+        let response = self.get(&["v1", "agent", "health", "service", "id", &self.id]).await?;
+        // The status of the answer is that of the service, so 503 has a body too.
+        let body = self.client.body(response, &Endpoint::Leader).await?;
+        let service: Value = serde_json::from_slice(&body).unwrap_or_default();
+        let mut checks = service["Checks"].as_array().into_iter().flatten();
+        let failed = checks.find(|check| check["CheckID"] == self.check_id() && check["Status"] == "critical");
+        let output = failed.and_then(|check| check["Output"].as_str()?.lines().next());
+        Ok(output.map(|line| line.chars().take(OUTPUT_MAX).collect()))
+    }
+
+    fn check_id(&self) -> String {
+        format!("{}-health", self.id)
+    }
+
+    async fn get(&self, path: &[&str]) -> Result<reqwest::Response, ConsulError> {
+        let mut url = self.client.url(path);
         if !self.parameters().is_empty() {
             url.query_pairs_mut().extend_pairs(self.parameters());
         }
-        let response = self.client.send(self.client.request(Method::GET, url).timeout(CHECK_TIMEOUT)).await?;
+        self.client.send(self.client.request(Method::GET, url).timeout(CHECK_TIMEOUT)).await
+    }
+
+    async fn is_known(&self) -> Result<bool, ConsulError> {
+        let response = self.get(&["v1", "agent", "service", &self.id]).await?;
         match response.status() {
             StatusCode::NOT_FOUND => Ok(false),
             status if status.is_success() => Ok(true),
@@ -157,7 +179,7 @@ impl Registrar {
         let configured = Some(settings.check_address.clone()).filter(|address| !address.is_empty());
         if let Some(base) = configured.or(own).filter(|_| settings.default_check) {
             body["Check"] = json!({
-                "CheckID": format!("{}-health", self.id),
+                "CheckID": self.check_id(),
                 "Name": "CTS Health Status",
                 "Notes": "Check created by Consul-Terraform-Sync",
                 "HTTP": format!("{}/v1/health", base.trim_end_matches('/')),
