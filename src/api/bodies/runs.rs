@@ -55,6 +55,10 @@ pub struct RunBody {
     /// When it ended.
     #[cfg_attr(test, schemars(extend("format" = "date-time")))]
     pub end_time: Option<String>,
+    /// The first change or tick that it was to serve, RFC 3339; null: its task was in sync, or it has not ended.
+    #[serde(default)]
+    #[cfg_attr(test, schemars(extend("format" = "date-time")))]
+    pub behind_since: Option<String>,
     /// Its duration in milliseconds.
     pub took_ms: Option<u64>,
     /// Why it failed.
@@ -107,6 +111,7 @@ impl RunBody {
             outcome: None,
             start_time: None,
             end_time: None,
+            behind_since: None,
             took_ms: None,
             error: None,
             epoch: None,

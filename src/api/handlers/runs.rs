@@ -292,6 +292,7 @@ pub(crate) fn of_event(task: &str, event: &RunEvent, roles: &ScopedRoles) -> Run
         outcome: Some(event.outcome().to_owned()),
         start_time: Some(nanos(event.start_time)),
         end_time: Some(nanos(event.end_time)),
+        behind_since: event.behind_since.map(|since| nanos(since.time())),
         took_ms: took(event.start_time, event.end_time),
         error,
         epoch: Some(event.epoch),
