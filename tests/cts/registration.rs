@@ -66,6 +66,18 @@ fn configured() {
 }
 
 #[test]
+fn a_check_that_does_not_reach_the_agent_is_reported() {
+    let consul = Consul::start();
+    let mut sandbox = CtsSandbox::new(&consul);
+    // A server that has no such path: the test's own Consul.
+    sandbox.more =
+        format!("service_registration {{ default_check {{ address = \"http://{}/v1/none\" }} }}", consul.address());
+    let agent = sandbox.serve("");
+    until("the log says it", || sandbox.log().contains("its health check in Consul is critical"));
+    until("it needs a person", || agent.get("attention").to_string().contains("default_check { address }"));
+}
+
+#[test]
 fn switched_off() {
     let consul = Consul::start();
     consul.register("api", "api-1", "10.0.0.1");

@@ -89,7 +89,7 @@ fn status_warns_before_the_certificate_ends_and_until_it_is_renewed() {
     sign(3);
     let _agent = sandbox.start(r#"tls { cert = "server.pem" key = "server.key" } access { default = "deny" }"#);
     // Without TLS, so that no handshake makes the agent look at its files.
-    let socket = format!("unix://{}", sandbox.path("data/admin.sock").display());
+    let socket = format!("unix://{}", sandbox.path("quorate-data/admin.sock").display());
     let status = || stdout(&sandbox.run(&["status", "-http-addr", &socket]));
     eventually("status warns", || status().contains(" quorate config init -out DIR -renew\n"));
     sign(90);

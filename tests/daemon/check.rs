@@ -38,6 +38,21 @@ fn terraform_is_looked_for() {
     assert_eq!(sandbox.names(), ["a.hcl", "bin", "module", "none", "old"]);
 }
 
+#[test]
+fn a_syntax_error_in_a_module_and_a_check_that_consul_cannot_make_are_warnings() {
+    let sandbox = Sandbox::new();
+    sandbox.file("module/main.tf", "variable \"services\" {}\nlocals { a = }\n");
+    script(&sandbox, "bin/terraform", "#!/bin/sh\necho '{\"terraform_version\":\"1.9.8\"}'\n");
+    sandbox.file("a.hcl", format!("consul {{ address = \"consul.invalid:8500\" }}\n{MODULE}"));
+    let mut command = sandbox.command(&["config", "check", "-json", "-config-file", "a.hcl"]);
+    let out = command.env("PATH", sandbox.path("bin")).output().unwrap();
+    assert!(out.status.success(), "{out:?}");
+    let said = String::from_utf8(out.stdout).unwrap();
+    for warning in ["module/main.tf has a syntax error", "at line 2", "health check on localhost"] {
+        assert!(said.contains(warning), "{warning}: {said}");
+    }
+}
+
 /// The check finds everything that prevents a start, uses the same messages as the start, and changes nothing.
 #[test]
 fn the_check_finds_every_problem_that_stops_a_start() {

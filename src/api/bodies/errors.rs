@@ -89,7 +89,7 @@ impl ErrorCode {
             429 => Self::TooManyRequests,
             503 => Self::Unavailable,
             504 => Self::OutcomeUnknown,
-            ..500 => Self::Invalid,
+            ..=499 => Self::Invalid,
             _ => Self::Failed,
         }
     }
