@@ -47,5 +47,11 @@ pub fn end(
         _ => false,
     };
     let interrupted = start.kind.applies() && is_cut_short;
-    RunEnd { outcome: outcome.into(), fingerprint, counts, interrupted, exit_code: exit_code.filter(|_| !interrupted) }
+    RunEnd {
+        outcome: outcome.into(),
+        fingerprint,
+        counts,
+        interrupted,
+        exit_code: if interrupted { None } else { exit_code },
+    }
 }

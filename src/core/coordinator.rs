@@ -43,6 +43,7 @@ mod context;
 mod definitions;
 mod delegator;
 mod deployments;
+mod desired;
 mod events;
 mod last_apply;
 mod last_seen;
@@ -390,12 +391,9 @@ impl Coordinator {
         let state = &mut self.state;
         state.time = time;
         let is_served = revisions::take_copy(&task, run, kind, copy, state);
-        let changed =
-            definitions::apply_roster_changes(is_served.then_some(&task), &mut self.runs, &self.recovery, state)
-                .changed;
-        // More imports may follow, so the person decides when the task runs.
-        if changed.contains(&task) && !kind.applies() {
-            state.tasks.put_behind(&task, time.wall);
+        definitions::apply_roster_changes(is_served.then_some(&task), &mut self.runs, &self.recovery, state);
+        if is_served {
+            state.tasks.note_uses_present_revision(run);
         }
         if state.leading.revisions.of_run(run).is_none() && !definitions::runs_own_files(state) {
             return Err(Reply::Refused("the task was changed or deleted before its run began".to_owned()));

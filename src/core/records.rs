@@ -16,6 +16,7 @@ mod rename;
 mod requests;
 mod restore_point;
 mod staged;
+mod sync;
 pub mod tasks;
 mod terraform_runs;
 
@@ -33,6 +34,7 @@ pub use self::pause::Pause;
 pub use self::rename::{FormerTask, Rename};
 pub use self::requests::{Cancellation, RunRequest, SteppedDown};
 pub use self::restore_point::RestorePoint;
+pub use self::sync::SyncRecord;
 pub use self::terraform_runs::TerraformRuns;
 use crate::cluster::leadership::registers::{RECOVERED_KEY, TIEBREAKER_KEY, UNABLE_PREFIX};
 use crate::cluster::leadership::restore;
@@ -66,8 +68,8 @@ pub const OLDER_EVENTS: Record<Vec<RunEvent>> = Record::compressed_json("events/
 pub const APPLIED: Record<Vec<u64>> = Record::binary("applied/", 1).owned_by(Owner::Task);
 /// Names and hashes of the inputs of the newest run.
 pub const INPUT_HASHES: Record<StoredInputHashes> = Record::binary("fed/", 5).owned_by(Owner::Task);
-/// Since when a task is behind.
-pub const SYNC: Record<crate::task::sync::SyncRecord> = Record::json("sync/", 7).owned_by(Owner::Task);
+/// The desired state of the last success of a task, and since when the task is behind.
+pub const SYNC: Record<SyncRecord> = Record::json("sync/", 7).owned_by(Owner::Task);
 /// The newest runs of Terraform's own commands. Older agents ignore it.
 pub const TERRAFORM_RUNS: Record<TerraformRuns> = Record::upgraded("terraform-runs/", 6, |it| {
     json::decode(it).or_else(|| legacy::history::decode_terraform_runs(it))

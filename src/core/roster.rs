@@ -349,6 +349,11 @@ impl Roster {
         added.map(|(name, _)| name.clone()).collect()
     }
 
+    /// What a task was before the changes that are not taken yet. `None`: it has none.
+    pub fn before_changes(&self, name: &str) -> Option<&Arc<Task>> {
+        self.changed.get(name)
+    }
+
     /// Whether [`Self::take_changes`] has any.
     pub fn has_changes(&self) -> bool {
         !self.changed.is_empty()

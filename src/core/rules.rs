@@ -75,6 +75,8 @@ pub enum Rule {
     PlanNamesInputs,
     /// A task is behind when its condition sees other data than at its last success.
     CompareInputs,
+    /// A task is behind when it has another revision than at its last success.
+    CompareRevision,
     /// A task gets a new instance only when the tasks before it certainly have it.
     AdditionsForward,
     /// A task keeps a removed instance while a task behind it may have it.

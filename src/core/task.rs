@@ -17,6 +17,7 @@
 
 mod accepted;
 pub mod address;
+mod applied;
 mod assigner;
 pub mod consul_query;
 pub mod cron;
@@ -52,6 +53,8 @@ mod tests;
 
 pub use crate::ids::{RunId, TaskName};
 pub use accepted::Accepted;
+pub(crate) use applied::Desired;
+pub use applied::{Applied, Difference, LastSuccess, Presence, RevisionKey};
 pub use assigner::{Assigner, NoExecutor};
 pub use cron::{Cron, CronError};
 pub use data::{Attribute, Data, Instance};

@@ -55,8 +55,8 @@ async fn last_known(
     // No run starts here, so the seed is never used.
     let mut tasks = Tasks::new(specs.clone(), task::Settings::default(), [0; 32]);
     tasks.restore(kept, &BTreeSet::new());
-    tasks.restore_holds(holds);
-    let reports = tasks.reports();
+
+    let reports = tasks.reports(&holds.into());
     let reports = reports.iter().map(|report| Arc::new(waiting(TaskReport::clone(report), &active_runs))).collect();
     let specs = specs.into_iter().map(Arc::new).collect();
     let pause = PAUSE.get(&values, "").map(Arc::new);

@@ -55,13 +55,12 @@ impl AfterRestore {
                 let run = journal.0.get(task).filter(|run| run.epoch < point.epoch);
                 let begun = run.and_then(|run| run.begun.as_ref()).map(|begun| begun.at.div_euclid(1_000_000));
                 history.due_since = history.due_since.max(Some(point.at)).max(begun);
+                history.sync.tick.take_if(|tick| tick.time().timestamp() <= point.at);
             }
             let has_run_since = history.events.front().is_some_and(|event| event.epoch >= point.epoch.0);
             if !has_run_since && rules.keep(Rule::RestoreEndsSkips) {
-                history.last_success = None;
-                if state.roster.revision(task).is_some_and(|revision| revision.spec.module().is_some()) {
-                    history.sync.require_run(state.time.wall);
-                }
+                history.last_success.fingerprint = None;
+                history.last_success.desired = None;
             }
         }
     }

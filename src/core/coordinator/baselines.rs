@@ -14,18 +14,18 @@ pub(super) fn take_over(
     state: &mut State,
 ) {
     let lacking = histories.iter().filter(|(task, _)| !state.roster.has(task));
-    stored.extend(lacking.filter_map(|(task, history)| Some((task.clone(), history.applied.clone()?))));
+    stored.extend(lacking.filter_map(|(task, history)| Some((task.clone(), history.last_success.instances.clone()?))));
     state.tasks.restore_baselines(stored);
 }
 
-/// A task is about to be removed.
+/// Stores the baseline of a module whose task is about to be removed.
 pub(super) fn keep(task: &TaskName, state: &mut State) {
     if state.tasks.spec(task).is_some_and(|spec| spec.module().is_some()) {
         set(task, of(task, state), state);
     }
 }
 
-/// The state of a task is deleted, or moved to the task `to`.
+/// Deletes the baseline of a state that is gone, or gives it to the task `to`, which gets that state.
 pub(super) fn pass_on(former: &TaskName, to: Option<&TaskName>, state: &mut State) {
     let baseline = of(former, state);
     state.recorder.write(baseline.is_some().then(|| APPLIED.delete(former)));
@@ -36,7 +36,7 @@ pub(super) fn pass_on(former: &TaskName, to: Option<&TaskName>, state: &mut Stat
     }
 }
 
-/// A person replaces the state of a task. If that may be a renamed one, the state is probably that of its former name.
+/// Gives a task that may be a renamed one the baseline of its former name. A person replaces its state, probably by that one.
 pub(super) fn note_state_replaced(task: &TaskName, state: &mut State) {
     let mut formers = state.leading.rename(task).into_iter().flat_map(|rename| &rename.from);
     if let Some(baseline) = formers.find_map(|former| of(&former.name, state)) {
@@ -44,7 +44,7 @@ pub(super) fn note_state_replaced(task: &TaskName, state: &mut State) {
     }
 }
 
-/// The history of a task is written.
+/// Deletes the inherited baseline of a task that has just applied, and so has its own.
 pub(super) fn note_history(task: &TaskName, state: &mut State) {
     if state.tasks.kept(task).is_some_and(SavedHistory::has_just_applied) {
         set(task, None, state);

@@ -11,7 +11,7 @@ use super::{Answer, ChangeError, Plan, Request, RunMode, definitions, deployment
 use crate::access::Caller;
 use crate::cluster::Feature;
 use crate::roster::Source;
-use crate::task::{ObstacleKind, RunKind, TaskError, TaskName, TaskSpec};
+use crate::task::{RunKind, TaskError, TaskName, TaskSpec};
 
 /// Takes the first step of a request, as the leader. After an error nothing has changed.
 pub(super) fn serve(request: Request, cx: &mut Context<'_>) -> Result<Progress, ChangeError> {
@@ -55,7 +55,7 @@ pub(super) fn serve(request: Request, cx: &mut Context<'_>) -> Result<Progress, 
             for change in &changes {
                 cx.state.change_holds(&task, change);
             }
-            Ok(Unchanged(Answer::Held(cx.state.tasks.held(&task))))
+            Ok(Unchanged(Answer::Held(cx.state.leading.holds.why_held(&task))))
         }
         Request::AcceptHidden { by, task } => cx.accept_hidden(&task, &by).map(done),
         Request::ShowOutputs { task } => {
@@ -128,6 +128,7 @@ fn admit(request: &Request, force: bool, state: &State) -> Result<(), ChangeErro
             super::rollout::check_definition(spec, state)?;
             state.admit(spec, RunKind::FirstApply, force)
         }
+        Request::Run { task, .. } if state.tasks.advises(task, "run") => admit_decision(task, state),
         Request::Run { task, .. } => ask(task, RunKind::Apply),
 
         Request::Manual {
@@ -137,12 +138,13 @@ fn admit(request: &Request, force: bool, state: &State) -> Result<(), ChangeErro
         Request::SetEnabled { task, enabled: true, run: RunMode::Now, .. } => {
             state.roster.task(task).map_or(Ok(()), |spec| ask_enabled(spec, force))
         }
-        Request::Decide { task, approved: true, .. } if let Some(spec) = state.roster.task(task) => {
-            // An approved plan may wait for its time.
-            let all = state.tasks.refusals(&spec, RunKind::Apply, force, state.time.moment());
-            let refusal = all.iter().find(|it| it.kind != ObstacleKind::Window);
-            refusal.map_or(Ok(()), |obstacle| Err(ChangeError::stopped(task, obstacle)))
-        }
+        Request::Decide { task, approved: true, .. } => admit_decision(task, state),
         _ => Ok(()),
     }
+}
+
+/// Admits a decision for which a task waits. A pause or a closed window does not refuse it: its run waits for them.
+fn admit_decision(task: &TaskName, state: &State) -> Result<(), ChangeError> {
+    let as_if_forced = true;
+    state.roster.task(task).map_or(Ok(()), |spec| state.admit(&spec, RunKind::Apply, as_if_forced))
 }

@@ -97,7 +97,8 @@ impl<'a> Context<'a> {
             wait_for_former_run(&task, self.recovery, self.state);
             self.state.watch();
         }
-        self.state.events.note_holds(&task, &[], self.state.tasks.holds(&task));
+        super::desired::note_created(&task, self.state);
+        self.state.events.note_holds(&task, &[], self.state.leading.holds.of(&task));
         self.catch_up_later(&task);
         Ok(())
     }

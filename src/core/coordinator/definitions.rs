@@ -166,7 +166,7 @@ fn decision_command(task: &TaskName, state: &State) -> String {
 fn renew_decision(task: &TaskName, state: &mut State) {
     let is_outdated =
         |hold: &Hold| hold.reason == Reason::OutdatedFiles && hold.command != decision_command(task, state);
-    if state.roster.has(task) && state.tasks.holds(task).iter().any(is_outdated) {
+    if state.roster.has(task) && state.leading.holds.of(task).iter().any(is_outdated) {
         hold_for_decision(task, "differ from the revision, and either may be the newer one", state);
     }
 }
@@ -292,7 +292,7 @@ pub(super) fn apply_roster_changes(
     }
     let mut decided = Vec::new();
     for task in &difference.added {
-        state.events.note_holds(task, &[], state.tasks.holds(task));
+        state.events.note_holds(task, &[], state.leading.holds.of(task));
         runs.disown(task, state);
     }
     if !new.is_empty() {
@@ -372,7 +372,7 @@ fn write(Change { name, before }: &Change, state: &mut State) {
         info!(task = name.as_str(), %revision, number = new.number, cause, by = new.by, "the task has a new revision");
     }
     // Such a task stays as an earlier release has stored it, until a leader has the files that complete it.
-    let is_held = state.tasks.holds(name).iter().any(|hold| hold.reason == Reason::OutdatedFiles);
+    let is_held = state.leading.holds.of(name).iter().any(|hold| hold.reason == Reason::OutdatedFiles);
     let (leader, own, known) = (leader(state), state.roster.own(), &mut state.leading.definitions);
     let is_doubtful = |it: &PartialTask| is_held && it.is_doubtful(name, own, &leader.origin.instance);
     let is_open = known.partial.get(name).is_some_and(is_doubtful) || !task.record.deleted && task.wanted().is_none();
@@ -395,6 +395,7 @@ fn write(Change { name, before }: &Change, state: &mut State) {
 }
 
 fn show_obstacles(name: &TaskName, state: &mut State) {
+    super::desired::update(name, state);
     let (task, me) = (state.roster.entry(name), &state.settings.me);
     let revised = task.previous().and(task.newest()).filter(|newest| newest.rejection.is_none());
     state.tasks.set_revised(name, revised.map(|newest| (newest.number, newest.at)));

@@ -8,7 +8,8 @@ use crate::records::{LAST_APPLY, LastApply};
 use crate::roster::Task;
 use crate::task::{Inputs, RunId, TaskName};
 
-/// An apply has succeeded, and has its event. The inputs of an adopted one are unknown.
+/// Stores the revision and the inputs of an apply that has just succeeded. Without inputs, as for an adopted run, or with
+/// too large ones, it deletes the record.
 pub(super) fn record(task: &TaskName, run: RunId, inputs: Option<Inputs>, state: &mut State) {
     let event = state.tasks.kept(task).and_then(|kept| kept.events.front());
     let Some(revision) = event.and_then(|event| event.revision) else { return };

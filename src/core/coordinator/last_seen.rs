@@ -44,13 +44,14 @@ impl LastSeen {
     pub(super) fn new_queries<'a>(&self, tasks: impl Iterator<Item = (&'a TaskSpec, bool)>) -> NewQueries {
         let (mut new, mut used) = (NewQueries::new(), BTreeSet::new());
         for (task, has_run) in tasks {
-            let (queries, record) = (task.queries(), self.0.get(&task.name));
+            let queries = task.queries();
+            let record = self.0.get(&task.name);
             let with_data: BTreeSet<&Query> =
                 record.into_iter().flatten().filter(|(_, seen)| !seen.is_empty()).map(|(query, _)| query).collect();
             // Any query may stand in for one that was replaced, or for what an older release has not recorded.
             let is_unknown = with_data.iter().any(|old| !queries.contains(old)) || has_run && record.is_none();
             let module =
-                task.module().filter(|_| record.is_none()).map(|_| (task.name.clone(), task.working_dir.clone()));
+                (task.module().is_some() && record.is_none()).then(|| (task.name.clone(), task.working_dir.clone()));
             for query in queries {
                 if is_unknown || with_data.contains(&query) {
                     used.insert(query);
@@ -63,7 +64,7 @@ impl LastSeen {
         new
     }
 
-    /// An attempt starts. Returns the write of its names, if they differ from the stored ones.
+    /// Notes the names in the inputs of a starting apply. Returns their write, if they differ from the stored ones.
     pub(super) fn note(&mut self, start: &Start) -> Option<Entry> {
         if !start.kind.applies() {
             return None;
@@ -94,7 +95,7 @@ impl LastSeen {
         all.into_iter().filter_map(|(task, names)| self.set(&task, names)).collect()
     }
 
-    /// The records of this task are deleted.
+    /// Drops the names of a task whose records the caller deletes.
     pub(super) fn forget(&mut self, task: &TaskName) {
         self.0.remove(task);
     }

@@ -78,7 +78,8 @@ impl Stored {
         let holds = records::HOLDS.decode_all(values, &mut undecodable);
         let accepted = records::ACCEPTED.decode_all(values, &mut undecodable);
         let baselines = records::BASELINE.decode_all(values, &mut undecodable);
-        let (histories, written) = history::read(values, &mut undecodable);
+        let (mut histories, written) = history::read(values, &mut undecodable);
+        history::read_sync(&mut histories, values, &mut undecodable);
         Self {
             tasks,
             histories,
@@ -150,7 +151,11 @@ impl Recovery {
         let mut after_restore = stored.after_restore;
         let mut holds = after_restore.merge_holds(stored.holds, state);
         super::workspaces::take_over(stored.workspaces, &mut holds, state);
-        state.tasks.restore_holds(if reads_holds { holds } else { BTreeMap::new() });
+        if reads_holds {
+            for (task, holds) in holds {
+                state.set_holds(&task, holds);
+            }
+        }
         // Before the first task is written, because a cluster with one is not new.
         Pausing::take_over(stored.pause, state);
         let due_since: BTreeMap<TaskName, Option<i64>> = stored.tasks.due_since().collect();
@@ -194,6 +199,7 @@ impl Recovery {
         }
         due.extend(requests.keys().cloned());
         state.tasks.restore(histories, &due);
+        super::desired::take_over(state);
         super::plans::take_over(state);
         for (task, RunRequest { ticket, by }) in requests {
             let accepted = stored.accepted.get(&task).filter(|(of, _)| *of == ticket);

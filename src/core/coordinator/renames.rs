@@ -156,7 +156,8 @@ pub(super) fn decide(read: &StatesRead, may_run: impl Fn(&TaskName) -> bool, sta
             may_run(&it.name) || stored(&it.name).unwrap_or(it.has_applied) || is_elsewhere && it.has_applied
         };
         rename.from.retain(|former| !state.roster.has(&former.name) && has_resources(former));
-        let is_dismissed = rename.is_held && !state.tasks.holds(&task).iter().any(|it| it.reason == Reason::Renamed);
+        let is_dismissed =
+            rename.is_held && !state.leading.holds.of(&task).iter().any(|it| it.reason == Reason::Renamed);
         if is_dismissed || !rename.is_held && stored(&task) == Some(true) {
             rename.from.clear();
         }
@@ -175,7 +176,7 @@ pub(super) fn note_state_gone(former: &TaskName, to: Option<&TaskName>, cx: &mut
     definitions::apply_roster_changes(None, cx.runs, cx.recovery, cx.state);
     let state = &mut *cx.state;
     if let Some(to) = to {
-        let lost = state.tasks.holds(former).iter().filter(|hold| hold.reason == Reason::LostApply);
+        let lost = state.leading.holds.of(former).iter().filter(|hold| hold.reason == Reason::LostApply);
         for hold in lost.map(|hold| Hold { command: dismiss_command(to), ..hold.clone() }).collect::<Vec<_>>() {
             state.change_holds(to, &Change::Place(hold));
         }

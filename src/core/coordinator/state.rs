@@ -200,7 +200,7 @@ impl State {
             Some(_) => self.shown.specs.iter().chain(self.tasks.being_removed()).cloned().collect(),
         };
         Arc::new(Snapshot {
-            tasks: self.tasks.reports(),
+            tasks: self.tasks.reports(&self.leading.holds),
             specs,
             trials: self.tasks.trials().collect(),
             changed: self.roster.last_changes().clone(),
@@ -248,7 +248,7 @@ impl State {
     /// Writes since when a task is behind.
     pub(super) fn record_sync(&mut self, task: &TaskName) {
         let kept = self.tasks.kept(task).filter(|_| self.is_recovered && !self.leading.is_undecodable(task));
-        self.recorder.write(kept.map(|kept| records::SYNC.put(task, &kept.sync)));
+        self.recorder.write(kept.map(|kept| records::SYNC.put(task, &records::SyncRecord::of(kept))));
     }
 
     /// The next run of a task is not skipped, even if its inputs are those of the last success. Every leader knows that.
@@ -279,7 +279,8 @@ impl State {
     /// A task is about to be removed. Its baseline stays with its state, and the holds that are not about that state end.
     pub(super) fn begin_removal(&mut self, task: &TaskName) {
         super::baselines::keep(task, self);
-        let ending: Vec<Hold> = self.tasks.holds(task).iter().filter(|it| !it.reason.is_behind()).cloned().collect();
+        let ending: Vec<Hold> =
+            self.leading.holds.of(task).iter().filter(|it| !it.reason.is_behind()).cloned().collect();
         self.events.note_holds(task, &ending, &[]);
     }
 
@@ -292,8 +293,8 @@ impl State {
         self.tasks.lift_obstacle(task, ObstacleKind::Unreadable);
         let is_unknown = is_undecodable && self.tasks.baseline(task).is_none();
         self.recorder.write(is_unknown.then(|| records::BASELINE.delete(task)));
-        if is_undecodable || !self.tasks.holds(task).is_empty() {
-            let kept = self.tasks.holds(task).iter().filter(|hold| hold.reason.is_behind()).cloned().collect();
+        if is_undecodable || !self.leading.holds.of(task).is_empty() {
+            let kept = self.leading.holds.of(task).iter().filter(|hold| hold.reason.is_behind()).cloned().collect();
             self.record_holds(task, kept);
         }
         self.recorder.write(
@@ -352,7 +353,7 @@ impl State {
         if let Change::Place(hold @ Hold { reason: Reason::LostApply, .. }) = &mut change {
             hold.blocks |= self.roster.task(task).is_some_and(|spec| spec.run.holds_lost_apply);
         }
-        let mut holds = self.tasks.holds(task).to_vec();
+        let mut holds = self.leading.holds.of(task).to_vec();
         if change == Change::Dismiss && holds.iter().any(|hold| hold.reason == Reason::StateNotFound) {
             super::workspaces::forget_location(task, self);
         }
@@ -384,9 +385,15 @@ impl State {
     fn record_holds(&mut self, task: &TaskName, holds: Vec<Hold>) {
         self.recorder.write([if holds.is_empty() { HOLDS.delete(task) } else { HOLDS.put(task, &holds) }]);
         if self.roster.has(task) {
-            self.events.note_holds(task, self.tasks.holds(task), &holds);
+            self.events.note_holds(task, self.leading.holds.of(task), &holds);
         }
-        self.tasks.set_holds(task, holds, self.time.moment());
+        self.set_holds(task, holds);
+    }
+
+    /// Replaces the holds of a task in memory, and tells the scheduler.
+    pub(super) fn set_holds(&mut self, task: &TaskName, holds: Vec<Hold>) {
+        self.tasks.handle_holds(task, &holds, self.time.moment());
+        self.leading.holds.set(task, holds);
     }
 
     // Checks.

@@ -37,7 +37,7 @@ pub(super) struct Heard {
     tellings_left: u8,
 }
 
-/// See the module.
+/// The successes that this agent has heard of, and when it next passes them on.
 #[derive(Debug, Default)]
 pub(super) struct Successes {
     /// Oldest first.

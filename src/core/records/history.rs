@@ -11,8 +11,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{APPLIED, HISTORY, INPUT_HASHES, OLDER_EVENTS, Register, SYNC, Undecodable, Values, joined, json, legacy};
 use crate::cluster::{ClusterVersion, Feature};
+use crate::extensible::{UnknownFields, is_default};
+use crate::task::drift::DriftState;
 use crate::task::report::{EVENTS_MAX, RunEvent};
-use crate::task::{SavedHistory, TaskName};
+use crate::task::{Fingerprint, LastSuccess, SavedHistory, TaskName};
 
 /// The registers that [`read`] needs.
 pub const REGISTERS: &[Register] = &joined::<{ 4 + legacy::history::REGISTERS.len() }>(
@@ -26,9 +28,21 @@ const OLDER_NAMES_MAX: usize = 200;
 
 /// The value of `history/<task>`. It is written from references.
 #[derive(Serialize, Deserialize)]
-struct Newest<History, Event> {
-    history: History,
+struct Newest<Event> {
+    history: Summary,
     events: Vec<Event>,
+}
+
+/// What `history/<task>` has besides events.
+#[derive(Serialize, Deserialize)]
+struct Summary {
+    count: u64,
+    #[serde(default, skip_serializing_if = "is_default")]
+    last_success: Option<Fingerprint>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    drift: Option<DriftState>,
+    #[serde(flatten)]
+    unknown: UnknownFields,
 }
 
 /// What the registers have of a history, so that a write can leave out what has not changed.
@@ -61,7 +75,9 @@ pub fn entries(task: &str, kept: &SavedHistory, written: &mut Written, version: 
         *written = Written::Legacy(Some((version.number, kept.count)));
     }
     entries.extend(kept.run_inputs.as_deref().map(|hashes| INPUT_HASHES.put(task, &hashes.into())));
-    entries.extend(kept.applied.as_ref().map(|applied| APPLIED.put(task, &applied.iter().copied().collect())));
+    entries.extend(
+        kept.last_success.instances.as_ref().map(|applied| APPLIED.put(task, &applied.iter().copied().collect())),
+    );
     entries
 }
 
@@ -70,7 +86,13 @@ pub fn entries(task: &str, kept: &SavedHistory, written: &mut Written, version: 
 fn events(task: &str, kept: &SavedHistory, stored: u64) -> Vec<Entry> {
     let older = kept.count.saturating_sub(1) / NEWEST_MAX * NEWEST_MAX;
     let recent = usize::try_from(kept.count - older).unwrap_or(1);
-    let newest = Newest { history: kept, events: kept.events.iter().take(recent).collect() };
+    let history = Summary {
+        count: kept.count,
+        last_success: kept.last_success.fingerprint,
+        drift: kept.drift.clone(),
+        unknown: kept.unknown.clone(),
+    };
+    let newest = Newest { history, events: kept.events.iter().take(recent).collect() };
     let mut entries = vec![Entry::new(HISTORY.key(task), Some(json::encode(&newest)))];
     if older > 0 && stored <= older {
         let mut events: Vec<RunEvent> = kept.events.iter().skip(recent).cloned().collect();
@@ -97,13 +119,20 @@ pub fn read(
     legacy::history::check(values, undecodable);
     let (mut histories, mut written) = (BTreeMap::new(), BTreeMap::new());
     for (task, value) in HISTORY.each(values) {
-        let mut kept = if let Some(Newest { history, events }) = json::decode::<Newest<SavedHistory, RunEvent>>(value) {
+        let mut kept = if let Some(Newest { history, events }) = json::decode::<Newest<RunEvent>>(value) {
             written.insert(task.into(), Written::Events(history.count));
             let older = older.remove(task).filter(|_| history.count > NEWEST_MAX).unwrap_or_default();
             // The registers are read one after the other, so these events may have joined the older ones meanwhile.
             let shared = events.last().and_then(|last| older.iter().position(|event| event.id == last.id));
             let older = older.into_iter().skip(shared.map_or(0, |last| last + 1));
-            SavedHistory { events: events.into_iter().chain(older).take(EVENTS_MAX).collect(), ..history }
+            SavedHistory {
+                events: events.into_iter().chain(older).take(EVENTS_MAX).collect(),
+                count: history.count,
+                last_success: LastSuccess { fingerprint: history.last_success, ..LastSuccess::default() },
+                drift: history.drift,
+                unknown: history.unknown,
+                ..SavedHistory::default()
+            }
         } else if let Some(kept) = legacy::history::read(task, value, values) {
             written.insert(task.into(), Written::Legacy(None));
             kept
@@ -111,14 +140,22 @@ pub fn read(
             undecodable.insert(task.into(), HISTORY.key(task));
             continue;
         };
-        kept.applied = applied.remove(task).map(|names| names.into_iter().collect());
+        kept.last_success.instances = applied.remove(task).map(|names| names.into_iter().collect());
         kept.run_inputs = inputs.remove(task).map(|hashes| Arc::new(hashes.read()));
         histories.insert(task.into(), kept);
     }
-    for (task, sync) in SYNC.decode_all(values, undecodable) {
-        histories.entry(task).or_default().sync = sync;
-    }
     (histories, written)
+}
+
+/// Adds the register `sync/` to these histories. Before cluster version 7 a task has none.
+pub fn read_sync(histories: &mut BTreeMap<TaskName, SavedHistory>, values: &Values, undecodable: &mut Undecodable) {
+    let mut records = SYNC.decode_all(values, undecodable);
+    for task in records.keys() {
+        histories.entry(task.clone()).or_default();
+    }
+    for (task, history) in histories {
+        records.remove(task).unwrap_or_default().add_to(history);
+    }
 }
 
 /// The histories that can be decoded.

@@ -272,6 +272,13 @@ impl Order {
         lacking.filter(|(_, link)| !link.place.dependents.is_empty()).map(|(task, _)| task.clone()).collect()
     }
 
+    /// A hash of the instances that are chosen for a task, if other tasks of its chain have instances too.
+    pub fn shared_instances_digest(&self, task: &str) -> Option<u64> {
+        let link =
+            self.links.get(task).filter(|link| !link.place.earlier.is_empty() || !link.place.later.is_empty())?;
+        Some(link.choice.as_ref()?.instances.iter().copied().fold(0, u64::wrapping_add))
+    }
+
     /// Whether the runs of this task export the outputs of its module.
     pub fn exports(&self, task: &str) -> bool {
         self.links.get(task).is_some_and(|link| link.place.exports)

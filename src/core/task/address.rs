@@ -56,7 +56,8 @@ impl Credentials {
         let user = user(address);
         let host = user.as_ref().map_or(0, |user| user.end);
         let query = address[host..].split_once('?').map_or("", |(_, query)| query);
-        let (mut start, mut parameters) = (address.len() - query.len(), Vec::new());
+        let mut start = address.len() - query.len();
+        let mut parameters = Vec::new();
         for pair in query.split('&') {
             let (name, value) = pair.split_once('=').unwrap_or(("", pair));
             let end = start + pair.len();
@@ -75,7 +76,7 @@ fn user(address: &str) -> Option<Range<usize>> {
     // A password with one of these signs ends the authority early. What is left of it is no port.
     let is_cut = address.contains("://")
         && authority.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_err() && !port.ends_with(']'));
-    let length = authority.rfind('@').or_else(|| rest.find('@').filter(|_| is_cut))?;
+    let length = authority.rfind('@').or_else(|| if is_cut { rest.find('@') } else { None })?;
     let start = address.len() - rest.len();
     (rest[..length].contains(':') || scheme.contains("http")).then_some(start..start + length)
 }

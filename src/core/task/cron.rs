@@ -154,13 +154,16 @@ impl Cron {
     /// Times are seconds since 1970.
     fn next(&self, after: i64, offset_at: &dyn Fn(i64) -> i64) -> Option<i64> {
         let names_hours = !self.calendar.every_hour();
-        let (mut from, mut offset) = (after + 1, offset_at(after));
+        let mut from = after + 1;
+        let mut offset = offset_at(after);
         loop {
             let local = DateTime::from_timestamp(from + offset, 0)?.naive_utc();
             let local = self.calendar.at_or_after(local)?.and_utc().timestamp();
-            let (found, horizon) = (local - offset, (local - offset).min(from + DAY));
+            let found = local - offset;
+            let horizon = (local - offset).min(from + DAY);
             if let Some(change) = first_change(from..=horizon, offset, offset_at) {
-                (from, offset) = (change, offset_at(change));
+                from = change;
+                offset = offset_at(change);
                 if names_hours && local < change + offset {
                     return Some(change);
                 }

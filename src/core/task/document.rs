@@ -76,7 +76,8 @@ impl<'a> Field<'a> {
 
 /// The instances by their keys. Of those with the same key, the last one takes the place of the first.
 fn services<'a>(inputs: &'a Inputs, wanted: &'a Services) -> Vec<(String, Service<'a>)> {
-    let (mut all, mut places) = (Vec::new(), BTreeMap::new());
+    let mut all = Vec::new();
+    let mut places = BTreeMap::new();
     for (query, meta) in wanted.with_meta() {
         let Some(Data::Services(instances)) = inputs.data.get(&query).map(AsRef::as_ref) else { continue };
         for instance in instances.iter() {
@@ -122,7 +123,8 @@ mod tests {
             query: ServiceQuery { name: name.into(), ..ServiceQuery::default() },
             meta: [("of".into(), name.into())].into(),
         };
-        let (mut inputs, mut expected) = (Inputs::default(), Map::new());
+        let mut inputs = Inputs::default();
+        let mut expected = Map::new();
         for (name, ids) in [("web", ["z", "b"]), ("db", ["a", "z"])] {
             let instances = ids.map(|id| instance(id, name));
             for instance in &instances {

@@ -83,7 +83,8 @@ pub fn parse(text: &str) -> Result<Duration, DurationError> {
 
 /// Formats a duration for people, so that [`parse`] reads it back: `1h30m`, `1.05s`, `250ms`.
 pub fn show(duration: Duration) -> String {
-    let (seconds, nanos) = (duration.as_secs(), duration.subsec_nanos());
+    let seconds = duration.as_secs();
+    let nanos = duration.subsec_nanos();
     if seconds == 0 && nanos == 0 {
         return "0s".to_owned();
     }
@@ -102,7 +103,7 @@ pub fn show(duration: Duration) -> String {
             out = out + &count.to_string() + name;
         }
     }
-    if seconds % 60 > 0 || nanos > 0 {
+    if !seconds.is_multiple_of(60) || nanos > 0 {
         out.push_str(&decimal(seconds % 60, nanos, 1_000_000_000));
         out.push('s');
     }

@@ -4,48 +4,38 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use chrono::{DateTime, Local};
-use serde::{Deserialize, Serialize};
 
+use super::RunId;
+use super::applied::{AttemptsSince, Basis, Desired, LastSuccess};
 use super::drift::DriftState;
 use super::fingerprint::Fingerprint;
 use super::input_changes::InputHashes;
 use super::output::Trigger;
 use super::report::{ERROR_MAX, EVENTS_MAX, EVENTS_SHOWN, RunEvent, RunResult, Status};
-use super::sync::{Lag, SyncRecord};
-use crate::extensible::{UnknownFields, is_default};
+use super::sync::SyncState;
+use crate::extensible::UnknownFields;
 
-/// The stored history of one task, which the next leader restores ([`super::Tasks::restore`]). The fields that serde
-/// skips are stored in other places (`records::history`).
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// The stored history of one task, which the next leader restores ([`super::Tasks::restore`]). `records::history` knows
+/// how it lies in registers.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SavedHistory {
     /// The number of all events so far.
     pub count: u64,
     /// Newest first, at most [`EVENTS_MAX`].
-    #[serde(skip)]
     pub events: VecDeque<RunEvent>,
-    /// The fingerprint of the last successful run, if known.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub last_success: Option<Fingerprint>,
-    /// Hashed names of the instances that were applied last. A guard that is added later compares with them too.
-    #[serde(skip)]
-    pub applied: Option<BTreeSet<u64>>,
+    /// Its newest successful apply.
+    pub last_success: LastSuccess,
     /// Scheduled runs that were missed before this time are not made up for, in seconds since 1970.
-    #[serde(skip)]
     pub due_since: Option<i64>,
     /// The result of the last drift check.
-    #[serde(default, skip_serializing_if = "is_default")]
     pub drift: Option<DriftState>,
     /// Its newest run, if that was cancelled.
-    #[serde(skip)]
     pub cancelled: Option<CancelledRun>,
     /// The inputs of the newest run.
-    #[serde(skip)]
     pub run_inputs: Option<Arc<InputHashes>>,
     /// Since when it is behind.
-    #[serde(skip)]
-    pub sync: SyncRecord,
+    pub sync: SyncState,
     /// The fields of a later release.
-    #[serde(flatten)]
     pub unknown: UnknownFields,
 }
 
@@ -67,69 +57,108 @@ pub struct CancelledRun {
     pub queued: bool,
 }
 
-/// The inputs of a run, stored if it is successful.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Basis {
-    /// The fingerprint, if it is known.
-    pub(super) fingerprint: Option<Fingerprint>,
-    /// What has happened since it got them.
-    pub(super) lag: Lag,
-    /// Its instances, if the task takes any.
-    pub(super) instances: Option<BTreeSet<u64>>,
-    /// The inputs of the run; `None`: there was no run.
-    pub(super) run_inputs: Option<Arc<InputHashes>>,
+/// The parts of a history that the register `sync/` has.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Reported {
+    sync: SyncState,
+    success: Option<RunId>,
+    applied: Option<Desired>,
 }
 
-/// Newest first, at most [`EVENTS_MAX`].
+impl Reported {
+    fn of(history: &SavedHistory) -> Self {
+        Self { sync: history.sync.clone(), success: history.last_success.run, applied: history.last_success.desired }
+    }
+}
+
+/// The runs of one task that have ended, and what they have applied.
 #[derive(Debug, Default)]
 pub(super) struct History {
     kept: SavedHistory,
+    attempts_since: AttemptsSince,
+    reported: Reported,
 }
 
 impl History {
-    pub(super) fn restore(&mut self, kept: SavedHistory) {
+    /// Replaces the history by one that a former leader has stored.
+    pub(super) fn restore(&mut self, mut kept: SavedHistory) {
+        kept.events.truncate(EVENTS_MAX);
+        self.attempts_since = AttemptsSince::None;
+        for event in kept.events.iter().rev() {
+            count_attempt(&mut self.attempts_since, event, &Basis::default());
+        }
+        self.reported = Reported::of(&kept);
         self.kept = kept;
-        self.kept.events.truncate(EVENTS_MAX);
+    }
+
+    /// Returns whether the register `sync/` must be written again, and assumes that the caller has it written.
+    pub(super) fn take_sync_change(&mut self) -> bool {
+        let before = std::mem::replace(&mut self.reported, Reported::of(&self.kept));
+        before != self.reported
     }
 
     pub(super) fn kept(&self) -> &SavedHistory {
         &self.kept
     }
 
-    pub(super) fn sync(&mut self) -> &mut SyncRecord {
+    pub(super) fn sync(&mut self) -> &mut SyncState {
         &mut self.kept.sync
     }
 
-    /// The start of the first run after the last successful apply.
-    pub(super) fn unapplied_since(&self) -> Option<DateTime<Local>> {
-        let since =
-            self.kept.events.iter().take_while(|event| !is_applied(event) || event.has_trigger(Trigger::Destroy));
-        since.last().map(|event| event.start_time)
+    pub(super) fn last_success_mut(&mut self) -> &mut LastSuccess {
+        &mut self.kept.last_success
     }
 
-    /// Adds an event. For a successful run, the `basis` is stored too.
+    pub(super) fn attempts_since(&self) -> &AttemptsSince {
+        &self.attempts_since
+    }
+
+    /// Adds a failed attempt of a run that may go on with a retry, and has no event yet.
+    pub(super) fn record_failed_attempt(&mut self, began: DateTime<Local>, basis: &Basis) {
+        self.attempts_since.add_partial(began, basis.answers.clone());
+    }
+
+    /// Adds the event of a run. If it has applied its `basis`, that becomes the last success.
     pub(super) fn record(&mut self, mut event: RunEvent, basis: Basis) {
-        self.kept.run_inputs = basis.run_inputs.or(self.kept.run_inputs.take());
-        event.behind_since = self
-            .kept
-            .sync
-            .lag
-            .since
-            .filter(|since| Some(*since) != basis.lag.since && !event.has_trigger(Trigger::Destroy));
+        count_attempt(&mut self.attempts_since, &event, &basis);
+        if basis.run_inputs.is_some() {
+            self.kept.run_inputs.clone_from(&basis.run_inputs);
+        }
+        if self.kept.sync.differs_since != basis.outdated_since && !event.has_trigger(Trigger::Destroy) {
+            event.behind_since = self.kept.sync.differs_since;
+        }
+        let success = &mut self.kept.last_success;
         if event.is_success() {
-            self.kept.last_success = basis.fingerprint;
+            success.fingerprint = basis.fingerprint;
             self.kept.sync.is_state_edited = false;
         }
         if is_applied(&event) {
-            self.kept.sync.lag = basis.lag;
+            success.run = Some(event.id);
             // If the task takes no instances any more, an empty set replaces the stored one.
-            self.kept.applied = basis.instances.or(self.kept.applied.as_ref().map(|_| BTreeSet::new()));
+            success.instances.iter_mut().for_each(BTreeSet::clear);
+            self.set_applied(basis);
             if let Some(drift) = &mut self.kept.drift {
                 // The run has corrected all differences.
-                (drift.found, drift.error) = (None, None);
+                drift.found = None;
+                drift.error = None;
             }
         }
         self.push(event);
+    }
+
+    /// Notes that the device has what an attempt got. Only changes after its start leave the task behind.
+    fn set_applied(&mut self, basis: Basis) {
+        let success = &mut self.kept.last_success;
+        success.desired = basis.desired;
+        success.answers = basis.answers;
+        success.taken_at = basis.taken_at;
+        if basis.instances.is_some() {
+            success.instances = basis.instances;
+        }
+        self.kept.sync.differs_since = basis.outdated_since;
+        if basis.outdated_since.is_none() {
+            self.kept.sync.difference = None;
+        }
     }
 
     fn push(&mut self, mut event: RunEvent) {
@@ -169,31 +198,32 @@ impl History {
 
     /// The fingerprint of the newest run, if it was successful.
     pub(super) fn unchanged_since(&self) -> Option<Fingerprint> {
-        self.kept.events.front().filter(|event| event.is_success()).and(self.kept.last_success)
+        self.kept.events.front().filter(|event| event.is_success()).and(self.kept.last_success.fingerprint)
     }
 
     /// Forgets that fingerprint. Returns whether there was one.
     pub(super) fn forget_fingerprint(&mut self) -> bool {
-        self.kept.last_success.take().is_some()
+        self.kept.last_success.fingerprint.take().is_some()
     }
 
-    /// The inputs of the last successful run, if they are stored.
+    /// The hashed names of the instances of the last success, if they are stored.
     pub(super) fn applied(&self) -> Option<&BTreeSet<u64>> {
-        self.kept.applied.as_ref()
+        self.kept.last_success.instances.as_ref()
     }
 
     /// The state with their resources is gone. Returns whether they were known.
     pub(super) fn forget_applied(&mut self) -> bool {
-        self.kept.applied.take().is_some()
+        self.kept.last_success.instances.take().is_some()
     }
 
-    /// The newest run had the same inputs as this. Returns whether it has applied instances that were not known.
+    /// Notes that the newest run has applied this basis too, as a skipped run shows. Returns whether the stored instances change.
     pub(super) fn confirm(&mut self, basis: Basis) -> bool {
         if !self.kept.has_just_applied() {
             return false;
         }
-        self.kept.sync.lag = basis.lag;
-        basis.instances.is_some_and(|instances| self.kept.applied.replace(instances) != self.kept.applied)
+        let has_other_instances = basis.instances.is_some() && basis.instances != self.kept.last_success.instances;
+        self.set_applied(basis);
+        has_other_instances
     }
 
     /// Whether the newest run was successful.
@@ -267,6 +297,20 @@ impl History {
     }
 }
 
+/// Updates the attempts since the last success with a run that has ended.
+fn count_attempt(attempts: &mut AttemptsSince, event: &RunEvent, basis: &Basis) {
+    if !event.is_success() {
+        attempts.add_partial(event.start_time, basis.answers.clone());
+        return;
+    }
+    if is_applied(event) {
+        *attempts = AttemptsSince::None;
+    }
+    if event.result == RunResult::Planned || event.has_trigger(Trigger::Destroy) {
+        attempts.add_unapplied(event.start_time);
+    }
+}
+
 /// Whether a run has succeeded, and has not stopped at its plan.
 fn is_applied(event: &RunEvent) -> bool {
     event.result == RunResult::Success
@@ -304,7 +348,6 @@ mod tests {
     use chrono::{DateTime, Local};
 
     use super::*;
-    use crate::task::RunId;
 
     #[test]
     fn status_follows_the_newest_and_counts_other_failures() {

@@ -136,7 +136,8 @@ impl InputChanges {
     /// Adds the files of the task's module.
     #[must_use]
     pub(super) fn and_module(&self, source: &str) -> Self {
-        let (mut all, name) = (self.clone(), short(source));
+        let mut all = self.clone();
+        let name = short(source);
         all.names.push(InputChange { kind: ChangedKind::Module, name, added: 0, removed: 0, changed: 1 });
         all
     }
@@ -193,7 +194,8 @@ impl RunInputs {
 
     /// The changes since a run under another leader; `None`: unknown.
     pub(super) fn since_kept(&self, before: &InputHashes) -> Option<InputChanges> {
-        let (before, now) = (before.things.as_ref()?, self.hashes().things?);
+        let before = before.things.as_ref()?;
+        let now = self.hashes().things?;
         let mut found = ChangeCounts::default();
         let none = BTreeMap::new();
         let all: BTreeSet<_> = before.keys().chain(now.keys()).collect();

@@ -21,7 +21,8 @@ const NONE: &[RunKind] = &[];
 
 macro_rules! obstacles {
     ($($(#[$doc:meta])* $kind:ident = $name:literal, stops $stops:expr, $waiver:expr, $wait:expr;)*) => {
-        /// The kinds of obstacles. Of several, the earliest is shown as the reason why a task is behind.
+        /// The kinds of obstacles. Of several, the earliest that needs a decision is shown as the reason why a task is
+        /// behind, or else the earliest of all.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
         pub enum ObstacleKind {
             $($(#[$doc])* $kind,)*
@@ -148,6 +149,11 @@ impl ObstacleKind {
     /// Whether a run of this kind needs a waiver to start.
     pub fn stops(self, run: RunKind) -> bool {
         self.row().stops.contains(&run)
+    }
+
+    /// Whether it keeps the commands from working that other obstacles name.
+    pub fn blocks_commands(self) -> bool {
+        self.row().stops == ALL || self == Self::ClusterVersion
     }
 
     /// What lets a run pass.

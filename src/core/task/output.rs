@@ -30,7 +30,7 @@ pub enum Output {
     Changed,
     /// The stored history of this task has changed: [`super::Tasks::kept`].
     Recorded(TaskName),
-    /// Its [`SyncRecord`](super::sync::SyncRecord) has changed.
+    /// Its [`SyncState`](super::sync::SyncState) or its last success has changed.
     SyncChanged(TaskName),
     /// People must hear that this task is behind.
     Behind(TaskName, Behind),

@@ -13,7 +13,8 @@ const VALUES_MAX: usize = 8 << 20;
 /// The depth of the list of resources, and that of the fields of one change.
 const DEPTH: (usize, usize) = (2, 4);
 
-/// See the module. It expects JSON without blanks, as Terraform prints it; anything else shrinks less.
+/// Shrinks the JSON of a plan while it is read.
+/// It expects JSON without blanks, as Terraform prints it; anything else shrinks less.
 #[derive(Default)]
 pub struct PlanFilter {
     kept: Vec<u8>,
@@ -79,7 +80,8 @@ impl PlanFilter {
             match byte {
                 b',' => return,
                 b'{' => {
-                    (self.resource, self.is_unchanged) = (self.kept.len(), false);
+                    self.resource = self.kept.len();
+                    self.is_unchanged = false;
                     self.kept.extend((self.kept.last() != Some(&b'[')).then_some(b','));
                 }
                 _ => {}
@@ -192,7 +194,8 @@ mod tests {
         assert!(filtered(&long("a"), 8192).to_string().len() < 300);
         assert_eq!(filtered(&long("a"), 8192), filtered(&long("a"), 1000));
         assert_ne!(filtered(&long("a"), 8192), filtered(&long("b"), 8192));
-        let (one, other) = (filtered(&many("a"), 8192), filtered(&many("b"), 8192));
+        let one = filtered(&many("a"), 8192);
+        let other = filtered(&many("b"), 8192);
         let last = &one["resource_changes"][VALUES_MAX / STRING_MAX]["change"];
         assert_eq!(*last, json!({"actions": ["delete"], "before": "(left out)", "after": "(left out)"}));
         assert_ne!(one["left_out"], other["left_out"]);

@@ -116,7 +116,10 @@ impl RunEvent {
 
     /// The time from the first change that it has applied to its success.
     pub fn time_to_sync(&self) -> Option<std::time::Duration> {
-        (self.end_time - self.behind_since.filter(|_| self.result == RunResult::Success)?.time()).to_std().ok()
+        if self.result != RunResult::Success {
+            return None;
+        }
+        (self.end_time - self.behind_since?.time()).to_std().ok()
     }
 
     /// Whether the run was interrupted because of its agents, not by an error of its own. Then the task runs again.

@@ -8,36 +8,35 @@ mod behind;
 mod known_inputs;
 mod report;
 mod requests;
+mod run;
 mod schedule;
+mod ticks;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use chrono::{DateTime, Local, TimeDelta, TimeZone};
-use quorate_proto::{Epoch, MemberId};
+use chrono::{DateTime, Local, TimeDelta};
+use quorate_proto::MemberId;
 
 use self::known_inputs::KnownInputs;
 use self::requests::Requests;
+pub(super) use self::run::{Approval, Attempt, Former, Run, RunRequest, Step};
 pub(super) use self::schedule::CLOCK_STEP_MAX;
 use self::schedule::Schedule;
+use super::applied::RevisionKey;
 use super::assigner::NoExecutor;
 use super::cron::Cron;
 use super::drift::DriftState;
 use super::fingerprint::Fingerprint;
-use super::history::{Basis, History, failure_text};
-use super::input_changes::InputChanges;
+use super::history::{History, failure_text};
 use super::manual::ManualRun;
 use super::obstacle::Waiver;
 use super::output::{Trigger, TriggerTimes};
-use super::report::{RunEvent, RunResult};
-use super::resource_changes::ResourceChanges;
+use super::report::RunResult;
 use super::retry_later;
 use super::spec::{Buffer, TaskSpec};
-use super::sync::{Behind, Lag, SyncRecord};
+use super::sync::Behind;
 use crate::task::{Accepted, Obstacle, ObstacleKind, RunId, RunKind, TaskName};
-
-/// Limit of the requests that an event names.
-const TICKETS_MAX: usize = 20;
 
 /// A time on both clocks: the monotonic one for timers, the wall clock for people.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -118,122 +117,6 @@ pub(super) struct Trial {
     pub(super) forced: Vec<ObstacleKind>,
 }
 
-/// A current run: one attempt after another, until one is successful or none is left.
-#[derive(Debug)]
-pub(super) struct Run {
-    pub(super) id: RunId,
-    pub(super) trigger: Trigger,
-    pub(super) kind: RunKind,
-    pub(super) epoch: Epoch,
-    pub(super) began: DateTime<Local>,
-    pub(super) attempt: Attempt,
-    pub(super) causes: Vec<String>,
-    pub(super) request: RunRequest,
-    /// Inputs that have changed since the run before; `None`: unknown.
-    pub(super) changed: Option<Arc<InputChanges>>,
-    /// The resources that its attempts have changed; `None`: unknown.
-    pub(super) resources: Option<ResourceChanges>,
-    /// The caller that cancelled it.
-    pub(super) cancelled: Option<String>,
-    pub(super) approval: Approval,
-    /// What it was for is gone, so no attempt follows the present one.
-    pub(super) former: Option<Former>,
-    pub(super) step: Step,
-}
-
-/// What a reload has replaced during a run.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Former {
-    /// The condition that triggered it. The task is a command that runs only at the times of its new schedule.
-    Condition,
-    /// Its task. A new one has the name, and waits for the process.
-    Task,
-}
-
-/// What a run has done with an approved plan.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Approval {
-    Unused,
-    /// The present attempt has used it up.
-    Used,
-    /// That attempt has failed. A retry can only make a new plan.
-    Failed {
-        exit_code: Option<i32>,
-    },
-}
-
-/// The newest attempt of a run.
-#[derive(Debug, Default)]
-pub(super) struct Attempt {
-    /// The first attempt has the number 0.
-    pub(super) number: u32,
-    /// Its inputs.
-    pub(super) basis: Basis,
-    /// When its process ended, while this is being stored on a majority.
-    pub(super) ended: Option<DateTime<Local>>,
-    pub(super) executor: Option<MemberId>,
-    /// The exit code of its last process.
-    pub(super) exit_code: Option<i32>,
-    pub(super) revision: Option<crate::revision::RevisionId>,
-}
-
-/// The requests for a run. It is empty if there are none.
-#[derive(Debug, Default)]
-pub(super) struct RunRequest {
-    /// The requests that wait for its end.
-    pub(super) tickets: Vec<u64>,
-    /// The caller that requested it.
-    pub(super) asked_by: Option<String>,
-}
-
-impl Run {
-    /// A run whose first process starts.
-    pub(super) fn new(id: RunId, trigger: Trigger, epoch: Epoch, began: DateTime<Local>) -> Self {
-        Self {
-            id,
-            trigger,
-            kind: RunKind::of(trigger),
-            epoch,
-            began,
-            attempt: Attempt::default(),
-            causes: Vec::new(),
-            approval: Approval::Unused,
-            request: RunRequest::default(),
-            changed: None,
-            resources: None,
-            cancelled: None,
-            former: None,
-            step: Step::Started,
-        }
-    }
-
-    /// The event of its end.
-    pub(super) fn event(&self, result: RunResult, error: Option<String>, at: DateTime<Local>) -> RunEvent {
-        RunEvent {
-            end_time: self.attempt.ended.unwrap_or(at),
-            error,
-            asked_by: self.request.asked_by.clone(),
-            tickets: self.request.tickets[self.request.tickets.len().saturating_sub(TICKETS_MAX)..].to_vec(),
-            resources: self.resources.clone().map(Arc::new),
-            changed: self.changed.clone(),
-            agent: self.attempt.executor.clone(),
-            exit_code: self.attempt.exit_code,
-            revision: self.attempt.revision,
-            ..RunEvent::new(self.id, result, self.trigger.as_str(), self.epoch.0, self.began)
-        }
-    }
-}
-
-#[derive(Debug, Clone, Copy)]
-pub(super) enum Step {
-    /// A process is under way.
-    Started,
-    /// Pauses until then.
-    Pausing(Moment),
-    /// The next attempt may start since this time.
-    Due(Duration),
-}
-
 /// The state of one task.
 #[derive(Debug)]
 pub(super) struct Slot {
@@ -260,8 +143,6 @@ pub(super) struct Slot {
     pub(super) behind: Option<Behind>,
     /// When that changes by itself: at a tick, or after `warn_behind`.
     pub(super) review_at: Option<DateTime<Local>>,
-    /// The record as it was last read or written.
-    pub(super) stored_sync: SyncRecord,
     pub(super) run: Option<Run>,
     pub(super) last_run: LastRun,
     pub(super) history: History,
@@ -278,6 +159,8 @@ pub(super) struct Definition {
     pub(super) removed: bool,
     /// It is tried before its creation, and hidden.
     pub(super) provisional: bool,
+    /// The revision that it should apply. `None`: it is not stored yet.
+    pub(super) revision: Option<RevisionKey>,
     /// The number and the time of its revision, if there is an earlier one to go back to.
     pub(super) revised: Option<(u64, i64)>,
 }
@@ -329,6 +212,7 @@ impl Slot {
                 enabled: spec.enabled,
                 removed: false,
                 provisional: false,
+                revision: None,
                 revised: None,
                 spec: Arc::new(spec),
             },
@@ -344,7 +228,7 @@ impl Slot {
             logged: None,
             behind: None,
             review_at: None,
-            stored_sync: SyncRecord::default(),
+
             run: None,
             last_run: LastRun::default(),
             history: History::default(),
@@ -359,15 +243,16 @@ impl Slot {
     /// Sets the definition of the task.
     pub(super) fn set_spec(&mut self, spec: TaskSpec) {
         if *self.definition.spec != spec {
-            (self.inputs.queries, self.inputs.stale) = (spec.queries(), true);
+            self.inputs.queries = spec.queries();
+            self.inputs.stale = true;
             self.definition.spec = spec.into();
             self.schedule.next_retry = None;
         }
     }
 
-    /// It has become a command with this schedule. Only requests stay of what its former condition has triggered.
+    /// Drops what the former condition has triggered, because the task has become a scheduled command. Requests stay.
     pub(super) fn drop_former_triggers(&mut self, at: Moment) {
-        self.history.sync().lag = Lag::default();
+        self.history.sync().tick = None;
         self.last_run.interrupted = false;
         self.pending = None;
         if !self.requests.tickets.is_empty() {
@@ -381,7 +266,7 @@ impl Slot {
         }
     }
 
-    /// A run between two attempts makes the next one now.
+    /// Makes the next attempt due now, if the run is between two attempts.
     pub(super) fn end_back_off(&mut self, at: Moment) {
         if let Some(Run { step: step @ Step::Pausing(_), .. }) = &mut self.run {
             *step = Step::Due(at.mono);
@@ -402,6 +287,17 @@ impl Slot {
             Some((ticket, accepted)) if self.is_open(*ticket) => accepted,
             _ => &Accepted::Nothing,
         }
+    }
+
+    /// Whether a person has confirmed a plan that the next or present run applies.
+    pub(super) fn has_confirmed_plan(&self) -> bool {
+        self.requests.confirmed.is_some_and(|ticket| self.is_open(ticket))
+    }
+
+    /// Whether a check has found drift that the task corrects, and no run has tried that yet.
+    pub(super) fn must_correct_drift(&self) -> bool {
+        let corrects = self.definition.spec.run.drift.is_some_and(|drift| drift.corrects);
+        corrects && self.history.has_drifted() && self.history.kept().has_just_applied()
     }
 
     /// Whether the request with this ticket waits for its next or present run.
@@ -435,11 +331,6 @@ impl Slot {
 
     /// Notes a trigger. With `buffer`, a buffer period begins or is extended. Without, the task is due now.
     pub(super) fn ask(&mut self, trigger: Trigger, buffer: Option<Buffer>, at: Moment) {
-        // These say nothing about a change, or the data itself is compared.
-        if !trigger.is_of_condition() && !matches!(trigger, Trigger::TakeOver | Trigger::Request | Trigger::DriftCheck)
-        {
-            self.require_run(at.wall);
-        }
         if trigger != Trigger::DriftCheck {
             // A run that changes something makes the drift check superfluous, and must not count as one.
             self.pending.take_if(|pending| pending.trigger == Trigger::DriftCheck);
@@ -527,6 +418,7 @@ impl Slot {
         self.trial.as_ref().map_or(&self.definition.spec, |trial| &trial.spec)
     }
 
+    /// Whether an open request lets the next run pass an obstacle of this kind.
     fn waives(&self, kind: ObstacleKind) -> bool {
         match (kind.waiver(), &self.trial, &self.history.kept().sync.forced) {
             (Waiver::Request, ..) => self.is_requested(),
@@ -571,8 +463,12 @@ impl Slot {
 
     /// Forgets all that came with a lease. A process under way stays known until its end is reported.
     pub(super) fn forget(&mut self) {
-        (self.pending, self.trial) = (None, None);
-        (self.former_run, self.parked, self.unplaced, self.logged) = (None, None, None, None);
+        self.pending = None;
+        self.trial = None;
+        self.former_run = None;
+        self.parked = None;
+        self.unplaced = None;
+        self.logged = None;
         self.obstacles.clear();
         self.last_run.adopted_inputs = None;
         self.inputs.forget_runs();
@@ -617,7 +513,7 @@ impl Slot {
         self.is_idle() && !self.stopped_by(RunKind::Apply).any(Obstacle::is_lasting)
     }
 
-    /// If the clock was set back, this is at most one wait from now.
+    /// When a task whose newest run has failed runs again. If the clock was set back, this is at most one wait from now.
     fn retry_due(&self, at: Moment) -> Option<Moment> {
         let failed = self.history.newest().filter(|event| event.is_failure())?;
         let wait = retry_later::wait(&self.definition.spec, self.history.failures())?;
@@ -647,63 +543,6 @@ impl Slot {
         self.history_changed = true;
     }
 
-    /// A tick since the newest event that was missed because there was no leader. Ticks of a disabled task, and of a
-    /// schedule that it did not have yet, do not count.
-    pub(super) fn missed_tick(&self, now: DateTime<Local>) -> Option<DateTime<Local>> {
-        let newest = self.history.newest().map(|event| event.end_time).max(self.ticked_until(now));
-        let since = newest.max(self.history.kept().due_since.and_then(|at| Local.timestamp_opt(at, 0).single()))?;
-        self.schedule.cron.as_ref()?.next_after(&since).filter(|tick| *tick <= now && !self.has_served_last_tick(now))
-    }
-
-    /// Whether a run has served the last tick before this time. A clock that was behind for a while makes that tick seem due.
-    pub(super) fn has_served_last_tick(&self, now: DateTime<Local>) -> bool {
-        let Some(tick) = self.schedule.last_until(now) else { return false };
-        let mut ticked = self.history.kept().events.iter().filter(|event| event.has_trigger(Trigger::Schedule));
-        ticked.any(|event| (tick..=now).contains(&event.start_time) && !event.is_interrupted())
-    }
-
-    /// The tick that a run serves: its own, or that of the interrupted run that it repeats.
-    pub(super) fn tick_of(&self, run: &Run) -> Option<DateTime<Local>> {
-        let began = match run.trigger {
-            Trigger::Schedule => run.began,
-            Trigger::TakeOver | Trigger::Request => {
-                let mut interrupted = self.history.kept().events.iter().take_while(|event| event.is_interrupted());
-                let began = interrupted.find(|event| event.has_trigger(Trigger::Schedule))?.start_time;
-                Some(began).filter(|began| Some(began.timestamp()) > self.history.kept().due_since)?
-            }
-            _ => return None,
-        };
-        self.schedule.last_until(began)
-    }
-
-    /// The run of a former leader has succeeded after all. Only requests and later ticks stay of what the take-over found.
-    pub(super) fn drop_repeat(&mut self, at: Moment) {
-        self.last_run.interrupted = false;
-        if self.pending.take().is_none() {
-            return;
-        }
-        let missed = self.missed_tick(at.wall);
-        self.schedule.last_tick = self.schedule.last_tick.max(missed);
-        if missed.is_some() || !self.requests.tickets.is_empty() {
-            self.ask(if missed.is_some() { Trigger::Schedule } else { Trigger::Request }, None, at);
-        }
-    }
-
-    /// The first tick that has come since the start of its run.
-    pub(super) fn tick_during_run(&self, now: DateTime<Local>) -> Option<DateTime<Local>> {
-        self.schedule.cron.as_ref()?.next_after(&self.own_run()?.began).filter(|tick| *tick <= now)
-    }
-
-    /// An adopted run serves the ticks before it, and ticks during a run are skipped. So a command with a schedule
-    /// has nothing more to do. Any other task runs afterwards only if its inputs have changed.
-    pub(super) fn skip_ticks(&mut self) {
-        if self.definition.spec.runs_only_on_schedule() {
-            self.pending = None;
-        } else if let Some(pending) = self.pending.as_mut().filter(|pending| pending.trigger == Trigger::Schedule) {
-            pending.trigger = Trigger::TakeOver;
-        }
-    }
-
     /// Ends the run with an event. Returns the error's text.
     pub(super) fn conclude(&mut self, result: RunResult, at: Moment) -> Option<String> {
         let run = self.run.take()?;
@@ -717,37 +556,18 @@ impl Slot {
         error
     }
 
-    /// Whether a tick has something to do. As in CTS, a module with data from Consul does not run if none of its inputs
-    /// has changed. A command runs at every tick.
-    pub(super) fn has_news(&self) -> bool {
-        let always = self.definition.spec.runs_only_on_schedule() || self.inputs.queries.is_empty();
-        let is_owed = self.history.kept().sync.lag.needs_run && self.history.kept().has_just_applied();
-        let is_in_doubt = self.last_run.interrupted || self.history.kept().sync.is_state_edited;
-        always || self.inputs.stale || is_owed || is_in_doubt || !self.history.is_well()
-    }
-
     /// Whether the last success still counts for a trigger of the condition, if the run turns out to have the same fingerprint.
     pub(super) fn may_skip_change(&self) -> bool {
-        let is_in_doubt = self.history.kept().sync.lag.needs_run
+        let is_in_doubt = self.history.kept().sync.needs_run()
             || self.history.kept().sync.is_state_edited
             || self.history.has_drifted();
         self.definition.spec.skips_unchanged() && !is_in_doubt
     }
 
-    /// Continues after the newest scheduled run. The clock of its start may have been ahead, and no tick comes twice.
-    pub(super) fn continue_schedule(&mut self, now: DateTime<Local>) {
-        self.schedule.last_tick = self.schedule.last_tick.max(self.ticked_until(now).filter(|last| *last > now));
-    }
-
-    /// The latest start of a scheduled run, by the clock of its leader. One that is hours ahead had a wrong clock.
-    fn ticked_until(&self, now: DateTime<Local>) -> Option<DateTime<Local>> {
-        let ticked = self.history.kept().events.iter().filter(|event| event.has_trigger(Trigger::Schedule));
-        ticked.map(|event| event.start_time).filter(|start| *start - now <= CLOCK_STEP_MAX).max()
-    }
-
     /// Parks the task after too many failed runs in a row, for twice as long each time.
     fn park(&mut self, at: Moment) {
-        let (failures, park) = (self.history.failures(), self.definition.spec.park);
+        let failures = self.history.failures();
+        let park = self.definition.spec.park;
         let park = park.filter(|park| failures >= park.after.max(1));
         self.parked = park.map(|park| {
             let doublings = (failures - park.after.max(1)).min(16);

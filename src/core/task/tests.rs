@@ -29,6 +29,7 @@ use quorate_proto::Epoch;
 use super::report::{Activity, RunEvent};
 use super::spec::*;
 use super::*;
+use crate::hold::Holds;
 
 /// A task that runs when a new leader begins, and on request.
 pub(super) fn command(name: &str) -> TaskSpec {

@@ -51,7 +51,8 @@ fn a_history_is_read_back_however_many_events_a_write_has() {
         let mut leader = Leader::default();
         for n in 1..=120 {
             leader.add(event(n));
-            (leader.kept.last_success, leader.kept.applied) = (Some([7; 32]), Some(BTreeSet::from([n])));
+            leader.kept.last_success.fingerprint = Some([7; 32]);
+            leader.kept.last_success.instances = Some(BTreeSet::from([n]));
             if n % period == 0 {
                 leader.write(7);
                 assert_eq!(leader.successor().kept, leader.kept, "period {period}, after {n}");

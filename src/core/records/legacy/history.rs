@@ -26,7 +26,7 @@ use crate::cluster::{ClusterVersion, Feature};
 use crate::records::{Owner, Record, Register, TerraformRuns, Undecodable, Values};
 use crate::task::drift::{DriftFound, DriftState};
 use crate::task::report::{EVENTS_MAX, RunEvent, RunResult};
-use crate::task::{RunId, SavedHistory};
+use crate::task::{LastSuccess, RunId, SavedHistory};
 
 const HISTORY: Record<Newest> = Record::binary("history/", 1);
 const HISTORY_BLOCKS: [Record<Block>; 3] = [
@@ -198,7 +198,7 @@ fn events_in_blocks(task: &str, kept: &SavedHistory, stored: u64) -> Vec<Entry> 
     let in_blocks = (kept.count - 1) / EVENTS_PER_BLOCK * EVENTS_PER_BLOCK;
     let recent = usize::try_from(kept.count - in_blocks).unwrap_or(1);
     let events = |skip, take| kept.events.iter().skip(skip).take(take).map(Stored::from).collect::<Vec<_>>();
-    let newest = Newest { count: kept.count, last_success: kept.last_success, events: events(0, recent) };
+    let newest = Newest { count: kept.count, last_success: kept.last_success.fingerprint, events: events(0, recent) };
     let mut entries = vec![HISTORY.put(task, &newest)];
     let size = usize::try_from(EVENTS_PER_BLOCK).unwrap_or(usize::MAX);
     let unwritten =
@@ -219,7 +219,8 @@ fn events_of_version_1(task: &str, kept: &SavedHistory, stored: u64) -> Vec<Entr
         events.push(Stored { outcome, ..whole });
     }
     let old = events.split_off(usize::try_from(kept.count - older).unwrap_or(1).min(events.len()));
-    let mut entries = vec![HISTORY.put(task, &Newest { count: kept.count, last_success: kept.last_success, events })];
+    let mut entries =
+        vec![HISTORY.put(task, &Newest { count: kept.count, last_success: kept.last_success.fingerprint, events })];
     entries.extend((stored <= older && !old.is_empty()).then(|| HISTORY_OLD.put(task, &old)));
     entries.extend((!outcomes.is_empty()).then(|| OUTCOMES.put(task, &Outcomes(outcomes))));
     entries
@@ -295,7 +296,7 @@ pub(in crate::records) fn read(task: &str, newest: &[u8], values: &Values) -> Op
     Some(SavedHistory {
         count: newest.count,
         events,
-        last_success: newest.last_success,
+        last_success: LastSuccess { fingerprint: newest.last_success, ..LastSuccess::default() },
         drift,
         ..SavedHistory::default()
     })
@@ -397,7 +398,7 @@ mod tests {
             kept.count = n;
             kept.events.push_front(event(n));
             kept.events.truncate(EVENTS_MAX);
-            kept.last_success = Some([u8::try_from(n % 251).unwrap(); 32]);
+            kept.last_success.fingerprint = Some([u8::try_from(n % 251).unwrap(); 32]);
             for entry in entries("t", &kept) {
                 let value = entry.value.unwrap();
                 match entry.key.as_str() {
@@ -407,7 +408,7 @@ mod tests {
             }
             let back = read("t", &newest, &others);
             assert!(back.events.iter().eq(kept.events.iter().take(back.events.len())), "after {n}");
-            assert_eq!((back.count, back.last_success), (kept.count, kept.last_success));
+            assert_eq!((back.count, back.last_success.fingerprint), (kept.count, kept.last_success.fingerprint));
             assert!(back.events.len() >= kept.events.len().min(91), "after {n}: {}", back.events.len());
         }
         assert_eq!(others.len(), 4, "three blocks, and who made them");

@@ -25,7 +25,7 @@ pub(super) struct Choice {
     pub(super) undecided: Option<TaskName>,
     /// When the next [`ANSWER_DELAY_MAX`] ends.
     pub(super) expires: Option<Duration>,
-    instances: BTreeSet<InstanceId>,
+    pub(super) instances: BTreeSet<InstanceId>,
     /// When the first answers came.
     since: Duration,
     /// When each instance appeared that an earlier task has not seen.

@@ -67,10 +67,12 @@ impl Calendar {
             }
             let first_of_named = NaiveDate::from_ymd_opt(i32::try_from(named).ok()?, 1, 1)?;
             if date < first_of_named {
-                (date, time) = (first_of_named, None);
+                date = first_of_named;
+                time = None;
             }
             if !has(self.months, date.month()) {
-                (date, time) = (date.with_day(1)?.checked_add_months(chrono::Months::new(1))?, None);
+                date = date.with_day(1)?.checked_add_months(chrono::Months::new(1))?;
+                time = None;
                 continue;
             }
             if self.names_day(date)
@@ -78,12 +80,15 @@ impl Calendar {
             {
                 return Some(date.and_time(found));
             }
-            (date, time) = (date.succ_opt()?, None);
+            date = date.succ_opt()?;
+            time = None;
         }
     }
 
     fn time_at_or_after(&self, from: NaiveTime) -> Option<NaiveTime> {
-        let (hour, minute, second) = (from.hour(), from.minute(), from.second());
+        let hour = from.hour();
+        let minute = from.minute();
+        let second = from.second();
         let first_minute = first_in(self.minutes, 0)?;
         let first_second = first_in(self.seconds, 0)?;
         if has(self.hours, hour) {

@@ -264,7 +264,8 @@ impl Kind {
     }
 
     fn refuse(&self, piece: &Piece<'_>) -> CronError {
-        let (min, max) = (self.min, self.max);
+        let min = self.min;
+        let max = self.max;
         let values = if self.names.is_empty() { format!("{min} to {max}") } else { format!("{min} to {max}, a name") };
         let special = match self.name {
             "day-of-month" => ", L, LW or 15W",

@@ -3,44 +3,63 @@
 use chrono::{DateTime, Local, TimeDelta};
 
 use super::Slot;
-use crate::task::obstacle::Wait;
+use crate::task::applied::Triggers;
+use crate::task::obstacle::{Wait, Waiver};
 use crate::task::report::RunResult;
-use crate::task::sync::{Behind, Lag, Timestamp, WARN_BEHIND, Warning};
-use crate::task::{Obstacle, ObstacleKind, Output};
+use crate::task::sync::{Behind, Timestamp, WARN_BEHIND, Warning};
+use crate::task::{Applied, Difference, Obstacle, ObstacleKind, Output, RunKind, retry_later};
 
 impl Slot {
-    /// The lag of its last success, and that of its present attempt.
-    fn lags(&mut self) -> impl Iterator<Item = &mut Lag> {
-        self.run.iter_mut().map(|run| &mut run.attempt.basis.lag).chain([&mut self.history.sync().lag])
+    /// The last success of the task and its attempts since.
+    pub(in crate::task) fn applied(&self) -> Applied<'_> {
+        let changing = self.run.as_ref().filter(|run| run.kind.applies() || run.kind == RunKind::Destroy);
+        Applied {
+            success: &self.history.kept().last_success,
+            ended: self.history.attempts_since(),
+            running: changing.map(|run| &run.attempt.basis),
+            is_interrupted: self.last_run.interrupted,
+            difference: self.history.kept().sync.difference,
+        }
     }
 
-    /// Something has happened that only a later apply serves.
-    pub(in crate::task) fn require_run(&mut self, since: DateTime<Local>) {
-        self.lags().for_each(|lag| lag.require_run(since));
+    /// Compares the task with what it has applied, and notes since when it differs or has an obstacle that puts it behind.
+    pub(in crate::task) fn compare(&mut self, triggers: &Triggers, now: DateTime<Local>) {
+        let difference = self.applied().compare(triggers);
+        let began = match difference {
+            Some(Difference::Attempt) => self.history.attempts_since().first().map(Timestamp::of),
+            Some(Difference::Tick) => triggers.desired.tick,
+            _ => None,
+        };
+        let now = Timestamp::of(now);
+        let is_obstructed = self.obstacles.iter().any(|it| it.kind.wait() == Wait::Behind);
+        // Until the sources have answered, a new leader cannot know that a difference or a failure of a source has ended.
+        let has_answers = triggers.desired.watched.is_some();
+        let sync = self.history.sync();
+        if difference.is_some() {
+            sync.difference = difference;
+            sync.differs_since.get_or_insert(began.unwrap_or(now));
+        } else if has_answers {
+            sync.difference = None;
+            sync.differs_since = None;
+        }
+        if is_obstructed {
+            sync.obstructed.get_or_insert(sync.differs_since.unwrap_or(now));
+        } else if has_answers {
+            sync.obstructed = None;
+        }
     }
 
-    /// Compares the task with its last success. `watched`: what its condition sees, if that is known.
-    pub(in crate::task) fn compare(&mut self, watched: Option<u64>, now: DateTime<Local>) {
+    /// Notes a tick that needs a run.
+    pub(in crate::task) fn note_tick(&mut self, tick: DateTime<Local>) {
+        self.history.sync().tick = Some(Timestamp::of(tick));
+    }
+
+    /// Notes a tick that has passed while an obstacle stopped an earlier trigger.
+    pub(in crate::task) fn note_missed_tick(&mut self, now: DateTime<Local>) {
         if self.misses_ticks()
             && let Some(tick) = self.missed_tick(now)
         {
-            self.require_run(tick);
-        }
-        let has_failed = self.own_run().filter(|run| !run.causes.is_empty()).map(|run| run.began);
-        let is_new = self.history.newest().is_none() && !self.definition.spec.runs_only_on_schedule();
-        let unknown =
-            self.history.unapplied_since().or(has_failed).or((is_new || self.last_run.interrupted).then_some(now));
-        let is_obstructed = self.obstacles.iter().any(|it| it.kind.wait() == Wait::Behind);
-        let sync = self.history.sync();
-        if let Some(since) = unknown {
-            sync.lag.require_run(since);
-        }
-        // A new leader does not know at once whether a source still fails.
-        if is_obstructed || watched.is_some() {
-            sync.obstructed = sync.obstructed.or(sync.lag.since).or(Some(Timestamp::of(now))).filter(|_| is_obstructed);
-        }
-        if let Some(watched) = watched {
-            self.lags().for_each(|lag| lag.compare(watched, now));
+            self.note_tick(tick);
         }
     }
 
@@ -49,20 +68,34 @@ impl Slot {
         self.run.is_none() && self.pending.is_some() && self.ready().is_none()
     }
 
-    /// Updates [`Slot::behind`]. Returns what people must be told.
+    /// Updates [`Slot::behind`] and the time of the next review. Returns what people must be told.
     pub(in crate::task) fn review_behind(&mut self, now: DateTime<Local>) -> Option<Output> {
-        let Some((since, reason)) =
-            self.history.kept().sync.behind_since().and_then(|since| Some((since, self.reason()?)))
-        else {
-            let tick =
-                self.schedule.cron.as_ref().filter(|_| self.misses_ticks()).and_then(|cron| cron.next_after(&now));
-            (self.behind, self.review_at, self.history.sync().counts_from) = (None, tick, None);
-            return self.history.sync().warning.take().map(|_| Output::InSync(self.name().clone()));
+        if let Some(since) = self.history.kept().sync.behind_since()
+            && let Some(reason) = self.reason()
+        {
+            self.show_behind(since, reason, now)
+        } else {
+            self.show_in_sync(now)
+        }
+    }
+
+    /// Shows the task as in sync. Returns the notice for people who were warned about it.
+    fn show_in_sync(&mut self, now: DateTime<Local>) -> Option<Output> {
+        self.behind = None;
+        self.review_at = match &self.schedule.cron {
+            Some(cron) if self.misses_ticks() => cron.next_after(&now),
+            _ => None,
         };
+        self.history.sync().counts_from = None;
+        self.history.sync().warning.take().map(|_| Output::InSync(self.name().clone()))
+    }
+
+    /// Shows the task as behind. Returns a warning when it becomes overdue, and for each new reason that needs a person.
+    fn show_behind(&mut self, since: Timestamp, reason: Obstacle, now: DateTime<Local>) -> Option<Output> {
         let patience = TimeDelta::from_std(self.definition.spec.run.warn_behind.unwrap_or(WARN_BEHIND)).ok();
         let sync = self.history.sync();
         sync.counts_from =
-            Some(sync.counts_from.unwrap_or(Timestamp::of(now)).max(since)).filter(|_| !reason.is_chosen());
+            if reason.is_chosen() { None } else { Some(sync.counts_from.unwrap_or(Timestamp::of(now)).max(since)) };
         let overdue_at = sync.counts_from.and_then(|from| from.time().checked_add_signed(patience?));
         let warning = Warning { since, reason: reason.kind.name().to_owned() };
         let mut behind =
@@ -76,25 +109,46 @@ impl Slot {
         }
         behind.warning.clone_from(&sync.warning);
         let told = warns.then(|| Output::Behind(self.name().clone(), behind.clone()));
-        (self.behind, self.review_at) = (Some(behind), overdue_at.filter(|at| *at > now));
+        self.behind = Some(behind);
+        self.review_at = overdue_at.filter(|at| *at > now);
         told
     }
 
-    /// The obstacle that explains best why the task is behind.
+    /// The obstacle that is shown as the reason why the task is behind.
+    ///
+    /// It is the first one that needs a person's decision, because the end of a pause or a window would not help. Otherwise,
+    /// and while the command for that decision cannot work, it is the first one in the table.
     fn reason(&self) -> Option<Obstacle> {
+        let mut obstacles = self.shown_obstacles();
+        obstacles.retain(|obstacle| self.keeps_behind(obstacle.kind));
+        let mut decidable = obstacles.iter().take_while(|it| it.command().is_some() || !it.kind.blocks_commands());
+        decidable.find(|obstacle| self.needs_decision(obstacle)).or(obstacles.first()).cloned()
+    }
+
+    /// Whether an obstacle of this kind is a reason why the task does not get in sync.
+    fn keeps_behind(&self, kind: ObstacleKind) -> bool {
         let is_idle = self.pending.is_none() && self.run.is_none();
-        self.shown_obstacles().into_iter().find(|obstacle| match obstacle.kind {
+        match kind {
             ObstacleKind::Disabled | ObstacleKind::Paused | ObstacleKind::NoInputs => true,
             // No run is needed, so what would delay one is not the reason.
-            kind if self.history.kept().sync.lag.since.is_none() => kind.wait() == Wait::Behind,
+            _ if self.history.kept().sync.differs_since.is_none() => kind.wait() == Wait::Behind,
             // The instances may be back before the next run is due, and a plan may have the loss already.
             ObstacleKind::Guard => is_idle && !self.has_plan() || self.due().is_some(),
             // Its end alone starts nothing.
             ObstacleKind::Parked => !is_idle,
-            // The plan can be decided before the window opens.
-            ObstacleKind::Window => !self.has_plan(),
             _ => true,
-        })
+        }
+    }
+
+    /// Whether an obstacle names a command about this task that a person should run next.
+    pub(in crate::task) fn needs_decision(&self, obstacle: &Obstacle) -> bool {
+        match obstacle.kind {
+            // A held task cannot be enabled with a run.
+            ObstacleKind::Disabled => self.obstacles.iter().all(|it| it.kind != ObstacleKind::Held),
+            // A run may be on its way to the next plan already.
+            ObstacleKind::Rejected => !self.is_requested() && self.progress().is_none(),
+            kind => obstacle.command().is_some() && kind.waiver() != Waiver::Force,
+        }
     }
 
     fn has_plan(&self) -> bool {
@@ -103,11 +157,8 @@ impl Slot {
 
     /// Why no run is due although the task needs one.
     pub(super) fn standstill(&self) -> Option<Obstacle> {
-        if self.history.kept().sync.lag.since.is_none()
-            || self.pending.is_some()
-            || self.own_run().is_some()
-            || self.has_plan()
-        {
+        let needs_run = self.history.kept().sync.differs_since.is_some();
+        if !needs_run || self.pending.is_some() || self.own_run().is_some() || self.has_plan() {
             return None;
         }
         let task = self.name();
@@ -118,8 +169,10 @@ impl Slot {
             _ => (ObstacleKind::NotRun, "the task has not run since it was created, changed or disabled"),
         };
         let success = self.history.kept().events.iter().find(|event| event.result == RunResult::Success);
-        let text = match self.definition.revised.filter(|_| kind == ObstacleKind::Failed) {
-            Some((number, at)) if success.is_none_or(|success| success.end_time.timestamp() < at) => {
+        let text = match self.definition.revised {
+            Some((number, at))
+                if kind == ObstacleKind::Failed && success.is_none_or(|success| success.end_time.timestamp() < at) =>
+            {
                 format!(
                     "{text}, and none with revision {number} has succeeded (`quorate task rollback {task}` goes back)"
                 )
@@ -128,7 +181,13 @@ impl Slot {
         };
         Some(match self.schedule.next_retry.map(|next| next.wall).into_iter().chain(self.schedule.next).min() {
             Some(next) => kind.until(next, text),
+            None if kind == ObstacleKind::Failed && self.retries_after_wait() => kind.by_itself(text),
             None => kind.by_person(format!("quorate task run {task}"), text),
         })
+    }
+
+    /// Whether a failed task runs again by itself when the pause ends or its window opens.
+    fn retries_after_wait(&self) -> bool {
+        !self.forceable().is_empty() && retry_later::wait(&self.definition.spec, self.history.failures()).is_some()
     }
 }

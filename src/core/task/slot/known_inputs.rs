@@ -47,6 +47,7 @@ impl KnownInputs {
 
     /// Another leader may run the task with other inputs in the meantime.
     pub(super) fn forget_runs(&mut self) {
-        (self.newest, self.before) = (None, None);
+        self.newest = None;
+        self.before = None;
     }
 }

@@ -57,6 +57,7 @@ impl Slot {
         all
     }
 
+    /// How far the next or present run has come, as an obstacle that ends by itself.
     pub(in crate::task) fn progress(&self) -> Option<Obstacle> {
         use ObstacleKind::{BufferPeriod, NoExecutor, Queued, Retry, Running};
         Some(match (&self.run, self.pending.as_ref().map(|pending| pending.buffer_state)) {
@@ -75,8 +76,11 @@ impl Slot {
         })
     }
 
+    /// What the task does now: it runs, waits, or is idle.
     pub(in crate::task) fn activity(&self) -> Activity {
-        if let Some(run) = self.shown_run().filter(|_| self.is_started()) {
+        if self.is_started()
+            && let Some(run) = self.shown_run()
+        {
             return Activity::Running(run.began);
         }
         let has_work = self.pending.is_some() || self.own_run().is_some();
@@ -87,7 +91,7 @@ impl Slot {
         };
         let stopped =
             self.stopped_by(RunKind::Apply).find(|it| self.due().is_some() && has_work || is_standing(it.kind));
-        let Some(obstacle) = stopped.cloned().or_else(|| self.progress().filter(|_| has_work)) else {
+        let Some(obstacle) = stopped.cloned().or_else(|| if has_work { self.progress() } else { None }) else {
             return Activity::Idle;
         };
         match (obstacle.kind, obstacle.until()) {

@@ -9,6 +9,8 @@ pub(in crate::task) struct Requests {
     pub(in crate::task) tickets: Vec<u64>,
     /// The newest request that has overruled the guards, and how far.
     pub(in crate::task) overruling: Option<(u64, Accepted)>,
+    /// The newest request of a person who has confirmed a plan.
+    pub(in crate::task) confirmed: Option<u64>,
     /// The caller that requested it last.
     pub(in crate::task) asked_by: Option<String>,
     /// A run that a former leader promised and that the next lease must start: its ticket, and who requested it.
@@ -18,18 +20,18 @@ pub(in crate::task) struct Requests {
 }
 
 impl Requests {
-    /// These tickets wait for the next run.
+    /// Adds requests that wait for the next run.
     pub(in crate::task) fn add(&mut self, tickets: impl IntoIterator<Item = u64>, by: Option<String>) {
         self.tickets.extend(tickets);
         self.asked_by = by.or(self.asked_by.take());
     }
 
-    /// The run of these tickets is over.
+    /// Queues the answers for requests whose run is over.
     pub(in crate::task) fn serve(&mut self, tickets: impl IntoIterator<Item = u64>, error: Option<&str>) {
         self.served.extend(tickets.into_iter().map(|ticket| (ticket, error.map(str::to_owned))));
     }
 
-    /// A run of a former leader has served this promise. Returns who had requested it, if nobody has asked since.
+    /// Answers a request that a former leader's run has served. Returns who had made it, if nobody has asked since.
     pub(in crate::task) fn serve_former(&mut self, ticket: u64) -> Option<String> {
         let promised = self.promised.take_if(|(promised, _)| *promised == ticket);
         let waited = self.tickets.extract_if(.., |it| *it == ticket).count() > 0;
@@ -37,7 +39,7 @@ impl Requests {
         promised.and_then(|(_, by)| by).or_else(|| self.asked_by.take_if(|_| waited && self.tickets.is_empty()))
     }
 
-    /// There will be no run for those who wait.
+    /// Answers all waiting requests with this error.
     pub(in crate::task) fn refuse(&mut self, why: &str) {
         let tickets = std::mem::take(&mut self.tickets);
         self.serve(tickets, Some(why));

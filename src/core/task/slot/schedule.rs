@@ -31,17 +31,21 @@ impl Schedule {
 
     /// Sets the schedule.
     pub(in crate::task) fn set(&mut self, cron: Option<Cron>) {
-        (self.cron, self.next) = (cron, None);
+        self.cron = cron;
+        self.next = None;
     }
 
     /// The wall clock was corrected, so earlier ticks do not count.
     pub(in crate::task) fn restart(&mut self) {
-        (self.next, self.last_tick) = (None, None);
+        self.next = None;
+        self.last_tick = None;
     }
 
     /// Forgets the next times, until they are computed again.
     pub(super) fn clear(&mut self) {
-        (self.next, self.next_check, self.next_retry) = (None, None, None);
+        self.next = None;
+        self.next_check = None;
+        self.next_retry = None;
     }
 
     /// The last tick at or before this time, within about eight years.

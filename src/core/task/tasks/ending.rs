@@ -10,8 +10,6 @@ use rand::RngExt;
 use rand::rngs::StdRng;
 
 use super::outbox::Outbox;
-use crate::hold::Hold;
-use crate::task::history::Basis;
 use crate::task::report::RunResult;
 use crate::task::slot::{Approval, Former, Moment, Run, Slot, Step};
 use crate::task::spec::{Buffer, Retry};
@@ -23,7 +21,7 @@ const INTERRUPTED_PAUSE: Duration = Duration::from_secs(1);
 /// The current run of a slot, whose attempt has ended.
 pub(super) struct Ending<'a> {
     pub(super) slot: &'a mut Slot,
-    pub(super) holds: &'a [Hold],
+    pub(super) is_held: bool,
     pub(super) run: RunId,
     pub(super) at: Moment,
     pub(super) lease: Option<Epoch>,
@@ -33,14 +31,12 @@ pub(super) struct Ending<'a> {
 }
 
 impl Ending<'_> {
-    /// The process of the attempt has ended.
+    /// Ends the run or schedules its next attempt, as the outcome of this attempt requires.
     pub(super) fn handle(&mut self, outcome: Outcome) {
         let is_check = self.slot.run.as_ref().is_some_and(|run| run.trigger == Trigger::DriftCheck);
         let former = self.slot.run.as_ref().and_then(|run| run.former);
-        let skipped = self
-            .slot
-            .tick_during_run(self.at.wall)
-            .filter(|_| !is_check && !matches!(outcome, Outcome::Interrupted(_)));
+        let skips_ticks = !is_check && !matches!(outcome, Outcome::Interrupted(_));
+        let skipped = self.slot.tick_during_run(self.at.wall);
         match self.after_cancel(outcome) {
             outcome if self.slot.own_run().is_none() => self.tried(outcome),
             outcome if former == Some(Former::Task) => self.of_former_task(&outcome),
@@ -53,7 +49,10 @@ impl Ending<'_> {
             Outcome::Failure(cause) => self.failed(&cause),
             Outcome::TimedOut(text) => self.cut_short(RunResult::TimedOut, &text),
         }
-        if let Some(tick) = skipped.filter(|_| self.slot.run.is_none()) {
+        if skips_ticks
+            && self.slot.run.is_none()
+            && let Some(tick) = skipped
+        {
             let text = format!("was due at {tick} during its run: the ticks from then until now are skipped");
             self.outbox.log(Level::Info, self.slot.name(), None, text);
         }
@@ -74,13 +73,14 @@ impl Ending<'_> {
         }
     }
 
+    /// Ends the run with a successful event.
     fn succeeded(&mut self, result: RunResult, text: String) {
         self.slot.conclude(result, self.at);
         self.slot.last_run.interrupted = false;
         self.log(Level::Info, text);
     }
 
-    /// A plan waits. If the apply of the approved plan has failed before, the run is a failure nevertheless.
+    /// Ends a run whose plan waits. If the apply of the approved plan has failed before, the run is a failure nevertheless.
     fn planned(&mut self, text: String) {
         if let Some(run) = &mut self.slot.run
             && let Approval::Failed { exit_code } = run.approval
@@ -92,6 +92,7 @@ impl Ending<'_> {
         self.succeeded(RunResult::Planned, text);
     }
 
+    /// Ends a run that was skipped. The last success now also stands for its inputs.
     fn unchanged(&mut self) {
         let Some(run) = self.slot.run.take() else { return };
         // Clients of CTS count the events of a condition.
@@ -105,21 +106,23 @@ impl Ending<'_> {
         self.log(Level::Info, "not needed: nothing has changed since the last successful run".to_owned());
     }
 
-    /// The run is no event of the task that has its name now.
+    /// Ends the run of a deleted task, without an event for the task that has its name now.
     fn of_former_task(&mut self, outcome: &Outcome) {
         let tickets = self.slot.run.take().map(|run| run.request.tickets).unwrap_or_default();
         self.slot.requests.serve(tickets, outcome.result().1.as_deref());
         self.log(Level::Info, "the run of the deleted task with this name has ended".to_owned());
     }
 
+    /// Ends a run that has lost its authority, and triggers the task again. Its requests wait for that repeat.
     fn interrupted(&mut self, why: &str) {
         let leads = self.lease.is_some();
-        let (slot, at) = (&mut *self.slot, self.at);
+        let slot = &mut *self.slot;
+        let at = self.at;
         // There is no pause if the executor is gone or refuses the run, because another member takes it.
         let is_gone = self.assigner.zip(slot.last_run.home.as_ref()).is_some_and(|(assigner, home)| {
             !assigner.is_here(home) || assigner.refusal(slot.name(), home, at.mono).is_some()
         });
-        let pause = Some(Buffer { min: INTERRUPTED_PAUSE, max: INTERRUPTED_PAUSE }).filter(|_| !is_gone);
+        let pause = if is_gone { None } else { Some(Buffer { min: INTERRUPTED_PAUSE, max: INTERRUPTED_PAUSE }) };
         let is_wanted = slot.run.as_ref().is_none_or(|run| run.former.is_none());
         let trigger = slot.run.take().map_or(Trigger::TakeOver, |run| {
             // A run that never began leaves no event. One with a failed attempt has begun.
@@ -139,18 +142,20 @@ impl Ending<'_> {
         self.log(Level::Warn, format!("run interrupted: {why}"));
     }
 
+    /// Schedules a retry after a failed attempt, or ends the run as a failure.
     fn failed(&mut self, cause: &str) {
         let lease = self.lease;
-        let (slot, at) = (&mut *self.slot, self.at);
-        let (retry, is_wanted) = (slot.definition.spec.retry, slot.definition.is_wanted());
-        // Another attempt would not know what this one has made.
-        let is_behind = self.holds.iter().any(|hold| hold.blocks || hold.run == Some(self.run));
+        let slot = &mut *self.slot;
+        let at = self.at;
+        let retry = slot.definition.spec.retry;
+        let is_wanted = slot.definition.is_wanted();
         let Some(here) = &mut slot.run else { return };
         here.causes.push(cause.to_owned());
+        slot.history.record_failed_attempt(here.began, &here.attempt.basis);
         if here.approval == Approval::Used {
             here.approval = Approval::Failed { exit_code: here.attempt.exit_code };
         }
-        if !is_behind && is_tried_again(lease, is_wanted, here, retry) {
+        if !self.is_held && !here.is_marked && is_tried_again(lease, is_wanted, here, retry) {
             let wait = pause(retry, here.attempt.number, self.rng);
             here.step = Step::Pausing(at.plus(wait));
             here.attempt.number += 1;
@@ -170,7 +175,8 @@ impl Ending<'_> {
 
     /// Ends the run here, with an event and without another attempt.
     pub(super) fn cut_short(&mut self, how: RunResult, text: &str) {
-        let (slot, at) = (&mut *self.slot, self.at);
+        let slot = &mut *self.slot;
+        let at = self.at;
         if let Some(run) = &mut slot.run {
             run.causes = vec![text.to_owned()];
         }
@@ -179,10 +185,11 @@ impl Ending<'_> {
         self.log(level, format!("run was stopped early: {text}"));
     }
 
-    /// A drift check has ended. It is no event of the task. Its result is stored separately.
+    /// Stores the result of a drift check, which is no event, and triggers a task that corrects drift.
     fn checked(&mut self, outcome: Outcome) {
         let leads = self.lease.is_some();
-        let (slot, at) = (&mut *self.slot, self.at);
+        let slot = &mut *self.slot;
+        let at = self.at;
         let knew = slot.history.has_drifted();
         let (level, text) = match outcome {
             Outcome::Drifted(text) => {
@@ -213,10 +220,11 @@ impl Ending<'_> {
         self.log(level, text);
     }
 
-    /// The process of a trial run has ended. Only a destruction and the successful first run of a provisional task are
+    /// Ends a trial run, and tells its caller. Only a destruction and the successful first run of a provisional task are
     /// events of their task.
     fn tried(&mut self, outcome: Outcome) {
-        let (slot, at) = (&mut *self.slot, self.at);
+        let slot = &mut *self.slot;
+        let at = self.at;
         let kind = slot.run.as_ref().map(|run| run.kind);
         let applied = kind == Some(RunKind::FirstApply);
         let (result, error) = outcome.result();
@@ -230,7 +238,7 @@ impl Ending<'_> {
             Outcome::Unchanged => slot.run = None,
             _ if let (Some(RunKind::Destroy), Some(run)) = (kind, &mut slot.run) => {
                 // The resources match no inputs any more, so no later run is skipped.
-                (run.attempt.basis, slot.inputs.stale) = (Basis::default(), true);
+                slot.inputs.stale = true;
                 run.causes.extend(error);
                 slot.conclude(result, at);
             }

@@ -4,24 +4,23 @@ use chrono::{DateTime, Local};
 
 use super::Tasks;
 use super::slots::SlotId;
+use crate::hold::Hold;
 use crate::task::obstacle::Waiver;
-use crate::task::slot::{Moment, PendingTrigger, Slot};
+use crate::task::slot::{Moment, Slot};
 use crate::task::{NoExecutor, Obstacle, ObstacleKind, RunKind, TaskName, TaskSpec, Trigger};
 
 impl Tasks {
     /// The obstacles of a task, in the order of their kinds. Whatever this reads must touch the slot when it changes.
     fn find_obstacles(&self, slot: &Slot, at: Moment) -> Vec<Obstacle> {
-        use ObstacleKind::{ClusterVersion, Disabled, HandOver, Held, Parked};
+        use ObstacleKind::{ClusterVersion, Disabled, HandOver, Parked};
         if slot.definition.removed {
             return Vec::new();
         }
-        let (task, spec) = (slot.name(), &*slot.definition.spec);
+        let task = slot.name();
+        let spec = &*slot.definition.spec;
         let found = [
             (!slot.definition.enabled)
                 .then(|| Disabled.by_person(format!("quorate task enable {task}"), "the task is disabled")),
-            self.holds(task).iter().rfind(|hold| hold.blocks).map(|hold| {
-                Held.by_person(&hold.command, format!("the task is held ({}): {}", hold.reason.as_str(), hold.text))
-            }),
             self.check_version(spec).err().map(|why| ClusterVersion.by_itself(why.to_string())),
             self.pause.clone(),
             slot.former_run.as_ref().map(|wait| wait.obstacle.clone()),
@@ -48,6 +47,7 @@ impl Tasks {
         if self.queue_for_targets(id) { self.store_obstacles(id, at) || changed } else { changed }
     }
 
+    /// Finds the obstacles of a slot, and the next time at which one ends. Returns whether they have changed.
     fn store_obstacles(&mut self, id: SlotId, at: Moment) -> bool {
         let found = self.find_obstacles(&self.slots[id], at);
         let window = self.next_window(&self.slots[id], at);
@@ -77,6 +77,41 @@ impl Tasks {
         };
         found.retain(|it| it.kind.stops(run) && it.is_lasting() && !is_waived(it.kind));
         found
+    }
+
+    /// Whether an obstacle of this task waits for a person to run `quorate task VERB`. A pause or a window must not refuse
+    /// that command: it stores the decision, and only its run waits.
+    pub fn advises(&self, task: &str, verb: &str) -> bool {
+        let Ok(id) = self.existing(task) else { return false };
+        let slot = &self.slots[id];
+        let command = format!("quorate task {verb} {task}");
+        slot.shown_obstacles().iter().any(|it| it.command() == Some(&command) && slot.needs_decision(it))
+    }
+
+    /// Stops or releases a task whose holds and marks are these now. A released task keeps its triggers, and runs again if
+    /// its last run had failed.
+    pub fn handle_holds(&mut self, task: &str, holds: &[Hold], at: Moment) {
+        let was_held = self.is_held(task);
+        if let Some(hold) = holds.iter().rfind(|hold| hold.blocks) {
+            let text = format!("the task is held ({}): {}", hold.reason.as_str(), hold.text);
+            self.place_obstacle(&task.into(), ObstacleKind::Held.by_person(&hold.command, text));
+        } else {
+            self.lift_obstacle(task, ObstacleKind::Held);
+        }
+        let is_released = was_held && !self.is_held(task);
+        self.is_unsettled = true;
+        let Some(id) = self.slots.named(task) else { return };
+        let slot = &mut self.slots[id];
+        let has_failed = slot.history.newest().is_some_and(|event| event.is_failure() || event.is_interrupted());
+        if let Some(run) = &mut slot.run {
+            run.is_marked = holds.iter().any(|hold| hold.run == Some(run.id));
+        } else if is_released && has_failed && slot.definition.is_wanted() && slot.pending.is_none() {
+            slot.ask(Trigger::Request, None, at);
+        }
+    }
+
+    pub(super) fn is_held(&self, task: &str) -> bool {
+        self.placed.get(task).is_some_and(|placed| placed.contains_key(&ObstacleKind::Held))
     }
 
     /// The lasting obstacle for which the next run of this task waits.
@@ -118,7 +153,7 @@ impl Tasks {
         self.slots[id].forceable()
     }
 
-    /// The requested run with this ticket passes these obstacles, with all its attempts.
+    /// Lets the requested run with this ticket pass these obstacles, with all its attempts.
     pub fn force(&mut self, task: &str, ticket: u64, passes: &[ObstacleKind]) {
         let Some(slot) = self.slots.named(task).map(|id| &mut self.slots[id]) else { return };
         let before =
@@ -126,9 +161,10 @@ impl Tasks {
         slot.history.sync().forced =
             Some((ticket, before.chain(passes.iter().map(|kind| kind.name().to_owned())).collect()));
         // The trigger of a take-over can be days old by now, and is not why the task runs.
-        let is_stale = |it: &&mut PendingTrigger| it.trigger == Trigger::TakeOver && !slot.last_run.interrupted;
-        if let Some(pending) =
-            slot.pending.as_mut().filter(is_stale).filter(|_| slot.requests.tickets.contains(&ticket))
+        if let Some(pending) = &mut slot.pending
+            && pending.trigger == Trigger::TakeOver
+            && !slot.last_run.interrupted
+            && slot.requests.tickets.contains(&ticket)
         {
             pending.trigger = Trigger::Request;
         }
@@ -136,13 +172,14 @@ impl Tasks {
     }
 }
 
-/// A pause has ended, or a window has opened. A task with a trigger has got no ticks meanwhile, and some triggers may end
-/// without a change.
+/// Turns a waiting trigger into the tick that its task has missed in a pause or outside of its window. The run of the
+/// former trigger could be skipped, and the tick would be lost.
 fn catch_up_tick(slot: &mut Slot, now: DateTime<Local>) {
     if let (Some(tick), Some(pending)) = (slot.missed_tick(now), &mut slot.pending)
         && matches!(pending.trigger, Trigger::TakeOver | Trigger::Reload | Trigger::DriftCheck)
     {
-        (pending.trigger, slot.schedule.last_tick) = (Trigger::Schedule, Some(tick));
-        slot.require_run(tick);
+        pending.trigger = Trigger::Schedule;
+        slot.schedule.last_tick = Some(tick);
+        slot.note_tick(tick);
     }
 }

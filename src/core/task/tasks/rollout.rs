@@ -170,7 +170,7 @@ impl Tasks {
         match slot.due().filter(|(kind, _)| !targets.is_empty() && ObstacleKind::Target.stops(*kind)) {
             Some((kind, due)) if may_start && is_free(kind) => {
                 let behind =
-                    slot.history.kept().sync.lag.since.map_or(i64::MAX, |since| since.time().timestamp_micros());
+                    slot.history.kept().sync.differs_since.map_or(i64::MAX, |since| since.time().timestamp_micros());
                 self.targets.join_queue(slot.name(), targets, WaitingSince { due, behind })
             }
             _ => self.targets.leave_queue(slot.name()),
@@ -235,7 +235,7 @@ fn trigger(slot: &mut Slot, changed: &Changed, by_source: bool, at: Moment) {
     // A change that was held back stays as old as it is.
     let held_since = slot.history.kept().sync.obstructed.filter(|_| changed.has_other_instances && !by_source);
     if let Some(since) = held_since.filter(|_| !is_scheduled) {
-        slot.require_run(since.time());
+        slot.history.sync().differs_since.get_or_insert(since);
     }
     let spec = &slot.definition.spec;
     let buffer = spec.buffer.filter(|_| by_source);

@@ -12,22 +12,23 @@ use super::slots::SlotId;
 use super::{CLOCK_CHECK_INTERVAL, Tasks};
 use crate::cluster::Feature;
 use crate::rules::Rule;
+use crate::task::applied::Basis;
 use crate::task::fingerprint::digest;
 use crate::task::input_changes::RunInputs;
 use crate::task::report::{RunEvent, RunResult};
-use crate::task::slot::{Attempt, CLOCK_STEP_MAX, Moment, PendingTrigger, Run, RunRequest, Step, Trial};
+use crate::task::slot::{Attempt, CLOCK_STEP_MAX, Moment, PendingTrigger, Run, RunRequest, Slot, Step, Trial};
 use crate::task::spec::Guards;
-use crate::task::{Level, ObstacleKind, Outcome, Output, RunId, RunKind, Start, Trigger};
+use crate::task::{Fingerprint, Level, ObstacleKind, Outcome, Output, RunId, RunKind, Start, Trigger};
 
 impl Tasks {
     /// Acts on the inputs so far. Call it before [`Self::poll_output`].
     pub fn settle(&mut self, at: Moment) {
         if self.is_unsettled {
-            self.review(self.last.filter(|_| !self.rules.keep(Rule::ScheduleFromNow)).unwrap_or(at));
+            self.review(if self.rules.keep(Rule::ScheduleFromNow) { at } else { self.last.unwrap_or(at) });
         }
     }
 
-    /// The only place that starts runs.
+    /// Updates the obstacles and the comparison of each touched task, and starts those that are ready. Nothing else starts runs.
     pub(super) fn review(&mut self, at: Moment) {
         let mut changed = std::mem::take(&mut self.is_unsettled);
         changed |= !self.choose_inputs(false, at).is_empty();
@@ -54,7 +55,10 @@ impl Tasks {
             self.fail_stuck_trials();
         }
         // These stay touched, because their obstacles may have changed.
-        concerned.extend(self.slots.touched());
+        for id in self.slots.touched() {
+            self.compare(id, at);
+            concerned.insert(id);
+        }
         for id in concerned {
             changed |= self.plan_ahead(id, at);
         }
@@ -63,7 +67,7 @@ impl Tasks {
         }
     }
 
-    /// A fact about this task has changed.
+    /// Has the next review look at a task, because a fact about it has changed.
     pub(super) fn unsettle(&mut self, task: &str) {
         if let Some(id) = self.slots.named(task) {
             self.slots.touch(id);
@@ -97,6 +101,7 @@ impl Tasks {
         changed
     }
 
+    /// Triggers a task for a time of its schedule, or skips that tick if the task runs or has nothing to do.
     fn tick(&mut self, id: SlotId, tick: DateTime<Local>, at: Moment) {
         let slot = &mut self.slots[id];
         slot.schedule.last_tick = Some(tick);
@@ -108,9 +113,11 @@ impl Tasks {
             let text = format!("task '{}' is active and cannot be run at this time", slot.name());
             self.outbox.log(Level::Error, slot.name(), Some(run.id), text);
         } else if slot.has_news() {
+            slot.note_tick(tick);
             slot.ask(Trigger::Schedule, None, at);
         } else {
-            let (epoch, run) = (self.lease.unwrap_or_default(), run_id(&mut self.rng));
+            let epoch = self.lease.unwrap_or_default();
+            let run = run_id(&mut self.rng);
             slot.history.record_skipped(RunEvent::new(
                 run,
                 RunResult::Success,
@@ -128,37 +135,27 @@ impl Tasks {
         }
     }
 
-    /// An adopted run with the present inputs has their instances, and serves the take-over, whatever its result will
-    /// be. With other inputs the former leader had a trigger, so the task runs again.
-    /// Returns whether the take-over was dropped.
+    /// Compares the inputs of an adopted run with the present ones, once they are known. If they are the same, that run serves
+    /// the take-over, whatever its result will be. Otherwise the task runs again. Returns whether the take-over was dropped.
     fn compare_adopted(&mut self, id: SlotId, at: Moment) -> bool {
         let slot = &self.slots[id];
-        let Some(adopted) = slot.last_run.adopted_inputs.filter(|_| self.sources.lacks(slot).is_none()) else {
+        let Some(adopted) = slot.last_run.adopted_inputs else { return false };
+        if self.sources.lacks(slot).is_some() {
             return false;
-        };
+        }
         let spec = &slot.definition.spec;
         let is_same = self.inputs_for(spec).hash(spec) == adopted;
         let is_served = is_same && slot.requests.tickets.is_empty() && !self.sources.order.is_owed(slot.name());
-        let basis = is_same.then(|| self.sources.basis(spec));
+        let basis = is_same.then(|| self.basis(slot, spec, at));
         let slot = &mut self.slots[id];
         match (basis, &mut slot.run) {
             (Some(basis), Some(run)) => run.attempt.basis = basis,
             (Some(basis), None) => slot.history_changed |= slot.history.confirm(basis),
-            (None, _) if slot.pending.is_some() => slot.require_run(at.wall),
+
             (None, _) => {}
         }
         slot.last_run.adopted_inputs = None;
         slot.pending.take_if(|pending| is_served && pending.trigger == Trigger::TakeOver).is_some()
-    }
-
-    /// Compares a task with its last success.
-    fn compare(&mut self, id: SlotId, at: Moment) {
-        let slot = &self.slots[id];
-        if self.lease.is_some() && !slot.definition.removed {
-            let watched = self.sources.lacks(slot).is_none().then(|| self.sources.digest(&slot.definition.spec));
-            let watched = watched.filter(|_| self.rules.keep(Rule::CompareInputs));
-            self.slots.review(id, |slot| slot.compare(watched, at.wall));
-        }
     }
 
     /// Ends a run whose next attempt a guard prevents. Returns whether there was one.
@@ -182,14 +179,18 @@ impl Tasks {
             return trial.map(|id| (id, None));
         }
         let Some(assigner) = &mut self.assigner else {
-            let has_capacity = self.slots.started() < self.settings.max_parallel.max(1);
-            return self.slots.next_turn(None, false).filter(|_| has_capacity).map(|turn| (turn.id, None));
+            if self.slots.started() >= self.settings.max_parallel.max(1) {
+                return None;
+            }
+            return self.slots.next_turn(None, false).map(|turn| (turn.id, None));
         };
-        let (is_full, mut last) = (assigner.is_full(), None);
+        let is_full = assigner.is_full();
+        let mut last = None;
         while let Some(turn) = self.slots.next_turn(last, is_full) {
             last = Some(turn);
             let slot = &self.slots[turn.id];
-            let (task, run_on) = (slot.name(), &slot.next_spec().run.run_on);
+            let task = slot.name();
+            let run_on = &slot.next_spec().run.run_on;
             let found = if slot.trial.as_ref().is_some_and(|trial| !trial.kind.applies()) {
                 match assigner.find_for_plan(task, run_on, at.mono) {
                     Err(why) if why.is_for_good() => return Some((turn.id, None)),
@@ -221,9 +222,13 @@ impl Tasks {
             .find(|id| self.slots[*id].trial.as_ref().is_some_and(is_local) && self.slots[*id].ready().is_some())
     }
 
-    /// A leader that may not run a module may lack its providers or the way to its devices, so its plan would be wrong.
+    /// Whether the assigner chooses the agent for a trial run. It does for an apply, and for a plan of a module that this leader
+    /// may not run: the leader may lack its providers or the way to its devices.
     fn needs_executor(&self, trial: &Trial) -> bool {
-        let Some(assigner) = self.assigner.as_ref().filter(|_| !self.only_trials) else { return false };
+        let Some(assigner) = &self.assigner else { return false };
+        if self.only_trials {
+            return false;
+        }
         let plans = trial.kind == RunKind::Inspect && trial.manual.is_none() && trial.spec.module().is_some();
         trial.kind.applies()
             || plans
@@ -235,11 +240,11 @@ impl Tasks {
     /// since its newest run was cancelled. Then its trigger is dropped.
     fn stays_cancelled(&mut self, id: SlotId) -> bool {
         let slot = &self.slots[id];
-        let pending = slot
-            .pending
-            .as_ref()
-            .filter(|pending| slot.run.is_none() && slot.trial.is_none() && pending.trigger == Trigger::TakeOver);
-        let Some(cancelled) = slot.history.cancelled().filter(|_| pending.is_some()) else { return false };
+        let is_take_over = slot.pending.as_ref().is_some_and(|pending| pending.trigger == Trigger::TakeOver);
+        if !is_take_over || slot.run.is_some() || slot.trial.is_some() {
+            return false;
+        }
+        let Some(cancelled) = slot.history.cancelled() else { return false };
         let wanted = slot.is_requested()
             || slot.last_run.interrupted
             || cancelled.queued
@@ -254,14 +259,16 @@ impl Tasks {
         true
     }
 
+    /// Starts the next attempt of a task with the newest inputs: its trial run, a retry, or a new run for its trigger.
     fn start(&mut self, id: SlotId, place: Option<MemberId>, at: Moment) {
         let Some(epoch) = self.lease else { return };
+        let mut basis = self.basis(&self.slots[id], self.slots[id].next_spec(), at);
         let slot = &mut self.slots[id];
         let mut trial = slot.trial.take();
         let manual = trial.as_mut().and_then(|trial| trial.manual.take());
         // Each attempt has the newest inputs, so it serves all triggers so far, unless it only looks for a caller.
         let serves = trial.as_ref().is_none_or(|trial| trial.kind.applies());
-        let pending = slot.pending.take_if(|_| serves);
+        let pending = if serves { slot.pending.take() } else { None };
         slot.last_run.adopted_inputs = None;
         let asked = pending.as_ref().map(PendingTrigger::times);
         let trigger = pending.map_or(Trigger::Request, |pending| pending.trigger);
@@ -277,7 +284,10 @@ impl Tasks {
             None => Run::new(run_id(&mut self.rng), trigger, epoch, began.unwrap_or(at.wall)),
         });
         run.step = Step::Started;
-        let basis = self.sources.basis(&spec);
+        if run.kind == RunKind::Destroy {
+            // It leaves no instances, and its result matches no desired state.
+            basis = Basis { answers: Some(Vec::new()), ..Basis::default() };
+        }
         if run.kind == RunKind::Inspect && spec.guards != Guards::default() {
             slot.history.sync().inspected = basis.instances.as_ref().map(digest);
         }
@@ -287,27 +297,22 @@ impl Tasks {
             run.request.asked_by = slot.requests.asked_by.take().or(run.request.asked_by.take());
         }
         let kind = run.kind;
-        (slot.schedule.next_check, slot.schedule.next_retry) = (None, None);
-        let (run, trigger, attempt, tickets) = (run.id, run.trigger, run.attempt.number, run.request.tickets.clone());
-        // A retry follows an attempt that may have done half of its work.
-        let first = attempt == 0 && slot.own_run().is_some() && !slot.last_run.interrupted && tickets.is_empty();
-        let first = first && !self.sources.order.must_run(slot.name());
-        let may_skip = match trigger {
-            Trigger::TakeOver => first && !self.settings.take_over_all,
-            Trigger::Reload => first,
-            Trigger::DriftCheck => true,
-            trigger => first && trigger.is_of_condition() && slot.may_skip_change(),
-        };
+        slot.schedule.next_check = None;
+        slot.schedule.next_retry = None;
+        let trigger = run.trigger;
+        let attempt = run.attempt.number;
+        let tickets = run.request.tickets.clone();
+        let run = run.id;
         if kind.applies() {
             slot.inputs.stale = false;
-            // A part of the change may be applied from now on, so its way back needs a run too.
-            let sync = slot.history.sync();
-            (sync.lag.needs_run, sync.inspected) = (sync.lag.since.is_some(), None);
+            slot.history.sync().inspected = None;
         }
-        let skip_if_fingerprint = slot.history.unchanged_since().filter(|_| may_skip);
         let task = slot.name().clone();
+        let skip_if_fingerprint = self.fingerprint_to_skip(&self.slots[id]);
         let mut inputs = self.inputs_for(&spec);
-        inputs.own_outputs = self.outputs(&task).filter(|_| kind == RunKind::Terraform).cloned();
+        if kind == RunKind::Terraform {
+            inputs.own_outputs = self.outputs(&task).cloned();
+        }
         self.begin_rollout(&task, run, kind);
         let executor = self.assign(id, run, place);
         if kind.applies() {
@@ -333,9 +338,28 @@ impl Tasks {
         self.outbox.push(Output::Start(start));
     }
 
+    /// The fingerprint with which the starting attempt of a task has nothing to do. `None`: it runs in any case.
+    fn fingerprint_to_skip(&self, slot: &Slot) -> Option<Fingerprint> {
+        let run = slot.own_run()?;
+        // A retry or a repeat follows an attempt that may have done half of its work.
+        let is_repeat = run.attempt.number > 0 || slot.last_run.interrupted;
+        let is_demanded =
+            !run.request.tickets.is_empty() || self.sources.order.must_run(slot.name()) || slot.must_correct_drift();
+        let may_skip = match run.trigger {
+            Trigger::DriftCheck => true,
+            _ if is_repeat || is_demanded => false,
+            Trigger::TakeOver => !self.settings.take_over_all,
+            Trigger::Reload => true,
+            trigger => trigger.is_of_condition() && slot.may_skip_change(),
+        };
+        if may_skip { slot.history.unchanged_since() } else { None }
+    }
+
     /// Notes the executor of a run. Returns it if it is another member.
     fn assign(&mut self, id: SlotId, run: RunId, place: Option<MemberId>) -> Option<MemberId> {
-        let (assigner, place, slot) = (self.assigner.as_mut()?, place?, &mut self.slots[id]);
+        let assigner = self.assigner.as_mut()?;
+        let place = place?;
+        let slot = &mut self.slots[id];
         assigner.assign(slot.name(), run, place.clone());
         slot.last_run.home = Some(place.clone());
         Some(place).filter(|place| place != assigner.me())
@@ -386,11 +410,7 @@ impl Tasks {
             let is_watched = leads && !self.only_trials && slot.definition.exists();
             slot.review_at = None;
             let told = if is_watched { slot.review_behind(at.wall) } else { None };
-            if is_watched
-                && self.version.allows(Feature::ExtensibleRecords)
-                && slot.stored_sync != slot.history.kept().sync
-            {
-                slot.stored_sync = slot.history.kept().sync.clone();
+            if is_watched && self.version.allows(Feature::ExtensibleRecords) && slot.history.take_sync_change() {
                 self.outbox.push(Output::SyncChanged(slot.name().clone()));
             }
             self.outbox.report_served(slot);
@@ -407,6 +427,7 @@ fn is_set_back(last: Moment, at: Moment) -> bool {
     last.plus(at.mono.saturating_sub(last.mono)).wall - at.wall > CLOCK_STEP_MAX
 }
 
+/// Draws the id of a new run.
 pub(super) fn run_id(rng: &mut StdRng) -> RunId {
     let mut bytes = [0; 16];
     rng.fill_bytes(&mut bytes);

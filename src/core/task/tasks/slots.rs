@@ -25,7 +25,7 @@ pub(super) struct SlotId {
 /// run may have changed a part. Then those that were due first, at equal times in the order of the configuration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Turn {
-    is_whole: bool,
+    is_uninterrupted: bool,
     since: Duration,
     pub(super) id: SlotId,
 }
@@ -33,7 +33,7 @@ pub(super) struct Turn {
 /// When a timer expires, and why.
 type Timer = (Duration, &'static str);
 
-/// See the module.
+/// The slots of all tasks, with their indexes and cached reports.
 #[derive(Debug, Default)]
 pub(super) struct Slots {
     all: BTreeMap<SlotId, Box<Entry>>,
@@ -64,8 +64,10 @@ impl Slots {
         let id = SlotId { is_removed: slot.definition.removed, number: self.newest };
         let before = self.by_name.insert(slot.name().clone(), id);
         debug_assert!(before.is_none(), "two slots have the name {}", slot.name());
-        for query in slot.inputs.queries.iter().filter(|_| !id.is_removed) {
-            self.by_query.entry(query.clone()).or_default().insert(id);
+        if !id.is_removed {
+            for query in &slot.inputs.queries {
+                self.by_query.entry(query.clone()).or_default().insert(id);
+            }
         }
         self.all.insert(id, Box::new(Entry { slot, keys: Keys::default() }));
         self.touch(id);
@@ -252,14 +254,14 @@ struct Keys {
 
 impl Keys {
     fn of(id: SlotId, slot: &Slot) -> Self {
-        let is_whole = !slot.history.newest().is_some_and(RunEvent::is_interrupted);
+        let is_uninterrupted = !slot.history.newest().is_some_and(RunEvent::is_interrupted);
         Self {
             run: slot.run.as_ref().map(|run| run.id),
             is_started: slot.is_started(),
             is_tried: slot.trial_run().is_some(),
             timer: slot.deadlines().min(),
             tick: slot.schedule.next.into_iter().chain(slot.obstacle_ends).chain(slot.review_at).min(),
-            turn: slot.ready().map(|since| Turn { is_whole, since, id }),
+            turn: slot.ready().map(|since| Turn { is_uninterrupted, since, id }),
             waits_for_capacity: matches!(slot.unplaced, Some(NoExecutor::Full(_))),
         }
     }
@@ -285,7 +287,9 @@ impl Indexes {
         self.timers.extend(keys.timer.map(|timer| (timer, id)));
         self.ticks.extend(keys.tick.map(|tick| (tick, id)));
         self.turns.extend(keys.turn);
-        self.turns_when_full.extend(keys.turn.filter(|_| !keys.waits_for_capacity));
+        if !keys.waits_for_capacity {
+            self.turns_when_full.extend(keys.turn);
+        }
     }
 
     fn remove(&mut self, id: SlotId, keys: Keys) {

@@ -9,10 +9,8 @@ use serde_json::Value;
 
 use crate::rollout::Order;
 use crate::task::fingerprint::digest;
-use crate::task::history::Basis;
 use crate::task::slot::Slot;
 use crate::task::spec::{Buffer, Condition, Guards};
-use crate::task::sync::Lag;
 use crate::task::{
     Accepted, Data, Fingerprint, Inputs, Instance, Obstacle, ObstacleKind, Query, TaskName, TaskSpec, Trigger,
 };
@@ -22,7 +20,7 @@ use crate::task::{
 /// catalog. This time is longer than the shortest time between two answers of a query.
 const INPUTS_DELAY: Duration = Duration::from_millis(500);
 
-/// See the module.
+/// The newest inputs of all tasks.
 #[derive(Debug, Default)]
 pub(in crate::task) struct Sources {
     pub(in crate::task) members: Option<Value>,
@@ -72,7 +70,7 @@ impl Sources {
         self.data.get(query).map(|answer| self.order.answer(task, query).unwrap_or(answer))
     }
 
-    /// [`Lag::watched`] for the present data.
+    /// A hash of the present data that the condition of a task watches.
     pub(super) fn digest(&self, spec: &TaskSpec) -> u64 {
         let members = if matches!(spec.condition, Condition::Members { .. }) { self.members_digest } else { 0 };
         spec.condition
@@ -81,16 +79,6 @@ impl Sources {
             .filter_map(|query| self.answer(&spec.name, query))
             .map(|it| it.digest)
             .fold(members, u64::wrapping_add)
-    }
-
-    /// What is stored if an attempt with the present inputs succeeds.
-    pub(super) fn basis(&self, spec: &TaskSpec) -> Basis {
-        let takes_instances = spec.queries().iter().any(Query::lists_instances);
-        Basis {
-            lag: Lag::none(self.digest(spec)),
-            instances: takes_instances.then(|| self.instances(spec)),
-            ..Basis::default()
-        }
     }
 
     /// The newest inputs of a task with this definition, as far as they are known.

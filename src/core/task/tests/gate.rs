@@ -69,7 +69,7 @@ fn a_held_name_refuses_a_creation_and_a_destruction_also_with_force() {
     let mut world = World::calm(vec![module(command("old"))]);
     for (task, run) in [("old", RunKind::Destroy), ("new", RunKind::FirstApply)] {
         let hold = Hold::new(task, Reason::UnsavedState, "not saved".to_owned());
-        world.tasks.set_holds(task, vec![hold], world.moment());
+        world.tasks.handle_holds(task, &[hold], world.moment());
         let refusals = |run| world.tasks.refusals(&module(command(task)), run, true, world.moment());
         assert_eq!(refusals(run)[0].command(), Some(&*format!("quorate state dismiss {task}")));
         assert_eq!(refusals(RunKind::Terraform), []);

@@ -4,8 +4,8 @@ use super::*;
 use crate::hold::{Hold, Reason};
 
 impl World {
-    fn hold(&mut self, task: &str, holds: Vec<Hold>) {
-        self.tasks.set_holds(task, holds, self.moment());
+    fn hold(&mut self, task: &str, holds: &[Hold]) {
+        self.tasks.handle_holds(task, holds, self.moment());
         self.drain();
     }
 }
@@ -19,7 +19,7 @@ fn no_retry_follows_an_apply_whose_state_was_not_stored() {
     let mut world = World::calm(vec![module(on_members("net", None))]);
     world.request("net").unwrap();
     let start = world.started();
-    world.hold("net", vec![unsaved()]);
+    world.hold("net", &[unsaved()]);
     world.fail(&start, "not saved");
     world.members(&["a", "b"]);
     world.pass(7200.0);
@@ -27,14 +27,14 @@ fn no_retry_follows_an_apply_whose_state_was_not_stored() {
     assert!(
         matches!(world.activity("net"), Activity::Waiting { why, .. } if why.contains("quorate state dismiss net"))
     );
-    world.hold("net", Vec::new());
+    world.hold("net", &[]);
     assert_eq!(world.take_starts(), ["net members 0"], "the trigger was kept");
 }
 
 #[test]
 fn a_hold_outlasts_a_new_lease_and_a_new_definition() {
     let mut world = World::new(Vec::new());
-    world.tasks.restore_holds(BTreeMap::from([("net".into(), vec![unsaved()])]));
+    world.hold("net", &[unsaved()]);
     world.replace(vec![module(command("net")), command("other")]);
     world.lead(2);
     assert_eq!(world.take_starts(), ["other take-over 0"]);
@@ -45,7 +45,7 @@ fn a_mark_ends_the_retries_of_its_run_and_stops_nothing_else() {
     let mut world = World::calm(vec![module(command("net"))]);
     world.request("net").unwrap();
     let start = world.started();
-    world.hold("net", vec![Hold::lost_apply("net", start.run, &"a")]);
+    world.hold("net", &[Hold::lost_apply("net", start.run, &"a")]);
     world.fail(&start, "killed");
     world.pass(10.0);
     assert!(world.starts.is_empty());
@@ -60,7 +60,7 @@ fn a_mark_ends_the_retries_of_its_run_and_stops_nothing_else() {
 fn a_held_task_can_be_inspected_but_not_applied_on_trial() {
     let spec = module(command("net"));
     let mut world = World::calm(vec![spec.clone()]);
-    world.hold("net", vec![unsaved()]);
+    world.hold("net", &[unsaved()]);
     for (kind, starts) in [(RunKind::FirstApply, 0), (RunKind::Inspect, 1)] {
         world.tasks.begin_trial(spec.clone(), kind, None, world.moment()).unwrap();
         world.drain();
@@ -71,9 +71,10 @@ fn a_held_task_can_be_inspected_but_not_applied_on_trial() {
 #[test]
 fn a_held_task_is_not_in_sync_although_no_run_is_due() {
     let mut world = World::calm(vec![command("net")]);
-    let reason = |world: &mut World| world.tasks.reports()[0].behind.as_ref().map(|behind| behind.reason.kind);
-    world.hold("net", vec![unsaved()]);
+    let reason =
+        |world: &mut World| world.tasks.reports(&Holds::default())[0].behind.as_ref().map(|behind| behind.reason.kind);
+    world.hold("net", &[unsaved()]);
     assert_eq!(reason(&mut world), Some(ObstacleKind::Held));
-    world.hold("net", Vec::new());
+    world.hold("net", &[]);
     assert_eq!(reason(&mut world), None);
 }

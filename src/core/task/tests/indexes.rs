@@ -58,7 +58,7 @@ fn apply(world: &mut World, (input, a, b): (u8, usize, usize), epoch: u64) {
         15 => tasks.lift_obstacle(&task, ObstacleKind::RenameCheck),
         16 => {
             let hold = b.is_multiple_of(3).then(|| Hold::new(&task, Reason::Renamed, why()));
-            tasks.set_holds(&task, hold.into_iter().collect(), at);
+            tasks.handle_holds(&task, hold.as_slice(), at);
         }
         17 => tasks.remove(&task, at),
         18 => {
@@ -107,7 +107,7 @@ proptest! {
             prop_assert_eq!(few.tasks.running(), few.starts.len());
             let mut expected = all.tasks.uncached_reports();
             expected.retain(|report| all.tasks.kept(&report.name).is_some() || all.tasks.being_removed().any(|it| it.name == report.name));
-            let reports: Vec<_> = few.tasks.reports().iter().map(|it| TaskReport::clone(it)).collect();
+            let reports: Vec<_> = few.tasks.reports(&Holds::default()).iter().map(|it| TaskReport::clone(it)).collect();
             prop_assert_eq!(reports, expected);
         }
     }
@@ -117,11 +117,11 @@ proptest! {
 fn the_end_of_a_run_concerns_its_task_and_the_next_one() {
     let mut world = World::new((0..100).map(|number| command(&format!("t{number}"))).collect());
     world.lead(1);
-    let before = world.tasks.reports();
+    let before = world.tasks.reports(&Holds::default());
     let first = world.starts.remove(0);
     world.finish(&first, Outcome::Success);
     assert_eq!(world.tasks.touched(), 1, "the task that has started");
-    let after = world.tasks.reports();
+    let after = world.tasks.reports(&Holds::default());
     let new = before.iter().zip(after.iter()).filter(|(before, after)| !Arc::ptr_eq(before, after));
     assert_eq!(new.map(|(_, report)| report.name.as_str()).collect::<Vec<_>>(), ["t0", "t8"]);
 }

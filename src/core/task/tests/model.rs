@@ -166,7 +166,7 @@ impl Model {
         for report in &looked {
             assert!(report.events.len() <= report::EVENTS_SHOWN);
         }
-        let shown = self.world.tasks.reports();
+        let shown = self.world.tasks.reports(&Holds::default());
         assert!(shown.iter().map(|report| &**report).eq(&looked), "a report that is kept grew old");
     }
 

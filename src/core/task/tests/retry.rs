@@ -87,7 +87,7 @@ fn only_the_last_attempt_makes_the_event() {
     world.note_end(&second, Some([8; 32]));
     world.finish(&second, Outcome::Success);
     let kept = world.tasks.kept("a").unwrap();
-    assert_eq!((kept.count, kept.events[0].id, kept.last_success), (2, first.run, Some([8; 32])));
+    assert_eq!((kept.count, kept.events[0].id, kept.last_success.fingerprint), (2, first.run, Some([8; 32])));
     assert_eq!(world.served, [(ticket, None)]);
 }
 

@@ -123,13 +123,16 @@ fn a_task_whose_run_was_not_taken_over_waits_until_that_is_over() {
 #[test]
 fn after_a_run_that_was_taken_over_the_guard_compares_with_the_run_before() {
     let mut world = shared(vec![command("t")], &["a2", "a3"]);
-    let kept = SavedHistory { applied: Some(BTreeSet::from([7])), ..SavedHistory::default() };
+    let kept = SavedHistory {
+        last_success: LastSuccess { instances: Some(BTreeSet::from([7])), ..LastSuccess::default() },
+        ..SavedHistory::default()
+    };
     world.tasks.restore(BTreeMap::from([("t".into(), kept)]), &BTreeSet::new());
     let until = world.mono + Duration::from_secs(30);
     world.lead_after(2, vec![Unfinished { task: "t".into(), until, text: String::new() }]);
     assert!(world.tasks.adopt(adopted("t", &[]), Epoch(2), world.moment()));
     world.tasks.handle_run_finished(RunId::from_u128(7), Outcome::Success, world.moment());
-    assert_eq!(world.tasks.kept("t").unwrap().applied, Some(BTreeSet::from([7])));
+    assert_eq!(world.tasks.kept("t").unwrap().last_success.instances, Some(BTreeSet::from([7])));
 }
 
 const ADOPTED: RunId = RunId::from_u128(7);

@@ -2,6 +2,7 @@
 
 use super::data::{instances, on_services, service};
 use super::*;
+use crate::records::{SYNC, SyncRecord};
 
 const APPLIED: Fingerprint = [7; 32];
 
@@ -44,7 +45,9 @@ impl World {
         let mut next = Self::new(self.tasks.all_specs().cloned().collect());
         next.go_to(self.mono + Duration::from_mins(1));
         let mut kept = self.tasks.kept("a").unwrap().clone();
-        kept.sync = serde_json::from_str(&serde_json::to_string(&kept.sync).unwrap()).unwrap();
+        let stored = SYNC.put("a", &SyncRecord::of(&kept)).value.unwrap();
+        kept.last_success.answers = None;
+        SYNC.decode(&stored).unwrap().add_to(&mut kept);
         next.tasks.restore([("a".into(), kept)].into(), &BTreeSet::new());
         next.lead(2);
         next
@@ -220,4 +223,86 @@ fn every_other_reason_to_run_stays() {
         world.check_says(1);
         assert_eq!(world.started().skip_if_fingerprint, None, "{case}");
     }
+}
+
+#[test]
+fn a_revision_that_no_trigger_has_announced_puts_its_task_behind() {
+    let revision = |number| RevisionKey { number, ..RevisionKey::default() };
+    let mut world = World::in_sync(balancer());
+    world.tasks.set_revision("a", revision(1));
+    world.tasks.assume_applied_revision("a", revision(1));
+    world.drain();
+    assert_eq!(world.reason("a"), None);
+    let other_secret = RevisionKey { supplied: crate::revision::Digest::of(&"secret").short(), ..revision(1) };
+    for (key, reason) in [(revision(1), None), (revision(2), Some("not-run")), (other_secret, Some("not-run"))] {
+        let mut next = world.successor();
+        next.tasks.set_revision("a", key);
+        next.enable("a", false).unwrap();
+        next.web(&["w1"]);
+        next.enable("a", true).unwrap();
+        assert_eq!(next.reason("a"), reason);
+        next.request("a").unwrap();
+        next.succeed();
+        assert_eq!(next.reason("a"), None);
+    }
+}
+
+#[test]
+fn a_pause_hides_no_guard_and_the_accepted_loss_waits_for_its_end() {
+    let mut world = World::in_sync(balancer());
+    world.tasks.set_pause(Some(pause()));
+    world.web(&["green"]);
+    assert_eq!((world.reason("a"), world.tasks.advises("a", "run")), (Some("guard"), true));
+    world.request("a").unwrap();
+    assert_eq!((world.reason("a"), world.starts.len()), (Some("paused"), 0));
+    world.tasks.set_pause(None);
+    world.drain();
+    world.succeed();
+    assert_eq!(world.told, ["guard", "in-sync"]);
+}
+
+#[test]
+fn a_failure_in_a_pause_needs_a_person_only_if_no_retry_follows() {
+    for (spec, reason) in [(balancer(), "paused"), (without_retry(on_services("a", &["web"])), "failed")] {
+        let mut world = World::in_sync(spec);
+        world.web(&["w1", "w2"]);
+        world.tasks.set_pause(Some(pause()));
+        let start = world.started();
+        world.fail(&start, "no");
+        assert_eq!(world.reason("a"), Some(reason));
+    }
+}
+
+#[test]
+fn drift_that_waits_for_its_correction_survives_a_take_over() {
+    let mut spec = balancer();
+    spec.run.drift = Some(Drift { every: Duration::from_secs(30), corrects: true });
+    let mut world = World::in_sync(spec);
+    world.pass(30.0);
+    let check = world.started();
+    world.tasks.set_pause(Some(pause()));
+    world.finish(&check, Outcome::Drifted("gone".to_owned()));
+    let mut next = world.successor();
+    next.web(&["w1"]);
+    assert_eq!((next.since(), next.started().skip_if_fingerprint), (Some(world.wall), None));
+}
+
+#[test]
+fn an_instance_is_certain_only_if_the_last_success_and_all_attempts_since_agree() {
+    use Presence::{Absent, Present, Unknown};
+    let presence =
+        |world: &World| ["w1", "w2", "w3"].map(|id| world.tasks.applied("a").unwrap().presence(|it| it.id == id));
+    let mut world = World::in_sync(balancer());
+    let mut next = world.successor();
+    assert_eq!(presence(&next), [Unknown; 3]);
+    next.web(&["w1"]);
+    assert_eq!(presence(&next), [Present, Absent, Absent]);
+
+    world.web(&["w1", "w2"]);
+    let half = world.started();
+    world.fail(&half, "no");
+    world.web(&["w1"]);
+    assert_eq!(presence(&world), [Present, Unknown, Absent]);
+    world.succeed();
+    assert_eq!(presence(&world), [Present, Absent, Absent]);
 }

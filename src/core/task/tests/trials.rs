@@ -23,7 +23,7 @@ fn a_provisional_task_is_hidden_and_keeps_its_first_run_and_its_triggers() {
     let first = try_out(&mut world, on_members("new", None), RunKind::FirstApply);
     world.members(&["a", "b"]);
     world.finish(&first, Outcome::Success);
-    assert_eq!((world.take_starts(), world.tasks.reports().len()), (vec![], 0));
+    assert_eq!((world.take_starts(), world.tasks.reports(&Holds::default()).len()), (vec![], 0));
     world.tasks.confirm("new");
     world.drain();
     assert_eq!(world.events("new")[0].id, first.run);
@@ -108,7 +108,10 @@ fn a_destruction_is_an_event_unless_it_was_refused_and_matches_no_inputs() {
     let run = manual(&mut world, destroy());
     world.note_end(&run, Some([7; 32]));
     world.finish(&run, Outcome::Success);
-    assert_eq!((world.events("a")[0].trigger.as_str(), world.tasks.kept("a").unwrap().last_success), ("destroy", None));
+    assert_eq!(
+        (world.events("a")[0].trigger.as_str(), world.tasks.kept("a").unwrap().last_success.fingerprint),
+        ("destroy", None)
+    );
 }
 
 #[test]

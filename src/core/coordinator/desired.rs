@@ -1,0 +1,48 @@
+//! Tells the scheduler which revision each task should have applied. It compares that with the task's last success.
+
+use super::definitions::runs_own_files;
+use super::state::State;
+use crate::revision::Digest;
+use crate::roster::Secrets;
+use crate::task::{RevisionKey, TaskName};
+
+/// Passes the present revision of a task on. Call it after each change of the task in the roster.
+pub(super) fn update(task: &TaskName, state: &mut State) {
+    if let Some(key) = revision_key(task, state) {
+        state.tasks.set_revision(task, key);
+    }
+}
+
+/// Passes the first revision of a task on. Its first run may have succeeded before that revision was stored.
+pub(super) fn note_created(task: &TaskName, state: &mut State) {
+    if let Some(key) = revision_key(task, state) {
+        state.tasks.set_revision(task, key);
+        state.tasks.assume_applied_revision(task, key);
+    }
+}
+
+/// Completes the last successes of earlier releases, which name no revision. They had the one that this leader has found
+/// stored, not one that its own files have made since.
+pub(super) fn take_over(state: &mut State) {
+    for task in state.roster.names() {
+        let Some(mut key) = revision_key(&task, state) else { continue };
+        if !runs_own_files(state)
+            && let Some(stored) = state.roster.before_changes(&task).and_then(|before| before.wanted())
+        {
+            key.number = stored.number;
+        }
+        state.tasks.assume_applied_revision(&task, key);
+    }
+}
+
+/// Identifies what the next run of a task gets. Paths are left out, because they differ between agents.
+fn revision_key(task: &TaskName, state: &State) -> Option<RevisionKey> {
+    let revision = state.roster.revision(task)?;
+    let (_, secrets) = Secrets::split(&state.roster.spec_of(revision));
+    Some(if runs_own_files(state) {
+        // Such an agent numbers its revisions anew at each start, so only their contents can be compared.
+        RevisionKey { number: 0, supplied: Digest::of(&(revision.digest(), secrets)).short() }
+    } else {
+        RevisionKey { number: revision.number, supplied: Digest::of(&(task, secrets)).short() }
+    })
+}

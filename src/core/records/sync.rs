@@ -1,0 +1,137 @@
+//! The register `sync/<task>`: the desired state of a task's last success, and since when the task is behind.
+//!
+//! Release 0.3 compares only the condition's data, and has `needs_run` for every other change. It keeps the field `success`
+//! without updating it. So that field counts only while the run that it names is the last success.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::extensible::{UnknownFields, is_default};
+use crate::task::report::RunResult;
+use crate::task::sync::{SyncState, Timestamp, Warning};
+use crate::task::{Desired, Difference, RevisionKey, RunId, SavedHistory};
+
+/// The stored form. Fields without a comment are those of [`SyncState`].
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SyncRecord {
+    /// A hash of what the condition saw at the last success. 0: it watches nothing.
+    watched: u64,
+    #[serde(skip_serializing_if = "is_default")]
+    since: Option<Timestamp>,
+    /// Something other than `watched` differs.
+    #[serde(skip_serializing_if = "is_default")]
+    needs_run: bool,
+    /// The rest of the desired state of the last success, if that is known.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    success: Option<Success>,
+    #[serde(skip_serializing_if = "is_default")]
+    obstructed: Option<Timestamp>,
+    #[serde(skip_serializing_if = "is_default")]
+    counts_from: Option<Timestamp>,
+    #[serde(skip_serializing_if = "is_default")]
+    is_state_edited: bool,
+    #[serde(skip_serializing_if = "is_default")]
+    warning: Option<Warning>,
+    #[serde(skip_serializing_if = "is_default")]
+    forced: Option<(u64, BTreeSet<String>)>,
+    #[serde(skip_serializing_if = "is_default")]
+    inspected: Option<u64>,
+    #[serde(flatten)]
+    unknown: UnknownFields,
+}
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+struct Success {
+    run: Option<RunId>,
+    revision: Option<RevisionKey>,
+    #[serde(skip_serializing_if = "is_default")]
+    chain_instances: Option<u64>,
+    /// A tick that has come after it.
+    #[serde(skip_serializing_if = "is_default")]
+    later_tick: Option<Timestamp>,
+}
+
+impl SyncRecord {
+    /// Builds the record of a task with this history.
+    pub fn of(history: &SavedHistory) -> Self {
+        let sync = history.sync.clone();
+        let desired = history.last_success.desired;
+        Self {
+            watched: desired.and_then(|desired| desired.watched).unwrap_or_default(),
+            since: sync.differs_since,
+            needs_run: sync.needs_run(),
+            success: desired.map(|desired| Success {
+                run: history.last_success.run,
+                revision: desired.revision,
+                chain_instances: desired.chain_instances,
+                later_tick: sync.tick.filter(|tick| Some(*tick) != desired.tick),
+            }),
+            obstructed: sync.obstructed,
+            counts_from: sync.counts_from,
+            is_state_edited: sync.is_state_edited,
+            warning: sync.warning,
+            forced: sync.forced,
+            inspected: sync.inspected,
+            unknown: sync.unknown,
+        }
+    }
+
+    /// Completes a history whose events are read.
+    pub fn add_to(self, history: &mut SavedHistory) {
+        let applied = history.events.iter().find(|event| event.result == RunResult::Success && !event.is_skipped);
+        let run = applied.map(|event| event.id);
+        let success = self.success.filter(|success| run.is_none() || success.run == run);
+        let is_known = success.is_some() || !self.needs_run && !history.events.is_empty();
+        let success = success.unwrap_or_default();
+        history.last_success.run = run.or(success.run);
+        history.last_success.desired = is_known.then_some(Desired {
+            revision: success.revision,
+            watched: Some(self.watched),
+            chain_instances: success.chain_instances,
+            tick: None,
+        });
+        let difference = if self.needs_run { Difference::Unknown } else { Difference::Inputs };
+        history.sync = SyncState {
+            difference: self.since.and(Some(difference)),
+            differs_since: self.since,
+            tick: self.since.and(success.later_tick),
+            obstructed: self.obstructed,
+            counts_from: self.counts_from,
+            is_state_edited: self.is_state_edited,
+            warning: self.warning,
+            forced: self.forced,
+            inspected: self.inspected,
+            unknown: self.unknown,
+        };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::records::history::tests::event;
+
+    fn read(record: Value) -> Option<Desired> {
+        let mut history = SavedHistory { events: [event(2), event(1)].into(), ..SavedHistory::default() };
+        serde_json::from_value::<SyncRecord>(record).unwrap().add_to(&mut history);
+        history.last_success.desired
+    }
+
+    #[test]
+    fn a_task_of_the_last_release_keeps_its_verdict() {
+        assert_eq!(read(json!({"watched": 7})), Some(Desired { watched: Some(7), ..Desired::default() }));
+        assert_eq!(read(json!({"watched": 7, "since": 1, "needs_run": true})), None);
+    }
+
+    #[test]
+    fn a_success_under_the_last_release_outdates_the_stored_revision() {
+        let key = RevisionKey { number: 3, ..RevisionKey::default() };
+        let revision = |n| read(json!({"success": {"run": event(n).id, "revision": key}})).unwrap().revision;
+        assert_eq!((revision(2), revision(1)), (Some(key), None));
+    }
+}
