@@ -77,6 +77,8 @@ pub enum Rule {
     CompareInputs,
     /// A task is behind when it has another revision than at its last success.
     CompareRevision,
+    /// A pause or a closed window refuses no command that an obstacle names.
+    DecisionsAreAdmitted,
     /// A task gets a new instance only when the tasks before it certainly have it.
     AdditionsForward,
     /// A task keeps a removed instance while a task behind it may have it.

@@ -8,13 +8,14 @@
 //! `editions` and `renames` each add a task with its operator and its promises. In `unsaved`, applies leave their states in files.
 //! Two agents have a `witness` in Consul, `replacements` changes the voters, and `restores` takes the data back to a snapshot.
 //! `files` gives each run its revision, `revisions` changes and checks those, and `stories` rolls files out step by step.
-//! `events` and `sync` check what the leaders tell. The environment is that of `cluster`.
+//! `events` and `sync` check what the leaders tell, and `advice` whether their commands work. The environment is that of `cluster`.
 //! `devices` has tasks with an order, a target and a window. `deployments` compares what is applied with the plan that was shown.
 //!
 //! # Not here
 //!
 //! Encryption, logs of runs, tokens, and machines that freeze.
 
+mod advice;
 mod backends;
 mod checks;
 mod clients;
@@ -258,6 +259,33 @@ fn each_way_to_roll_files_out_ends_with_the_revision_that_its_operator_expects()
         }
     }
     assert!(failures.is_empty(), "{failures:#?}");
+}
+
+#[test]
+fn the_advised_commands_end_any_two_troubles_during_a_pause_or_a_freeze() {
+    use advice::{Trouble, Wait};
+    let from = number("SIM_SEED").unwrap_or_else(fresh_seed);
+    let mut failures = Vec::new();
+    for seed in from..from + number("SIM_SEEDS").unwrap_or(1) {
+        for (place, first) in Trouble::ALL.into_iter().enumerate() {
+            for second in Trouble::ALL.into_iter().skip(place + 1) {
+                for wait in [Wait::Pause, Wait::Freeze] {
+                    let broken = advice::play(wait, [first, second], Rules::default(), seed).err();
+                    failures.extend(broken.map(|it| format!("SIM_SEED={seed} {wait:?} {first:?} {second:?}: {it}")));
+                }
+            }
+        }
+    }
+    assert!(failures.is_empty(), "{failures:#?}");
+}
+
+#[test]
+fn the_advised_operator_is_misled_when_a_rule_is_removed() {
+    use advice::{Trouble, Wait};
+    for rule in [Rule::CompareRevision, Rule::DecisionsAreAdmitted] {
+        let played = advice::play(Wait::Freeze, [Trouble::NewFiles, Trouble::Loss], Rules::without(rule), 1);
+        assert_eq!(played.map_err(|it| it.invariant), Err("advice"), "{rule:?}");
+    }
 }
 
 #[test]

@@ -11,6 +11,7 @@ use super::{Answer, ChangeError, Plan, Request, RunMode, definitions, deployment
 use crate::access::Caller;
 use crate::cluster::Feature;
 use crate::roster::Source;
+use crate::rules::Rule;
 use crate::task::{RunKind, TaskError, TaskName, TaskSpec};
 
 /// Takes the first step of a request, as the leader. After an error nothing has changed.
@@ -145,6 +146,6 @@ fn admit(request: &Request, force: bool, state: &State) -> Result<(), ChangeErro
 
 /// Admits a decision for which a task waits. A pause or a closed window does not refuse it: its run waits for them.
 fn admit_decision(task: &TaskName, state: &State) -> Result<(), ChangeError> {
-    let as_if_forced = true;
+    let as_if_forced = state.settings.rules.keep(Rule::DecisionsAreAdmitted);
     state.roster.task(task).map_or(Ok(()), |spec| state.admit(&spec, RunKind::Apply, as_if_forced))
 }

@@ -48,7 +48,10 @@ pub(super) fn blocks() -> Blocks {
     let target = Target { max_parallel: 1, min_interval: Duration::from_micros(MIN_INTERVAL) };
     let cron = Cron::in_zone("*/3 * * * * * *", Some("UTC")).unwrap();
     let window = Window { cron, duration: Duration::from_secs(2) };
-    Blocks { targets: [(APPLIANCE.to_owned(), target)].into(), windows: [(WINDOW.to_owned(), window)].into() }
+    Blocks {
+        targets: [(APPLIANCE.to_owned(), target)].into(),
+        windows: [(WINDOW.to_owned(), window), super::advice::freeze()].into(),
+    }
 }
 
 pub(super) fn tasks() -> [TaskSpec; 4] {

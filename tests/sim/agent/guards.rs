@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use quorate_core::coordinator::{Answer, ChangeError, Request, RunMode};
+use quorate_core::task::spec::Work;
 use quorate_core::task::{Data, Instance, Outcome, RunId, Start, Trigger};
 
 use super::checks::Broken;
@@ -18,7 +19,9 @@ pub(super) struct Guarded {
     port: u16,
     /// The port with which the task last succeeded.
     applied: Option<u16>,
-    is_device_down: bool,
+    /// The command with which it did.
+    applied_by: Option<Work>,
+    pub(super) is_device_down: bool,
     /// The runs whose cancellation was acknowledged.
     cancelled: BTreeSet<RunId>,
     /// The newest attempt that a leader has started, and its port. `None`: it has come to its own end.
@@ -27,7 +30,26 @@ pub(super) struct Guarded {
     stays_cancelled: Option<RunId>,
 }
 
+/// The command of the task in this edition of the files.
+pub(super) fn program(edition: u64) -> Work {
+    Work::Command { argv: vec!["work".to_owned(), edition.to_string()] }
+}
+
 impl Guarded {
+    pub(super) fn set_instances(&mut self, instances: u16) {
+        self.instances = instances;
+        self.port += 1;
+    }
+
+    /// The port and the command of the last success.
+    pub(super) fn device(&self) -> (Option<u16>, Option<Work>) {
+        (self.applied, self.applied_by.clone())
+    }
+
+    pub(super) fn wanted_device(&self, edition: u64) -> (Option<u16>, Option<Work>) {
+        (Some(self.port), Some(program(edition)))
+    }
+
     pub(super) fn data(&self) -> Data {
         let instance =
             |n: u16| Instance { id: n.to_string(), name: "web".to_owned(), port: self.port, ..Instance::default() };
@@ -43,6 +65,7 @@ impl Guarded {
         if self.is_device_down {
             return Outcome::Failure("the device does not answer".to_owned());
         }
+        self.applied_by = Some(start.spec.work.clone());
         self.applied = instances(start).first().map(|instance| instance.port);
         Outcome::Success
     }

@@ -32,7 +32,7 @@ pub(super) struct Reviews {
     /// The plan that each living run has got to apply.
     given: BTreeMap<RunId, RunId>,
     /// The plans whose approval was sent.
-    approved: BTreeSet<RunId>,
+    pub(super) approved: BTreeSet<RunId>,
     /// The plans with an acknowledged decision. A stopped leader acknowledges one long after it was carried out.
     decided: BTreeSet<RunId>,
     /// The plans whose rejection or deletion was acknowledged.

@@ -175,6 +175,8 @@ impl Scenario {
     pub(super) const DISASTER: Self = Self { name: "agent-revisions-disaster", ..Self::MIXED };
     /// It has only [`SITE`], and `stories` says what happens.
     pub(super) const STORIES: Self = Self { name: "agent-revisions-stories", faults: &[], ..Self::MIXED };
+    /// `advice` has its tasks, and says what happens.
+    pub(super) const ADVICE: Self = Self { name: "agent-advice", faults: &[], ..Self::MIXED };
     pub(super) const RENAMES: Self = Self { name: "agent-renames", ..Self::MIXED };
     const UNSAVED: Self = Self { name: "agent-unsaved", ..Self::MIXED };
     const UNSAVED_DELEGATED: Self = Self { name: "agent-unsaved-delegated", ..Self::DELEGATED };
@@ -374,6 +376,11 @@ pub(super) fn files(scenario: &Scenario, module_name: &str, host: &Host) -> Vec<
     let site = (scenario.has_site() && host.site.edition > 0).then(|| super::revisions::task(host.site.edition));
     if scenario.name == Scenario::STORIES.name {
         return site.into_iter().collect();
+    }
+    if scenario.name == Scenario::ADVICE.name {
+        let mut files = super::advice::tasks(host.site.edition);
+        files.iter_mut().for_each(scenario.weaken);
+        return files;
     }
     let has_extra = host.has_extra_task;
     let mut files = vec![

@@ -156,7 +156,7 @@ impl World {
     }
 
     /// Waits until the lowest voter leads and knows who is down, if a majority runs, and then for the reports and runs.
-    fn come_to_rest(&mut self) -> Result<(), Violation> {
+    pub(super) fn come_to_rest(&mut self) -> Result<(), Violation> {
         let mut has_waited = false;
         for _ in 0..200 {
             self.run_until(self.now + 200 * MS)?;

@@ -265,7 +265,7 @@ impl World {
     }
 
     pub(super) fn is_calm(&self) -> bool {
-        self.now >= CALM_FROM || self.scenario.name == Scenario::STORIES.name
+        self.now >= CALM_FROM || [Scenario::STORIES.name, Scenario::ADVICE.name].contains(&self.scenario.name)
     }
 
     pub(super) fn fail(&mut self, invariant: &'static str, text: String) {
