@@ -66,9 +66,15 @@ impl Force {
         Ok(true)
     }
 
-    /// Lines that say that the run of a request waits for the window of its task; empty if it does not.
+    /// Lines that say that the run of a request waits for a window or for the end of a pause; empty if it does not.
     pub(super) fn window_note(&self, client: &Client, name: &str) -> String {
-        let ask = || super::task::current(client, name).ok()??.obstacles.into_iter().find(|it| it.name == "window");
+        let ask = || {
+            super::task::current(client, name)
+                .ok()??
+                .obstacles
+                .into_iter()
+                .find(|it| it.name == "window" || it.name == "paused")
+        };
         let Some(window) = (!self.force).then(ask).flatten() else { return String::new() };
         let lines = sync::obstacle("Its run waits, reason: ", &window, WIDTH - 4, clock::wall().fixed_offset());
         format!("    {}\n", lines.join("\n    "))

@@ -51,7 +51,8 @@ pub(super) fn run(args: &RunArgs) -> Result<(), Failure> {
     let endpoint = args.force.on(RUN_TASK.of(name));
     if !args.wait {
         let answer = client.call(endpoint).map_err(failed)?;
-        let text = format!("==> Task '{shown}' will run as soon as possible ('task show' shows the result).\n");
+        let waits = if args.json { String::new() } else { args.force.window_note(&client, name) };
+        let text = format!("==> Task '{shown}' will run as soon as possible ('task show' shows the result).\n{waits}");
         return print_stdout(&if args.json { pretty(&answer) } else { text });
     }
     let requested = Requested::send(&client, name, endpoint).map_err(failed)?;
