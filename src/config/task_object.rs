@@ -25,7 +25,7 @@ pub use show::to_object;
 pub(super) use show::whole;
 
 /// The fields of a task object: every key of a task, except those that confine its runs or name paths of an agent.
-const FIELDS: [&str; 30] = [
+const FIELDS: [&str; 31] = [
     "name",
     "description",
     "enabled",
@@ -54,6 +54,7 @@ const FIELDS: [&str; 30] = [
     "max_change_percent",
     "warn_behind",
     "skip_unchanged",
+    "ignore_data_sources",
     "terraform_version",
     "terraform_cloud_workspace",
 ];

@@ -27,6 +27,12 @@ pub fn may_skip(start: &Start, has_dynamic_secrets: bool) -> bool {
         && !(has_dynamic_secrets && start.trigger.is_of_condition())
 }
 
+/// Whether a data source that asks a server keeps this attempt from being skipped. A trigger of the condition says that
+/// something has changed out there, and the module may read what its variables lack.
+pub fn minds_data_sources(start: &Start) -> bool {
+    start.trigger.is_of_condition() && !start.spec.run.ignores_data_sources
+}
+
 /// Whether the last success had this fingerprint. An unknown one counts as changed.
 pub fn is_as_applied(start: &Start, fingerprint: Option<Fingerprint>) -> bool {
     fingerprint.is_some() && fingerprint == start.skip_if_fingerprint

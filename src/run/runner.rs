@@ -15,6 +15,7 @@
 mod attempt;
 mod authority;
 mod command;
+mod data_sources;
 mod directory_locks;
 mod fingerprint;
 mod first_run;

@@ -12,9 +12,11 @@
 //! | `files`, `pack`, `sources` | hash, compare and pack them |
 //! | `install`, `installed`, `placement`, `manifest`, `lock` | write the directory of a task |
 //! | `capture` | reads it back |
+//! | `data_sources` | finds those that ask a server |
 //! | `providers` | keeps one copy of each provider for all tasks |
 
 mod capture;
+mod data_sources;
 mod files;
 mod ignore;
 mod install;
@@ -32,6 +34,7 @@ mod sources;
 mod tests;
 mod tree;
 
+pub use self::data_sources::{installed_modules_ask_server, stored_modules_ask_server};
 pub use self::files::{PackError, list_packed};
 pub use self::install::{InstallError, Installation, Program};
 pub use self::lock::unlock_outdated;

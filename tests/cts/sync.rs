@@ -5,6 +5,8 @@ use std::fs;
 use serde_json::{Value, json};
 use test_support::{Consul, Site, until};
 
+use crate::harness;
+
 fn get(site: &Site, agent: usize, path: &str) -> Value {
     site[agent].get(path).map(|answer| answer.json()).unwrap_or_default()
 }
@@ -115,4 +117,70 @@ fn a_killed_apply_is_lost_also_with_a_state_in_consul() {
     let refused = site[0].send("POST", "/v1/tasks?run=now", Some(&again)).unwrap();
     assert!(refused.status == 409 && refused.body.contains("quorate state dismiss t"), "{refused:?}");
     site.end();
+}
+
+#[test]
+fn a_trigger_applies_a_module_that_calls_one_with_a_data_source() {
+    let consul = Consul::start();
+    let weigh = |weight: u32| {
+        consul.register_as(&json!({"ID": "w1", "Name": "web", "Weights": {"Passing": weight, "Warning": 1}}));
+    };
+    weigh(1);
+    let place = harness::CtsSandbox::new(&consul);
+    let other = place.path().join("other.tfstate");
+    fs::write(&other, r#"{"version": 4, "outputs": {}}"#).unwrap();
+    let reads = format!(
+        "data \"terraform_remote_state\" \"it\" {{\n backend = \"local\"\n config = {{ path = {} }}\n}}\n",
+        json!(other)
+    );
+    place.module("calls", "variable \"services\" {}\nmodule \"inner\" { source = \"./inner\" }\n");
+    place.module("calls/inner", &reads);
+    place.module("plain", "variable \"services\" {}\n");
+    place.module("plain/example", &reads);
+    let tasks = [("reads", "calls", false, false), ("ignores", "calls", true, true), ("plain", "plain", false, true)];
+    let define = |(name, module, ignores, _): (&str, &str, bool, bool)| {
+        harness::task(
+            name,
+            module,
+            &format!("ignore_data_sources = {ignores}\ncondition \"services\" {{ names = [\"web\"] }}"),
+        )
+    };
+    let agent = place.ready(&tasks.map(define).concat());
+    weigh(2);
+    for (name, _, _, is_skipped) in tasks {
+        let newest = || agent.get(&format!("/v1/runs?task={name}"))["runs"][0].clone();
+        until("the trigger has its event", || newest()["trigger"] == "services" && newest()["outcome"] == "success");
+        assert_eq!(newest()["skipped"] == true, is_skipped, "{name}");
+    }
+}
+
+#[test]
+fn a_restart_with_new_files_and_a_loss_are_shown_and_decided_in_a_pause() {
+    let consul = Consul::start();
+    for id in ["w1", "w2"] {
+        consul.register_as(&json!({"ID": id, "Name": "web"}));
+    }
+    let place = harness::CtsSandbox::new(&consul);
+    let device = place.path().join("device");
+    let files = |port: u16| {
+        let command = json!(["sh", "-c", format!("printf {port} > {}", device.display())]);
+        format!(
+            "task {{\n name = \"t\"\n command = {command}\n min_instances = 2\n condition \"services\" {{ names = [\"web\"] }}\n}}\n"
+        )
+    };
+    let first = place.ready(&files(80));
+    assert!(first.call("POST", "/v1/cluster/pause", Some(&json!({}))).0 < 300);
+    first.interrupt();
+    let agent = place.serve(&files(443));
+    let sync = || agent.call("GET", "/v1/cluster/tasks", None).1["tasks"][0]["sync"].clone();
+    until("the new revision waits", || sync()["reason"]["name"] == "paused");
+    assert_eq!(agent.call("POST", "/v1/tasks/t/run", None).0, 409, "no obstacle names this command");
+    consul.deregister("w2");
+    until("the guard is shown", || sync()["reason"]["command"] == "quorate task run t");
+    assert_eq!(agent.call("POST", "/v1/tasks/t/run", None).0, 202);
+    until("only the pause is left", || sync()["reason"]["name"] == "paused");
+    assert_eq!(fs::read_to_string(&device).unwrap(), "80");
+    assert!(agent.call("POST", "/v1/cluster/resume", None).0 < 300);
+    until("it is in sync", || sync()["state"] == "in-sync");
+    assert_eq!(fs::read_to_string(&device).unwrap(), "443");
 }

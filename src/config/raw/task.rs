@@ -58,6 +58,7 @@ raw! {
         max_change_percent: u8 = "max_change_percent",
         warn_behind: Duration = "warn_behind",
         skip_unchanged: bool = "skip_unchanged",
+        ignore_data_sources: bool = "ignore_data_sources",
         services: Vec<Spanned<String>> = "services",
         source: String = "source",
         source_input: Many<Labelled> = "source_input",

@@ -35,6 +35,7 @@ pub(super) fn task(task: &RawTask, work: &Work, problems: &mut Problems) -> RunO
         drift: drift(task, work, problems),
         holds_lost_apply: holds_lost_apply(task, work, problems),
         applies_unchanged: task.skip_unchanged.as_ref().is_some_and(|it| !it.value),
+        ignores_data_sources: task.ignore_data_sources.as_ref().is_some_and(|it| it.value),
         run_on: executors::run_on(task.run_on.as_ref(), problems),
         ..RunOptions::default()
     }

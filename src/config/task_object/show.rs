@@ -85,6 +85,7 @@ fn run_keys(spec: &TaskSpec) -> Map<String, Value> {
         "max_change_percent": spec.guards.max_change_percent,
         "warn_behind": spec.run.warn_behind.map(duration::show),
         "skip_unchanged": spec.run.applies_unchanged.then_some(false),
+        "ignore_data_sources": spec.run.ignores_data_sources.then_some(true),
         "drift": drift,
         "policy": Some(policy(spec)).filter(|policy| !policy.is_empty()),
     }))

@@ -63,7 +63,7 @@ fn every_kind_of_task_survives_a_round_trip() {
         json!({"condition": {"schedule": {"cron": "*/5 * * * *"}}, "version": "1.2.3", "providers": ["aws.east"]}),
         json!({"condition": {"members": {"use_as_module_input": false}}, "description": "d"}),
         json!({"condition": {}, "variables": {"n": "8080", "s": "\"a\\\"b\"", "l": "[1, 2]"}}),
-        json!({"condition": {"services": {"regexp": ""}}, "min_instances": 2, "max_change_percent": 30, "warn_behind": "5m", "skip_unchanged": false,
+        json!({"condition": {"services": {"regexp": ""}}, "min_instances": 2, "max_change_percent": 30, "warn_behind": "5m", "skip_unchanged": false, "ignore_data_sources": true,
                "grace": "1.5s",
                "timeout": "0s", "drift": {"every": "1h", "action": "correct"}}),
         json!({"condition": {}, "timeout": "2m", "policy": {"retries": 0, "cap": "500ms", "park_after": 3,

@@ -60,6 +60,9 @@ pub struct RunOptions {
     /// Each trigger of its condition applies, also with unchanged inputs, as in CTS.
     #[serde(skip_serializing_if = "is_false")]
     pub applies_unchanged: bool,
+    /// Unchanged inputs are skipped also if the module has a data source that asks a server.
+    #[serde(skip_serializing_if = "is_false")]
+    pub ignores_data_sources: bool,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde requires it")]

@@ -135,7 +135,9 @@ impl<'a> Attempt<'a> {
                 Err(stopped) => return Outcome::from(stopped).into(),
             }
         }
-        if let Some(fingerprint) = known.filter(|fingerprint| attempt::is_as_applied(start, *fingerprint)) {
+        if let Some(fingerprint) = known.filter(|fingerprint| attempt::is_as_applied(start, *fingerprint))
+            && !self.must_read_data_sources(run).await
+        {
             info!(task = task.as_str(), "not run: nothing has changed since its last successful run");
             return Attempted { fingerprint, ..Outcome::Unchanged.into() };
         }
@@ -154,6 +156,13 @@ impl<'a> Attempt<'a> {
         // A draft is complete only after `init`.
         let known = if applies && revision == Some(None) { Some(Box::pin(hasher.fingerprint()).await) } else { known };
         Attempted { fingerprint: known.unwrap_or(attempted.fingerprint), counts, ..attempted }
+    }
+
+    /// Whether a run with unchanged inputs is needed because a data source may give another answer.
+    async fn must_read_data_sources(&self, run: &RunContext<'_>) -> bool {
+        let data_sources = &self.runner.terraform.revisions.data_sources;
+        attempt::minds_data_sources(run.start)
+            && run.wait_for(Box::pin(data_sources.ask_server(run))).await.unwrap_or(true)
     }
 
     /// Journals the start and prepares the run at the same time. No process starts before a majority has the journal

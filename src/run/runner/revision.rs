@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use quorate_proto::codec;
 use tracing::{debug, warn};
 
+use super::data_sources::DataSources;
 use super::standby::{Prepared, PreparedTasks};
 use super::stopped::{Stopped, blocking};
 use crate::delegation::calls::{Call, Reply};
@@ -25,6 +26,7 @@ pub(crate) struct RunRevisions {
     leader: Arc<DelegatedLeases>,
     pub(super) replica: Replica,
     pub(super) prepared: PreparedTasks,
+    pub(super) data_sources: DataSources,
 }
 
 /// See the module.
@@ -65,7 +67,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl RunRevisions {
     pub(crate) fn new(copies: Arc<Copies>, leader: Arc<DelegatedLeases>, replica: Replica) -> Self {
-        Self { copies, leader, replica, prepared: PreparedTasks::default() }
+        Self { copies, leader, replica, prepared: PreparedTasks::default(), data_sources: DataSources::default() }
     }
 
     /// Asks the leader for the revision. Returns it, after the run with its module and variables. `None`: the run has no
@@ -220,6 +222,11 @@ impl RunRevision {
         let content = fetch(&self.leader, self.run, self.id().ok_or_else(unreadable)?).await?;
         lock(&self.progress).content = Some(Arc::new(content));
         Ok(())
+    }
+
+    /// Gets the files of a revision from the leader, without keeping them.
+    pub(super) async fn stored_content(&self, id: RevisionId) -> Result<Content, Stopped> {
+        fetch(&self.leader, self.run, id).await
     }
 
     /// `init` runs.

@@ -1,0 +1,46 @@
+//! Tells a run whether its module has a data source that asks a server.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use tokio::task::spawn_blocking;
+
+use super::run_context::RunContext;
+use crate::revision::RevisionId;
+use crate::task::TaskName;
+use crate::terraform::revision::{installed_modules_ask_server, stored_modules_ask_server};
+
+/// For each task, the last revision that was read, and what its stored files say.
+type Found = BTreeMap<TaskName, (RevisionId, Option<bool>)>;
+
+/// Reads each revision once, because a health check may trigger its task every few seconds.
+#[derive(Default)]
+pub(super) struct DataSources(Mutex<Found>);
+
+impl DataSources {
+    /// Whether the module of this run may ask a server. The stored files come first, because a new leader that has
+    /// skipped its first run has not installed the module.
+    pub(super) async fn ask_server(&self, run: &RunContext<'_>) -> bool {
+        if let Some(asks) = self.of_stored_files(run).await {
+            return asks;
+        }
+        let dir = run.start.spec.working_dir.clone();
+        spawn_blocking(move || installed_modules_ask_server(&dir)).await.unwrap_or(true)
+    }
+
+    async fn of_stored_files(&self, run: &RunContext<'_>) -> Option<bool> {
+        let revision = run.revision.as_ref()?;
+        let id = revision.id()?;
+        if let Some((_, asks)) = self.found().get(&run.start.task).filter(|(read, _)| *read == id) {
+            return *asks;
+        }
+        let Ok(content) = revision.stored_content(id).await else { return Some(true) };
+        let asks = spawn_blocking(move || stored_modules_ask_server(&content)).await.ok()?;
+        self.found().insert(run.start.task.clone(), (id, asks));
+        asks
+    }
+
+    fn found(&self) -> MutexGuard<'_, Found> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,113 @@
+//! Finds out whether a module has a data source that asks a server. Its plan can then change although no input has.
+//!
+//! A module that cannot be read counts as one that has: an apply too many is better than a lost change.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use serde_json::Value;
+
+use super::installed::Installed;
+use super::manifest::Manifest;
+use super::pack::Pack;
+use super::tree::Kind;
+use crate::revision::Content;
+use crate::terraform::directory::Directory;
+use crate::terraform::hcl::reader;
+use crate::terraform::initialised::{configuration, is_configuration};
+
+/// The common data sources that only compute a result from their arguments or from local files.
+const LOCAL: [&str; 11] = [
+    "archive_file",
+    "aws_arn",
+    "aws_iam_policy_document",
+    "cloudinit_config",
+    "google_iam_policy",
+    "local_file",
+    "local_sensitive_file",
+    "null_data_source",
+    "template_cloudinit_config",
+    "template_file",
+    "tls_public_key",
+];
+
+/// Whether a called module in these stored files may ask a server. `None`: the cluster has not stored all of them.
+pub fn stored_modules_ask_server(content: &Content) -> Option<bool> {
+    let manifest = Manifest::parse(content.manifest.as_deref()?)?;
+    let mut packs = BTreeMap::new();
+    for (key, packed) in &content.packages {
+        packs.insert(key.as_str(), Pack::read(packed).ok()?);
+    }
+    let mut asks = false;
+    for module in manifest.modules.iter().filter(|module| !module.key.is_empty()) {
+        let (package, dir) = manifest.locate(module)?;
+        let is_in_module = |path: &str| is_configuration(path) && Path::new(path).parent() == Some(Path::new(&dir));
+        let items = packs.get(package)?.items.iter();
+        let files: Vec<_> = items.filter(|item| is_in_module(&String::from_utf8_lossy(&item.path))).collect();
+        if files.is_empty() || files.iter().any(|file| matches!(file.kind, Kind::Link)) {
+            return None;
+        }
+        asks |= files.iter().any(|file| asks_server(&file.path, &file.content));
+    }
+    Some(asks)
+}
+
+/// Whether a module that is installed in the directory of a task may ask a server. Blocks on the disk.
+pub fn installed_modules_ask_server(dir: &Path) -> bool {
+    let modules = Directory::existing(&dir.join(".terraform/modules")).ok();
+    let Some(manifest) = modules.and_then(|modules| Installed::new(modules).manifest().ok()) else { return true };
+    manifest.modules.iter().any(|module| {
+        let files = Directory::followed(&dir.join(&module.dir)).ok().and_then(|module| configuration(&module).ok());
+        files.is_none_or(|files| files.iter().any(|(name, content)| asks_server(name, content)))
+    })
+}
+
+/// Whether one configuration file has a data source that is not known to be local.
+fn asks_server(name: &[u8], content: &[u8]) -> bool {
+    let text = String::from_utf8_lossy(content);
+    if !text.contains("data") {
+        return false;
+    }
+    let types = if name.ends_with(b".json") { types_in_json(&text) } else { types_in_hcl(&text) };
+    types.is_none_or(|types| types.iter().any(|it| !LOCAL.contains(&it.as_str())))
+}
+
+/// The types of the `data` blocks. Those in a `check` block change no resource, and are left out.
+fn types_in_hcl(text: &str) -> Option<Vec<String>> {
+    let blocks = reader::file(text).ok()?.into_iter().filter(|item| item.name == "data");
+    blocks
+        .map(|item| match item.content {
+            reader::Content::Block(labels, _) => labels.into_iter().next(),
+            reader::Content::Attribute(_) => None,
+        })
+        .collect()
+}
+
+/// The same for JSON, where blocks may be in a list, and the key `//` is a comment.
+fn types_in_json(text: &str) -> Option<Vec<String>> {
+    let file: Value = serde_json::from_str(text).ok()?;
+    let Some(data) = file.as_object()?.get("data") else { return Some(Vec::new()) };
+    let objects = data.as_array().map_or(std::slice::from_ref(data), Vec::as_slice).iter().filter_map(Value::as_object);
+    Some(objects.flat_map(|types| types.keys()).filter(|key| *key != "//").cloned().collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_data_block_that_is_not_local_asks_a_server() {
+        for (name, text, asks) in [
+            ("a.tf", r#"data "consul_keys" "it" {}"#, true),
+            ("a.tf", "data http it {}", true),
+            ("a.tf", r#"data "archive_file" "it" {}"#, false),
+            ("a.tf", "# data \"http\" \"it\" {}\nresource \"terraform_data\" \"it\" {}", false),
+            ("a.tf", "data \"unclosed", true),
+            ("a.tf.json", r#"{"data": [{"local_file": {}}, {"external": {}}]}"#, true),
+            ("a.tf.json", r#"{"data": {"//": "note", "local_file": {}}}"#, false),
+            ("a.tf.json", r#"{"resource": {"terraform_data": {}}}"#, false),
+        ] {
+            assert_eq!(asks_server(name.as_bytes(), text.as_bytes()), asks, "{text}");
+        }
+    }
+}
