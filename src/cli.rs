@@ -113,7 +113,7 @@ enum Command {
     /// Create, list and revoke tokens for the API
     #[command(subcommand)]
     Token(token::TokenCommand),
-    /// Check the configuration
+    /// Write or check the configuration
     #[command(subcommand)]
     Config(config::ConfigCommand),
     /// Print a new key for encrypt = "..."

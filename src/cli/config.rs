@@ -1,4 +1,6 @@
-//! `quorate config check`.
+//! `quorate config`, and its subcommand `check`.
+
+mod init;
 
 use std::process::ExitCode;
 
@@ -20,6 +22,9 @@ use crate::terraform::binary::{self, BinaryError};
 pub(super) enum ConfigCommand {
     /// Report all mistakes in the configuration, without starting anything
     Check(CheckArgs),
+    /// Write the files of a secure cluster, add a machine to them, or renew their certificates
+    #[command(override_usage = "quorate config init [-help] -out DIR [options] [ID=ADDRESS]...")]
+    Init(init::InitArgs),
 }
 
 /// Flags of `config check`.
@@ -36,7 +41,19 @@ pub(super) struct CheckArgs {
 }
 
 pub(super) fn run(command: ConfigCommand) -> ExitCode {
-    let ConfigCommand::Check(args) = command;
+    match command {
+        ConfigCommand::Check(args) => check(&args),
+        ConfigCommand::Init(args) => match init::run(&args) {
+            Ok(()) => Exit::Ok.into(),
+            Err(failure) => {
+                failure.print_stderr();
+                failure.exit_code()
+            }
+        },
+    }
+}
+
+fn check(args: &CheckArgs) -> ExitCode {
     if args.config.files.is_empty() {
         let failure = Failure::with(Exit::Missing, "no config file provided");
         failure.print_stderr();

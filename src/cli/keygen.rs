@@ -1,4 +1,4 @@
-//! `quorate keygen`: prints a new key for `encrypt`. The only place of the command line that draws random numbers.
+//! `quorate keygen`: prints a new key for `encrypt`.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use test_support::request::Request;
 use test_support::{free_port, quorate};
 
+mod init;
 mod usage;
 
 #[test]

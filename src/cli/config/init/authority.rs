@@ -1,0 +1,113 @@
+//! The certificate authority of a cluster, and the certificates that it issues for the API.
+
+use std::net::IpAddr;
+use std::time::SystemTime;
+
+use chrono::{DateTime, TimeDelta, Utc};
+use rcgen::{
+    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
+};
+use rustls::pki_types::DnsName;
+use x509_parser::extensions::GeneralName;
+
+use super::machine::Machine;
+
+const AUTHORITY_LIFETIME: TimeDelta = TimeDelta::days(20 * 365);
+/// Apple's systems refuse a server's certificate that lasts more than 825 days.
+const CERTIFICATE_LIFETIME: TimeDelta = TimeDelta::days(2 * 365);
+/// Certificates begin this much earlier, for clients whose clock is behind.
+const CLOCK_TOLERANCE: TimeDelta = TimeDelta::days(1);
+
+/// Signs certificates. Its name follows from its key, so the key is all that it needs.
+pub(super) struct Authority {
+    key: KeyPair,
+    name: String,
+}
+
+impl Authority {
+    /// The authority with this key in PEM.
+    pub(super) fn load(key: &str) -> Result<Self, String> {
+        let key = parse_key(key)?;
+        let name = format!("Quorate CA {}", &blake3::hash(key.public_key_raw()).to_hex()[..16]);
+        Ok(Self { key, name })
+    }
+
+    /// The certificate that clients trust, in PEM.
+    pub(super) fn own_certificate(&self, now: DateTime<Utc>) -> Result<String, String> {
+        Ok(self.own_parameters(now).self_signed(&self.key).map_err(|error| error.to_string())?.pem())
+    }
+
+    /// A server's certificate for this machine and its key, in PEM. The machine's address is its first name.
+    pub(super) fn issue(&self, machine: &Machine, key: &str, now: DateTime<Utc>) -> Result<String, String> {
+        let mut names = vec![machine.host.clone()];
+        if DnsName::try_from(machine.id.as_str()).is_ok() {
+            names.push(machine.id.clone());
+        }
+        names.extend(["localhost", "127.0.0.1", "::1"].map(str::to_owned));
+        let mut server = parameters(&machine.id, now, CERTIFICATE_LIFETIME);
+        server.subject_alt_names = CertificateParams::new(names).map_err(|error| error.to_string())?.subject_alt_names;
+        server.is_ca = IsCa::ExplicitNoCa;
+        server.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        server.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+        server.use_authority_key_identifier_extension = true;
+        let issuer = Issuer::new(self.own_parameters(now), &self.key);
+        Ok(server.signed_by(&parse_key(key)?, &issuer).map_err(|error| error.to_string())?.pem())
+    }
+
+    pub(super) fn has_issued(&self, certificate: &Certificate) -> bool {
+        certificate.issuer == format!("CN={}", self.name)
+    }
+
+    fn own_parameters(&self, now: DateTime<Utc>) -> CertificateParams {
+        let mut own = parameters(&self.name, now, AUTHORITY_LIFETIME);
+        own.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        own.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+        own
+    }
+}
+
+fn parameters(name: &str, now: DateTime<Utc>, lifetime: TimeDelta) -> CertificateParams {
+    let mut parameters = CertificateParams::default();
+    parameters.distinguished_name.push(DnType::CommonName, name);
+    parameters.not_before = SystemTime::from(now - CLOCK_TOLERANCE).into();
+    parameters.not_after = SystemTime::from(now + lifetime).into();
+    // By default the number follows from the key. A renewal keeps the key, and browsers refuse a number that repeats.
+    parameters.serial_number = Some(uuid::Uuid::new_v4().as_bytes().to_vec().into());
+    parameters
+}
+
+/// A new private key on the curve P-256, in PEM.
+pub(super) fn new_key() -> Result<String, String> {
+    Ok(KeyPair::generate().map_err(|error| format!("cannot make a key: {error}"))?.serialize_pem())
+}
+
+fn parse_key(pem: &str) -> Result<KeyPair, String> {
+    KeyPair::from_pem(pem)
+        .map_err(|_| "this is no private key in PEM without a passphrase: put the original back".to_owned())
+}
+
+/// What a renewal needs to know about a certificate.
+pub(super) struct Certificate {
+    issuer: String,
+    /// Its first alternative name, or nothing.
+    pub(super) host: String,
+    pub(super) ends: DateTime<Utc>,
+}
+
+impl Certificate {
+    pub(super) fn parse(pem: &str) -> Option<Self> {
+        let (_, pem) = x509_parser::pem::parse_x509_pem(pem.as_bytes()).ok()?;
+        let certificate = pem.parse_x509().ok()?;
+        let names = certificate.subject_alternative_name().ok()?;
+        let host = match names.and_then(|names| names.value.general_names.first()) {
+            Some(GeneralName::DNSName(name)) => (*name).to_owned(),
+            Some(GeneralName::IPAddress(bytes)) => match <[u8; 4]>::try_from(*bytes) {
+                Ok(v4) => IpAddr::from(v4).to_string(),
+                Err(_) => IpAddr::from(<[u8; 16]>::try_from(*bytes).ok()?).to_string(),
+            },
+            _ => String::new(),
+        };
+        let ends = DateTime::from_timestamp(certificate.validity().not_after.timestamp(), 0)?;
+        Some(Self { issuer: certificate.issuer().to_string(), host, ends })
+    }
+}

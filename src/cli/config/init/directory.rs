@@ -1,0 +1,124 @@
+//! The directory that `config init` writes: the names of its files, and changes that wait in memory until all are known.
+
+use std::fs::{self, OpenOptions, Permissions};
+use std::io::{self, ErrorKind, Write as _};
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
+
+use crate::text_file;
+
+/// The folder that stays with the operator. Every other folder belongs to a machine.
+pub(super) const ADMIN: &str = "admin";
+pub(super) const ENV: &str = "env";
+pub(super) const OWN_CONFIG: &str = "quorate.hcl";
+pub(super) const CLUSTER_CONFIG: &str = "cluster.hcl";
+pub(super) const AUTHORITY_CERTIFICATE: &str = "ca.pem";
+pub(super) const AUTHORITY_KEY: &str = "secrets/ca.key";
+pub(super) const API_CERTIFICATE: &str = "secrets/api.pem";
+pub(super) const API_KEY: &str = "secrets/api.key";
+pub(super) const GOSSIP_KEY: &str = "secrets/gossip.key";
+pub(super) const AT_REST_KEY: &str = "secrets/at-rest.keys";
+
+const FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// The files on disk, together with those that are still to be written.
+pub(super) struct Directory {
+    root: PathBuf,
+    is_new: bool,
+    /// Paths and contents, in the order in which they are written.
+    pending: Vec<(PathBuf, String)>,
+}
+
+impl Directory {
+    /// Refuses a directory with files of another kind: it would become private, and git would ignore them all.
+    pub(super) fn open(root: &Path) -> Result<Self, String> {
+        let is_new = match fs::read_dir(root) {
+            Ok(mut entries) => entries.next().is_none(),
+            Err(error) if error.kind() == ErrorKind::NotFound => true,
+            Err(error) => return Err(format!("{error}: give -out a directory that you may write to")),
+        };
+        if !is_new && !root.join(ADMIN).join(CLUSTER_CONFIG).exists() {
+            return Err(format!(
+                "it has files, but no {ADMIN}/{CLUSTER_CONFIG} of an earlier call: name a new directory"
+            ));
+        }
+        let mut directory = Self { root: root.to_owned(), is_new, pending: Vec::new() };
+        directory.create("", ".gitignore", "# This directory has the keys of a cluster.\n*\n".to_owned());
+        Ok(directory)
+    }
+
+    pub(super) fn is_new(&self) -> bool {
+        self.is_new
+    }
+
+    /// The ids of the machines of earlier calls, in order.
+    pub(super) fn machines(&self) -> Result<Vec<String>, String> {
+        if self.is_new {
+            return Ok(Vec::new());
+        }
+        let mut ids = Vec::new();
+        for entry in fs::read_dir(&self.root).map_err(|error| error.to_string())? {
+            let entry = entry.map_err(|error| error.to_string())?;
+            if entry.path().join(OWN_CONFIG).exists() {
+                ids.push(entry.file_name().to_string_lossy().into_owned());
+            }
+        }
+        ids.sort();
+        Ok(ids)
+    }
+
+    /// The text of a file, if it exists or is about to.
+    pub(super) fn read(&self, folder: &str, file: &str) -> Result<Option<String>, String> {
+        let path = self.root.join(folder).join(file);
+        if let Some((_, text)) = self.pending.iter().find(|(pending, _)| *pending == path) {
+            return Ok(Some(text.clone()));
+        }
+        match text_file::read(&path, FILE_BYTES_MAX) {
+            Ok(text) => Ok(Some(text)),
+            Err(error) if error.is_not_found() => Ok(None),
+            Err(error) => Err(format!("{folder}/{file}: {error}")),
+        }
+    }
+
+    /// The text of a file that cannot be made again.
+    pub(super) fn require(&self, folder: &str, file: &str) -> Result<String, String> {
+        let missing =
+            || format!("{folder}/{file} is missing: put it back, because a new one would not fit the cluster");
+        self.read(folder, file)?.ok_or_else(missing)
+    }
+
+    /// Adds a file unless it exists.
+    pub(super) fn create(&mut self, folder: &str, file: &str, text: String) {
+        if self.root.join(folder).join(file).symlink_metadata().is_err() {
+            self.replace(folder, file, text);
+        }
+    }
+
+    pub(super) fn replace(&mut self, folder: &str, file: &str, text: String) {
+        self.pending.push((self.root.join(folder).join(file), text));
+    }
+
+    /// Makes the directory private, and writes the changes.
+    pub(super) fn write(self) -> Result<(), String> {
+        fs::create_dir_all(&self.root).map_err(|error| error.to_string())?;
+        fs::set_permissions(&self.root, Permissions::from_mode(0o700)).map_err(|error| error.to_string())?;
+        for (path, text) in &self.pending {
+            write_whole(path, text).map_err(|error| format!("{}: {error}", path.display()))?;
+        }
+        Ok(())
+    }
+}
+
+/// Writes a file under another name first, so that an interruption leaves no half of a key.
+fn write_whole(path: &Path, text: &str) -> io::Result<()> {
+    if let Some(folder) = path.parent() {
+        fs::DirBuilder::new().recursive(true).mode(0o750).create(folder)?;
+    }
+    let is_key = path.extension().is_some_and(|ending| ending == "key" || ending == "keys");
+    let mode = if is_key { 0o600 } else { 0o644 };
+    let unfinished = path.with_added_extension("unfinished");
+    let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(&unfinished)?;
+    file.write_all(text.as_bytes())?;
+    file.sync_all()?;
+    fs::rename(unfinished, path)
+}

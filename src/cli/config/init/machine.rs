@@ -1,0 +1,86 @@
+//! The machines on the command line of `config init`.
+
+use std::net::{IpAddr, SocketAddr};
+use std::str::FromStr;
+
+use quorate_proto::MemberId;
+use rustls::pki_types::DnsName;
+
+use super::directory::ADMIN;
+
+/// The id of an agent, and the IP address or host name at which the others reach it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Machine {
+    pub(super) id: String,
+    pub(super) host: String,
+}
+
+impl Machine {
+    /// Its IP address, unless it has a host name.
+    pub(super) fn ip(&self) -> Option<IpAddr> {
+        self.host.parse().ok()
+    }
+
+    /// Its host as it stands before a colon: an IPv6 address is in brackets.
+    pub(super) fn bracketed_host(&self) -> String {
+        if self.host.contains(':') { format!("[{}]", self.host) } else { self.host.clone() }
+    }
+
+    pub(super) fn with_port(&self, port: u16) -> String {
+        format!("{}:{port}", self.bracketed_host())
+    }
+}
+
+impl FromStr for Machine {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let (id, host) = text.split_once('=').ok_or("write a machine as ID=ADDRESS, such as edge-1=10.0.0.1")?;
+        MemberId::new(id).map_err(|error| error.to_string())?;
+        if id.eq_ignore_ascii_case(ADMIN) || id.starts_with('.') {
+            return Err(format!("an id names a folder, so it cannot be `{ADMIN}` or begin with a dot"));
+        }
+        if host.parse::<SocketAddr>().is_ok() {
+            return Err("leave the port out; to use other ports than 8558 and 8559, edit the files".to_owned());
+        }
+        let bare = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(host);
+        let host = match bare.parse::<IpAddr>() {
+            Ok(ip) if !ip.is_unspecified() && !ip.is_multicast() => ip.to_string(),
+            Err(_) if DnsName::try_from(host).is_ok() => host.trim_end_matches('.').to_ascii_lowercase(),
+            _ => return Err(format!("{host:?} is neither the IP address nor the host name of a machine")),
+        };
+        Ok(Self { id: id.to_owned(), host })
+    }
+}
+
+/// Refuses machines that cannot be in one cluster, and a witness that is none of them.
+pub(super) fn check_list(machines: &[Machine], witnesses: &[String]) -> Result<(), String> {
+    let network = |ip: IpAddr| (ip.is_ipv4(), ip.is_loopback());
+    for (position, one) in machines.iter().enumerate() {
+        for other in &machines[..position] {
+            if one.id == other.id {
+                return Err(format!("{} is named twice: give each machine an id of its own", one.id));
+            }
+            if one.host == other.host {
+                return Err(format!("{} and {} both have {}: give each its own address", other.id, one.id, one.host));
+            }
+            if one.ip().zip(other.ip()).is_some_and(|(one, other)| network(one) != network(other)) {
+                let advice = "use one IP version, and the loopback for all or for none";
+                return Err(format!("{} cannot reach {}: {advice}", other.host, one.host));
+            }
+        }
+    }
+    match witnesses.iter().find(|id| !machines.iter().any(|machine| machine.id == **id)) {
+        Some(id) => Err(format!("-witness {id} is not the id of a machine: write `-witness ID ID=ADDRESS`")),
+        None => Ok(()),
+    }
+}
+
+/// Refuses machines that cannot found a cluster. Returns a warning if that cluster would survive no loss.
+pub(super) fn check_founders(machines: &[Machine], witnesses: &[String]) -> Result<Option<String>, String> {
+    if 2 * machines.iter().filter(|machine| witnesses.contains(&machine.id)).count() > machines.len() {
+        return Err("at most half of the machines can be witnesses: name fewer with -witness".to_owned());
+    }
+    let warning = "with fewer than three machines, the loss of one stops all tasks. The third can be a small -witness";
+    Ok((machines.len() < 3).then(|| warning.to_owned()))
+}

@@ -1,0 +1,145 @@
+//! What `config init` writes for people to read: configuration files, the operator's environment, the remaining steps.
+
+use std::path::Path;
+
+use super::Changes;
+use super::directory::{ADMIN, API_CERTIFICATE, API_KEY, AT_REST_KEY, CLUSTER_CONFIG, ENV, GOSSIP_KEY};
+use super::machine::Machine;
+use crate::config::{GOSSIP_PORT, HTTP_PORT};
+use crate::state::quoted;
+
+/// The directories of the package and of its systemd unit.
+const CONFIG_DIR: &str = "/etc/quorate";
+const DATA_DIR: &str = "/var/lib/quorate";
+
+/// The part of the configuration that is the same on all machines.
+pub(super) fn cluster_config(name: &str, founders: &[Machine]) -> String {
+    let join: Vec<String> = founders.iter().map(|machine| format!("\"{}\"", machine.with_port(GOSSIP_PORT))).collect();
+    let join = join.join(", ");
+    let expect = founders.len();
+    format!(
+        r#"# This file is the same on all machines. Tasks can have files of their own beside it.
+
+high_availability {{
+  cluster {{
+    name = "{name}"
+
+    gossip {{
+      # The machines that found the cluster. Both lines stay when you add one.
+      join         = [{join}]
+      expect       = {expect}
+      encrypt_file = "{CONFIG_DIR}/{GOSSIP_KEY}"
+    }}
+
+    at_rest {{
+      key_file = "{CONFIG_DIR}/{AT_REST_KEY}"
+    }}
+  }}
+}}
+
+tls {{
+  cert = "{CONFIG_DIR}/{API_CERTIFICATE}"
+  key  = "{CONFIG_DIR}/{API_KEY}"
+}}
+
+# Every caller needs a token.
+access {{
+  default = "deny"
+}}
+"#
+    )
+}
+
+/// The part of the configuration that belongs to one machine. With a host name, it listens on all of its addresses.
+pub(super) fn own_config(machine: &Machine, is_witness: bool) -> String {
+    let Machine { id, host } = machine;
+    let role = if is_witness { "witness" } else { "agent" };
+    let listen = if machine.ip().is_some() { machine.bracketed_host() } else { "0.0.0.0".to_owned() };
+    let instance = if machine.ip().is_some() {
+        String::new()
+    } else {
+        format!("  instance {{\n    address = \"{host}\"\n  }}\n\n")
+    };
+    format!(
+        r#"# The settings of this machine. {CLUSTER_CONFIG} has those that all machines share.
+
+id          = "{id}"
+role        = "{role}"
+http_addr   = "{listen}:{HTTP_PORT}"
+data_dir    = "{DATA_DIR}"
+working_dir = "{DATA_DIR}/sync-tasks"
+
+high_availability {{
+{instance}  cluster {{
+    gossip {{
+      bind = "{listen}:{GOSSIP_PORT}"
+    }}
+  }}
+}}
+"#
+    )
+}
+
+/// Shell commands that point the command line at the first agent. The others are there as comments.
+pub(super) fn environment(agents: &[&Machine], authority: &Path) -> String {
+    let mut lines =
+        vec!["# Read this file with `.` in your shell. Any agent can answer; also set QUORATE_TOKEN.".to_owned()];
+    for (position, agent) in agents.iter().enumerate() {
+        let comment = if position == 0 { "" } else { "# " };
+        let address = format!("https://{}", agent.with_port(HTTP_PORT));
+        lines.push(format!("{comment}export QUORATE_HTTP_ADDR={}", quoted(&address)));
+    }
+    lines.push(format!("export QUORATE_CACERT={}\n", quoted(&authority.to_string_lossy())));
+    lines.join("\n")
+}
+
+/// What was written, and the commands that bring it into use. Only the commands are indented.
+pub(super) fn remaining_steps(out: &Path, changes: &Changes) -> String {
+    let dir = quoted(out.to_string_lossy().trim_end_matches('/'));
+    let target = |machine: &Machine, path| quoted(&format!("root@{}:{CONFIG_DIR}/{path}", machine.bracketed_host()));
+    let ids = |machines: &[Machine]| machines.iter().map(|machine| machine.id.as_str()).collect::<Vec<_>>().join(", ");
+    let mut lines = Vec::new();
+    if let Some(first) = changes.added.first() {
+        lines.push(format!(
+            "Wrote the files of {} to {dir}. Keep that directory: it has the keys.\n",
+            ids(&changes.added)
+        ));
+        lines.push(format!(
+            "1. Install the package on each machine. Open {GOSSIP_PORT} (UDP and TCP) between them, and {HTTP_PORT} for clients.\n"
+        ));
+        lines.push("2. Copy the files, and start the agents:".to_owned());
+        for machine in &changes.added {
+            lines.push(format!("     scp -r {dir}/{}/* {}", machine.id, target(machine, "")));
+            lines.push(format!(
+                "     ssh root@{} 'chgrp -R quorate {CONFIG_DIR} && chmod -R g+rX {CONFIG_DIR} && systemctl enable --now quorate'",
+                machine.host
+            ));
+        }
+        if changes.is_new_cluster {
+            lines.push("\n3. Create the first token, and look at the cluster. Store $QUORATE_TOKEN safely:".to_owned());
+            lines.push(format!("     . {dir}/{ADMIN}/{ENV}"));
+            lines.push(format!(
+                "     export QUORATE_TOKEN=$(ssh root@{} quorate token bootstrap -data-dir {DATA_DIR} -leader-wait 2m)",
+                first.host
+            ));
+            lines.push("     quorate status\n".to_owned());
+        } else {
+            lines.push(
+                "\nA new machine also needs the tasks, modules and settings that you added to the others.\n".to_owned(),
+            );
+        }
+    }
+    if !changes.renewed.is_empty() {
+        lines.push(format!("Renewed the certificates of {}. Copy them; no restart is needed:", ids(&changes.renewed)));
+        for machine in &changes.renewed {
+            let from = format!("{dir}/{}", quoted(&machine.id));
+            lines.push(format!("     scp {from}/{API_CERTIFICATE} {from}/{API_KEY} {}", target(machine, "secrets/")));
+        }
+    }
+    if lines.is_empty() {
+        lines.push(format!(
+            "Nothing in {dir} has changed. Name a new machine as ID=ADDRESS, or renew certificates with -renew."
+        ));
+    }
+    format!("{}\n", lines.join("\n").trim_end())
+}
