@@ -1,6 +1,6 @@
 # The configuration of this agent: all .hcl and .json files in this directory, in order of their names.
 # /usr/share/doc/quorate/default.hcl.gz explains every key. `quorate config check -config-dir /etc/quorate` lists mistakes.
-# This file is for a single agent without tasks. For a cluster, give each machine an id and the block below.
+# This file is for a single agent without tasks. `quorate config init` writes the files of a cluster, or use the block below.
 
 # id = "edge-1"
 
