@@ -263,6 +263,7 @@ impl Leadership {
                 Some(
                     AfterPersist::Promised(_)
                     | AfterPersist::Ack { .. }
+                    | AfterPersist::Receipt { .. }
                     | AfterPersist::Applied { .. }
                     | AfterPersist::CaughtUp { .. },
                 )

@@ -170,8 +170,7 @@ impl Config {
     }
 
     pub(crate) fn without(mut self, rule: Rule) -> Self {
-        let rules = modelled_rules().and_without(rule);
-        self.rules = if self.bare { rules.and_without(Rule::PreClaimFirst) } else { rules };
+        self.rules = self.rules.and_without(rule);
         self
     }
 

@@ -10,9 +10,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_core::cluster::durable::Change;
+use quorate_core::cluster::leadership::registers::VERSION_KEY;
 use quorate_core::cluster::leadership::{Leadership, Output, Peer};
 use quorate_core::cluster::member::MemberState;
 use quorate_core::cluster::output::{Event, Ticket, WriteId};
+use quorate_core::cluster::version::NEWEST;
 use quorate_core::cluster::{Durable, Now};
 use quorate_proto::identity::AgentRole;
 use quorate_proto::identity::Versions;
@@ -28,6 +30,9 @@ use crate::input::{Envelope, Fact, Input, Step, hash64};
 
 /// The key that leaders write in models of data.
 pub(crate) const KEY: &str = "k";
+
+/// With a value, the second key of its batch. Each batch so changes one key and creates one.
+const CREATED_PREFIX: &str = "created/";
 
 /// Broken when a witness claims.
 pub(crate) const WITNESS: &str = "I-witness";
@@ -93,6 +98,7 @@ impl Host {
                 durable
                     .registers
                     .insert(VOTERS_KEY.to_owned(), (stamp, codec::encode(&voters).ok().map(Value::Inline)));
+                durable.registers.insert(VERSION_KEY.to_owned(), (stamp, Some(Value::Inline(vec![NEWEST]))));
             }
         }
         let instances = vec![0; config.agents];
@@ -284,7 +290,9 @@ impl Host {
 
     fn propose(&mut self, value: u8, outcome: &mut Outcome) {
         let now = self.now();
-        let Some(id) = self.machine.propose(&[Entry { key: KEY.to_owned(), value: Some(vec![value]) }], now) else {
+        let batch =
+            [KEY.to_owned(), format!("{CREATED_PREFIX}{value}")].map(|key| Entry { key, value: Some(vec![value]) });
+        let Some(id) = self.machine.propose(&batch, now) else {
             return;
         };
         self.writes.insert(id, Write::Value(value));
@@ -395,7 +403,7 @@ impl Host {
                     self.machine.durable().registers.get(KEY).and_then(|(_, v)| v.as_ref()?.inline()?.first().copied());
                 let instance = self.machine.process().instance;
                 outcome.facts.push(Fact::Leads { epoch, instance, boot: self.boot });
-                outcome.facts.push(Fact::Active { epoch, value });
+                outcome.facts.push(Fact::Active { epoch, value, created: self.created_keys() });
                 if config.runs {
                     self.lead(config, lease);
                 }
@@ -424,6 +432,12 @@ impl Host {
             }
             _ => {}
         }
+    }
+
+    /// The values whose second key exists.
+    fn created_keys(&self) -> Vec<u8> {
+        let existing = self.machine.durable().registers.iter().filter(|(_, (_, value))| value.is_some());
+        existing.filter_map(|(key, _)| key.strip_prefix(CREATED_PREFIX)?.parse().ok()).collect()
     }
 
     /// Writes whose leadership is over are forgotten by the driver.

@@ -111,6 +111,8 @@ pub(crate) enum Fact {
     Active {
         epoch: Epoch,
         value: Option<u8>,
+        /// The values whose second key it has.
+        created: Vec<u8>,
     },
     VotersSent {
         stamp: Stamp,

@@ -73,8 +73,13 @@ impl Invariants {
                 let Some(origin) = self.origins.get(value).copied() else { return };
                 self.require_value(origin.epoch, origin, true);
             }
-            Fact::Active { epoch, value } => {
+            Fact::Active { epoch, value, created } => {
                 let has = value.and_then(|value| self.origins.get(&value).copied());
+                let lacks_second_key = value.is_some_and(|value| !created.contains(&value));
+                let lacks_first_key = created.iter().any(|value| has < self.origins.get(value).copied());
+                if lacks_first_key || lacks_second_key {
+                    self.broken.insert("I16");
+                }
                 for (under, origin, acknowledged) in &self.required {
                     if under < epoch && has.is_none_or(|has| has < *origin) {
                         self.broken.insert(if *acknowledged { "I4" } else { "I5" });

@@ -11,7 +11,8 @@ mod voters;
 use quorate_proto::message::Body;
 
 pub(crate) use self::core::{
-    contention, core, disks, given_up, hand_over, minority, network, restarts, stale, succession, unseen, witness,
+    broken_recovery, contention, core, disks, given_up, hand_over, minority, network, restarts, stale, succession,
+    unseen, witness,
 };
 pub(crate) use self::founding::{founding, founding_loss, founding_split, founding_twice};
 pub(crate) use self::lease::{lease, pauses, renewed, slow_election, take_over};
@@ -70,6 +71,7 @@ pub(crate) fn all() -> Vec<Config> {
         unseen(),
         witness(),
         minority(),
+        broken_recovery(),
         hand_over(),
         lease(),
         take_over(),

@@ -55,6 +55,8 @@ mutations! {
     a_claim_given_up_is_over: GivenUpIsOver in models::given_up() => ["I6"];
     merge_over_quorum: MergeOverQuorum in models::unseen() => ["I4"];
     write_back: WriteBack in models::minority() => ["I5"];
+    no_leftovers: NoLeftovers in models::broken_recovery() => ["I16"];
+    whole_recovery: WholeRecovery in models::broken_recovery() => ["I16"];
     majority: Majority in models::disks() => ["I1", "I3", "I4"];
     quiet_period: QuietPeriod in models::renewed() => ["I6"];
     count_from_sending: CountFromSending in models::slow_election() => ["I6"];

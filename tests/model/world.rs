@@ -105,8 +105,8 @@ pub(crate) struct World {
 }
 
 /// The invariants that are always checked.
-pub(crate) const INVARIANTS: [&str; 14] =
-    ["I1", "I2", "I3", "I4", "I5", "I6", "I8", "I9", "I10", "I11", "I-witness", "R1", "R5", R_ALONE];
+pub(crate) const INVARIANTS: [&str; 15] =
+    ["I1", "I2", "I3", "I4", "I5", "I6", "I8", "I9", "I10", "I11", "I16", "I-witness", "R1", "R5", R_ALONE];
 /// An agent that decides alone must be the only one that the register outside names.
 pub(crate) const R_ALONE: &str = "R-alone";
 
@@ -130,7 +130,7 @@ fn holds(invariant: &'static str) -> Property<World> {
             }
         };
     }
-    always!("I1" "I2" "I3" "I4" "I5" "I6" "I8" "I9" "I10" "I11" "I-witness" "R1" "R5" "R-alone")
+    always!("I1" "I2" "I3" "I4" "I5" "I6" "I8" "I9" "I10" "I11" "I16" "I-witness" "R1" "R5" "R-alone")
 }
 
 fn happens(what: &'static str) -> Property<World> {

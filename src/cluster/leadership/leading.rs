@@ -20,8 +20,9 @@ use super::election::Claiming;
 use super::election::succession::Succession;
 use super::node::{AfterPersist, Node};
 use super::quorum::Quorum;
-use super::registers::Registers;
+use super::registers::{RECOVERED_KEY, Registers};
 use super::replication::forgetting::Forgetting;
+use super::replication::recovery_parts;
 use super::replication::writes::Writes;
 use super::voters;
 use super::voters::{Selection, VoterChanges};
@@ -62,6 +63,8 @@ pub(crate) struct Leading {
     has_runs: bool,
     /// Its last raise of the cluster version after the recovery.
     raise: Option<Raise>,
+    /// The mark of a recovery of several batches, which is sent when they are committed (R23).
+    unsent_mark: Option<Put>,
 }
 
 impl Leading {
@@ -84,6 +87,7 @@ impl Leading {
             hand_over: None,
             has_runs: false,
             raise: None,
+            unsent_mark: None,
         }
     }
 
@@ -196,18 +200,24 @@ impl Leading {
         leftovers::delete(node, &mut merged);
         restore::complete(&mut merged);
         version::raise_in(node, &mut merged);
-        let mark = leftovers::mark(node, &merged, self.epoch());
+        let is_marked = leftovers::applies(node, &merged);
+        if is_marked {
+            merged.remove(RECOVERED_KEY);
+        }
         let mut batches = registers::batches(merged, node.rules.batch_bytes());
-        // A store takes one batch whole, so the mark need not wait for it.
-        if let ([whole], Some(mark)) = (&mut batches[..], mark) {
-            whole.retain(|put| put.key != mark.key);
-            whole.push(mark);
+        if is_marked {
+            match &mut batches[..] {
+                [whole] => whole.push(leftovers::mark(self.epoch())),
+                _ => self.unsent_mark = Some(leftovers::mark(self.epoch())),
+            }
         }
         let bytes = batches.iter().map(|batch| registers::batch_weight(batch)).sum();
         node.disk.allow(registers::transfer_time(bytes), now);
         self.writes.extend_recovery(batches.len());
-        for entries in batches {
-            self.write(node, entries, None, now)?;
+        if self.unsent_mark.is_some() && node.keeps(Rule::WholeRecovery) {
+            self.write_parts(node, batches, now)?;
+        } else {
+            batches.into_iter().try_for_each(|entries| self.write(node, entries, None, now))?;
         }
         if !node.keeps(Rule::WriteBack) {
             self.activate(node, now);
@@ -215,11 +225,29 @@ impl Leading {
         Ok(())
     }
 
+    /// R24: stores the batches of a recovery in one transaction, and sends them as parts.
+    fn write_parts(&mut self, node: &mut Node, batches: Vec<Vec<Put>>, now: Now) -> Result<(), Lost> {
+        let epoch = self.epoch();
+        let me = node.me.clone();
+        let parts = (1..).map(Seq).zip(batches).collect();
+        let Ok((changes, mut after)) = recovery_parts::accept_whole(node, epoch, &parts, &me) else {
+            return lost("this agent has promised a newer epoch to another");
+        };
+        self.writes.append_parts(parts.into_values(), now);
+        let seq = self.writes.last;
+        after.push(AfterPersist::OwnAck { epoch, seq });
+        if node.persist_then(changes, after, now).is_some() {
+            self.handle_own_ack(node, epoch, seq, now)?;
+        }
+        self.writes.send_due(node, |node| self.followers.audience(node), now);
+        Ok(())
+    }
+
     /// The write-back is committed. S3: a restore is marked as complete before the leader acts, or the next leader would
     /// undo its writes. S4: only then are staged registers deleted.
     fn end_recovery(&mut self, node: &mut Node, now: Now) -> Result<(), Lost> {
         let mut completion = restore::completion(node).unwrap_or_default();
-        completion.extend(leftovers::mark(node, node.acceptor.registers(), self.epoch()));
+        completion.extend(self.unsent_mark.take());
         if !completion.is_empty() {
             self.writes.extend_recovery(1);
             return self.write(node, completion, None, now);
@@ -331,7 +359,7 @@ impl Leading {
         now: Now,
     ) -> Result<(), Lost> {
         let follower = self.followers.hear(from, now);
-        if epoch == self.writes.epoch && follower.applied.next() == seq {
+        if epoch == self.writes.epoch && follower.applied.next() == seq && !self.writes.is_part(seq) {
             follower.applied = seq;
         }
         self.count_ack(node, from, epoch, seq, now)
@@ -341,7 +369,7 @@ impl Leading {
         if epoch != self.epoch() || !self.followers.quorum.contains(&from.id, from.instance) {
             return Ok(());
         }
-        self.writes.note_ack(node, &from.id, seq, now);
+        self.writes.note_ack(node, from, seq, now);
         self.commit(node, seq, now)
     }
 
@@ -395,6 +423,7 @@ impl Leading {
 
     pub(crate) fn note_process(&mut self, from: &Process) {
         self.voter_changes.note_process(from);
+        self.writes.note_process(from);
     }
 
     /// Notes a member that wants to leave for good. Returns whether it is a voter.

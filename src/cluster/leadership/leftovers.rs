@@ -9,8 +9,8 @@
 //! # Why no committed value is lost
 //!
 //! The leader of the mark's epoch has found each committed value of an earlier epoch (I4), and has written it again. That
-//! write is in the batch of the mark, or was committed before it. So a merge that has the mark has that write or a newer one.
-//! A later recovery may copy the mark ahead of those writes. The mark names its epoch, so such a copy does not count.
+//! write is in the transaction of the mark (R24), or was committed before it. So a merge with the mark has that write or a newer one.
+//! An older release may copy the mark ahead of those writes. The mark names its epoch, so such a copy does not count.
 
 use quorate_proto::message::{Put, Value};
 use quorate_proto::{Epoch, codec};
@@ -21,8 +21,8 @@ use super::registers::{self, RECOVERED_KEY, Registers};
 use crate::Feature;
 use crate::settings::LeadershipMode;
 
-/// Mode `alive` has no majorities, so the proof does not hold there.
-fn applies(node: &Node, registers: &Registers) -> bool {
+/// Whether recoveries are marked. Mode `alive` has no majorities, so the proof does not hold there.
+pub(crate) fn applies(node: &Node, registers: &Registers) -> bool {
     node.voting.mode == LeadershipMode::Quorum
         && registers::version(registers) >= Some(Feature::RecoveryMark.since())
         && node.keeps(Rule::NoLeftovers)
@@ -35,17 +35,23 @@ fn marked(registers: &Registers) -> Option<Epoch> {
 
 /// Deletes the leftovers in the merged registers of a majority.
 pub(crate) fn delete(node: &Node, merged: &mut Registers) {
-    let Some(epoch) = marked(merged).filter(|_| applies(node, merged)) else { return };
+    if !applies(node, merged) {
+        return;
+    }
+    let Some(epoch) = marked(merged) else { return };
     for (_, value) in merged.values_mut().filter(|(stamp, _)| stamp.epoch < epoch) {
         *value = None;
     }
 }
 
-/// The mark for the recovery of this epoch, if the registers lack it.
-pub(crate) fn mark(node: &Node, registers: &Registers, epoch: Epoch) -> Option<Put> {
-    let value = Value::Inline(codec::encode(&epoch).ok()?);
-    let is_due = applies(node, registers) && marked(registers) != Some(epoch);
-    is_due.then(|| Put { key: RECOVERED_KEY.to_owned(), value: Some(value) })
+/// Whether the registers have the mark of this epoch's recovery.
+pub(crate) fn is_marked(registers: &Registers, epoch: Epoch) -> bool {
+    marked(registers) == Some(epoch)
+}
+
+/// The mark for the recovery of this epoch.
+pub(crate) fn mark(epoch: Epoch) -> Put {
+    Put { key: RECOVERED_KEY.to_owned(), value: codec::encode(&epoch).ok().map(Value::Inline) }
 }
 
 #[cfg(test)]

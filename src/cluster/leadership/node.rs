@@ -42,7 +42,9 @@ pub(crate) enum AfterPersist {
     Claim(Epoch),
     /// The batch is durable: acknowledge it.
     Ack { to: SocketAddr, epoch: Epoch, seq: Seq },
-    /// A relayed batch is durable. Nobody waits for that.
+    /// The promise is durable, and a part of a recovery is in memory: acknowledge its receipt (R24).
+    Receipt { to: SocketAddr, epoch: Epoch, seq: Seq },
+    /// A batch is durable. Nobody waits for that.
     Applied { epoch: Epoch, seq: Seq },
     /// The registers of a catch-up are durable.
     CaughtUp { epoch: Epoch, upto: Seq },
@@ -159,7 +161,9 @@ impl Node {
     /// R2 and R4: every step waits, unless the simulator has removed the rule.
     fn must_wait(&self, after: &AfterPersist) -> bool {
         self.keeps(match after {
-            AfterPersist::Promised(_) | AfterPersist::Grant { .. } => Rule::PromiseIsDurable,
+            AfterPersist::Promised(_) | AfterPersist::Grant { .. } | AfterPersist::Receipt { .. } => {
+                Rule::PromiseIsDurable
+            }
             AfterPersist::Claim(_) => Rule::OwnPromiseFirst,
             AfterPersist::Ack { .. }
             | AfterPersist::Applied { .. }
@@ -177,6 +181,7 @@ impl Node {
                 self.acceptor.handle_applied(epoch, seq);
                 self.send(to, Body::Ack { epoch, seq });
             }
+            AfterPersist::Receipt { to, epoch, seq } => self.send(to, Body::Ack { epoch, seq }),
             AfterPersist::Applied { epoch, seq } => self.acceptor.handle_applied(epoch, seq),
             AfterPersist::CaughtUp { epoch, upto } => self.acceptor.handle_caught_up(epoch, upto),
             AfterPersist::OwnAck { epoch, seq } => {

@@ -7,6 +7,7 @@
 
 pub(super) mod forgetting;
 mod pull;
+pub(super) mod recovery_parts;
 pub(super) mod relay;
 pub(super) mod writes;
 
@@ -18,6 +19,7 @@ use quorate_proto::message::{Body, Process, Put, RefuseReason, Register, Round, 
 use quorate_proto::{BlobHash, Epoch, Seq, Stamp};
 
 use self::pull::{LargeAnswers, Pulling};
+use self::recovery_parts::ReceivedParts;
 use self::relay::Relay;
 use super::election::window::millis;
 use super::election::{Election, Role};
@@ -68,6 +70,7 @@ pub(crate) struct Replication {
     /// The last pull that this agent sent as a follower.
     pulling: Option<Pulling>,
     large_answers: LargeAnswers,
+    recovery_parts: ReceivedParts,
     pub(super) relay: Relay,
 }
 
@@ -145,16 +148,15 @@ impl Replication {
             }
             return;
         }
-        match node.acceptor.write(epoch, seq, entries, leader) {
-            Ok(changes) if is_relayed => {
+        match self.recovery_parts.accept(node, &batch) {
+            Ok((changes, mut after)) => {
                 election.yield_to(node, epoch, now);
-                node.persist(changes, vec![node.promised(), AfterPersist::Applied { epoch, seq }], now);
-            }
-            Ok(changes) => {
-                election.yield_to(node, epoch, now);
-                node.persist(changes, vec![node.promised(), AfterPersist::Ack { to: addr, epoch, seq }], now);
-                let news = || Body::RelayedWrite { leader: leader.clone(), epoch, seq, entries: entries.clone() };
-                self.relay.pass_on_once(node, Stamp { epoch, seq }, news, now);
+                after.insert(0, node.promised());
+                node.persist(changes, after, now);
+                if !is_relayed {
+                    let news = || Body::RelayedWrite { leader: leader.clone(), epoch, seq, entries: entries.clone() };
+                    self.relay.pass_on_once(node, Stamp { epoch, seq }, news, now);
+                }
             }
             Err(_) if is_relayed => {}
             Err(refusal) => node.refuse(addr, epoch, Round(0), refusal),
@@ -243,6 +245,7 @@ impl Replication {
 
     /// Requests missing contents again, and deletes those that nothing needs.
     pub(crate) fn advance(&mut self, node: &mut Node, role: &Role, now: Now) {
+        self.recovery_parts.drop_outdated(node);
         for hash in node.acceptor.take_replaced() {
             node.blobs.loosen(hash, now);
         }
@@ -263,7 +266,7 @@ impl Replication {
 
     /// Contents that are not named by a register here yet, but by a held or pending write or by a claim.
     fn named_on_the_way(&self, role: &Role) -> BTreeSet<BlobHash> {
-        let held = self.writes.values().flat_map(|w| &w.entries);
+        let held = self.writes.values().flat_map(|w| &w.entries).chain(self.recovery_parts.puts());
         let pending = match role {
             Role::Leading(leading) => leading.writes().pending_puts().collect(),
             Role::Follower | Role::PreClaiming(_) | Role::Claiming(_) => Vec::new(),

@@ -82,6 +82,8 @@ pub enum Rule {
     ClusterVersion,
     /// R23: registers from before the last complete recovery count as deleted.
     NoLeftovers,
+    /// R24: a member stores all parts of a recovery in one transaction.
+    WholeRecovery,
 }
 
 /// Deletions that are kept before they are forgotten together: some 400 KB.

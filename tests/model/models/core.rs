@@ -128,6 +128,33 @@ pub(crate) fn minority() -> Config {
     }
 }
 
+/// Only n1 has a batch of two keys. The recovery of n2 misses it, has several parts, and may end after any of them.
+pub(crate) fn broken_recovery() -> Config {
+    let prefix = vec![
+        settled(0),
+        Play::Do(0, Input::Propose(8)),
+        settled(0),
+        Play::Do(0, Input::Propose(9)),
+        settled(N2 | N3),
+        Play::Do(1, Input::Pass { wakes: true }),
+        Play::Do(2, Input::Pass { wakes: true }),
+        advise(1, 0b110, 3),
+        Play::Deliver { from: 1, to: 2 },
+        Play::Deliver { from: 2, to: 1 },
+    ];
+    let config = minority();
+    Config {
+        name: "broken-recovery",
+        about: "n1 wrote two keys to its own disk only; n2 recovers in parts without them; n3 may claim epoch 3",
+        prefix,
+        rules: config.rules.small(),
+        instant_disk: true,
+        ticks: N1 | N3,
+        ..config
+    }
+    .allow(Kind::Crash, 0)
+}
+
 /// (a) A leader hands over; releases and refusals arrive or not.
 pub(crate) fn hand_over() -> Config {
     Config {

@@ -13,6 +13,7 @@ use super::registers;
 use super::scenario::MS;
 use super::world::{SimEvent, World};
 use crate::history::{self, Answer, Call, Object, Op};
+use crate::leadership::checkers::second_write;
 use crate::leadership::facts::Fact;
 
 const KEYS: [&str; 4] = ["task/a", "task/b", "state/a", "state/b"];
@@ -136,8 +137,9 @@ impl World {
         let written = (after != Object::default()).then_some(self.clients.contents.len() as u64);
         self.clients.contents.push(after);
         let entry = registers::entry(key, written.map(|n| n.to_le_bytes().to_vec()));
+        let puts = [entry, second_write(self.clients.contents.len() as u64)];
         let Some(process) = &mut self.hosts[host].process else { return };
-        let Some(write) = process.cluster.propose(&[entry], now) else { return self.unheard(call) };
+        let Some(write) = process.cluster.propose(&puts, now) else { return self.unheard(call) };
         process.writes.insert(write, (key.to_owned(), Purpose::Call(call)));
         let stamp = registers::stamp(&process.cluster, key);
         let asked = &mut self.clients.calls[call];
@@ -146,6 +148,9 @@ impl World {
         asked.wrote = written.filter(|_| key.starts_with("state/"));
         if let (Some(value), Some(stamp)) = (asked.wrote, stamp) {
             self.fact(&Fact::Proposed { value, stamp });
+        }
+        if let Some(stamp) = stamp {
+            self.fact(&Fact::Batch { stamp, puts: &puts });
         }
         self.stats.count("calls that write");
         self.with(host, |_, _| {});

@@ -4,6 +4,8 @@
 
 mod active_data;
 pub(crate) use active_data::{hash_of, value_of};
+mod batches;
+pub(crate) use batches::second_write;
 mod clusters;
 mod contents;
 mod effects;
@@ -38,6 +40,7 @@ pub(crate) struct Checkers {
     promises: promises::Promises,
     stamps: stamps::Stamps,
     active_data: active_data::ActiveData,
+    batches: batches::Batches,
     contents: contents::Contents,
     windows: windows::Windows,
     effects: effects::Effects,
@@ -70,6 +73,7 @@ impl Checkers {
         self.promises.check(fact)?;
         self.stamps.check(fact)?;
         self.active_data.check(fact)?;
+        self.batches.check(fact)?;
         self.contents.check(fact)?;
         self.windows.check(fact)?;
         self.effects.check(fact)?;

@@ -41,6 +41,8 @@ pub(crate) enum Fact<'a> {
     Stamped { key: &'a str, stamp: Stamp, value: Option<&'a message::Value> },
     /// An agent wrote a value for the first time.
     Proposed { value: Value, stamp: Stamp },
+    /// An agent proposed these writes together.
+    Batch { stamp: Stamp, puts: &'a [message::Put] },
     /// An agent deleted a key for the first time. The value is a unique number for the deletion.
     Deleted { key: &'a str, value: Value, stamp: Stamp },
     /// The write was acknowledged.

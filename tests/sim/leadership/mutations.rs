@@ -131,6 +131,11 @@ fn forgetting() -> Scenario {
     Scenario { name: "deleted", deletes: 50, keys: 6, small: true, write_loss: 40, ..splits() }
 }
 
+/// Recoveries have many parts, most data is lost, and leaders do not live long.
+fn broken_recoveries() -> Scenario {
+    Scenario { name: "broken-recoveries", keys: 9, small: true, write_loss: 60, ..restarts() }
+}
+
 /// Two agents of five do not know horizons, and claim as often as the others.
 fn forgetting_mixed() -> Scenario {
     Scenario { name: "deleted-mixed", agents: 5, expect: 5, seeds: 5, older: 2, ..forgetting() }
@@ -172,6 +177,8 @@ fn all() -> Vec<Mutation> {
         mutation(Rule::BelowIsDeleted, forgetting(), &["I4", "I5"], 4_000),
         mutation(Rule::RewriteFirst, forgetting(), &["I4", "I5"], 1_000),
         mutation(Rule::HorizonWithVoters, forgetting_mixed(), &["I4", "I5"], 4_000),
+        mutation(Rule::NoLeftovers, broken_recoveries(), &["I16"], 4_000),
+        mutation(Rule::WholeRecovery, broken_recoveries(), &["I16"], 4_000),
         mutation(Rule::NumbersAreChecked, Scenario::hostile(), &["healing", "I4", "I5", "I6", "I10", "panic"], 1_000),
         mutation(Rule::SeedsInProposal, founding(3, "seeds"), &["I11"], 1_000),
         mutation(Rule::AllFounders, Scenario::few_seeds(), &["I11"], 1_000),

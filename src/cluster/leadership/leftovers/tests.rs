@@ -36,9 +36,38 @@ fn a_batch_returns_whole_or_not_at_all_whenever_the_next_leader_dies() {
 }
 
 #[test]
-fn a_recovery_of_many_batches_loses_nothing_and_ends_with_its_mark() {
-    let outcomes: Vec<_> = (0..60).map(|messages| after_two_deaths(Rules::default().small(), messages)).collect();
-    assert_eq!(outcomes.last(), Some(&[false, false]));
+fn a_batch_returns_whole_or_not_at_all_after_a_recovery_of_many_parts() {
+    let mut outcomes: Vec<_> = (0..60).map(|messages| after_two_deaths(Rules::default().small(), messages)).collect();
+    outcomes.dedup();
+    assert_eq!(outcomes, [[true, true], [false, false]]);
+}
+
+#[test]
+fn half_of_the_batch_returns_if_parts_are_stored_one_by_one() {
+    let rules = Rules::without(Rule::WholeRecovery).small();
+    assert!((0..60).any(|messages| after_two_deaths(rules, messages) == [false, true]));
+}
+
+#[test]
+fn a_voter_that_restarts_between_two_parts_gets_all_of_them_again() {
+    let rules = Rules::default().small();
+    let mut machines: Vec<_> = (1..=3).map(|number| (number, machine_of(number, None, &settings(), rules))).collect();
+    work(&mut machines, 0, usize::MAX, |_, _| {});
+    let now = at(Duration::from_secs(10));
+    for number in 0..9 {
+        machines[0].1.propose(&[put(&format!("task/{number}"), b"kept")], now).unwrap();
+        deliver_messages(&mut machines, now);
+    }
+    for messages in 0..60 {
+        let mut survivors = machines[1..].to_vec();
+        // The lease has just ended, so all messages are sent at this one moment.
+        work(&mut survivors, 11, messages, |_, _| {});
+        survivors[1] = restarted(&survivors[1], rules, 11);
+        let mut is_led = survivors[0].1.lease(at(Duration::from_secs(11))).is_some();
+        work(&mut survivors, 11, usize::MAX, |_, _| is_led = true);
+        assert!(is_led, "after {messages} messages");
+        assert_eq!(survivors[0].1.durable().registers, survivors[1].1.durable().registers, "after {messages} messages");
+    }
 }
 
 #[test]

@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use quorate_proto::message::{Body, Put};
-use quorate_proto::{Epoch, MemberId, Seq, Stamp};
+use quorate_proto::message::{Body, Process, Put};
+use quorate_proto::{BootNonce, Epoch, MemberId, Seq, Stamp};
 
+use super::recovery_parts;
 use crate::Now;
 use crate::leadership::node::Node;
 use crate::leadership::quorum::Quorum;
@@ -43,6 +44,10 @@ struct Recovery {
     is_done: bool,
     /// When another voter acknowledged a batch of the recovery last.
     acknowledged_at: Duration,
+    /// The batches up to this one are parts, which are committed together (R24).
+    last_part: Seq,
+    /// The process of each other voter that has acknowledged parts.
+    receivers: BTreeMap<MemberId, BootNonce>,
 }
 
 /// The batches of one leadership.
@@ -58,7 +63,13 @@ pub(crate) struct Writes {
 
 impl Writes {
     pub(crate) fn new(epoch: Epoch, now: Now) -> Self {
-        let recovery = Recovery { last: Seq(0), is_done: false, acknowledged_at: now.mono };
+        let recovery = Recovery {
+            last: Seq(0),
+            is_done: false,
+            acknowledged_at: now.mono,
+            last_part: Seq(0),
+            receivers: BTreeMap::new(),
+        };
         Self { epoch, last: Seq(0), committed: Seq(0), pending: BTreeMap::new(), recovery }
     }
 
@@ -89,54 +100,125 @@ impl Writes {
         if self.next_send().is_none_or(|at| now.mono < at) {
             return;
         }
-        let (audience, limit) = (audience(node), self.send_limit());
+        let audience = audience(node);
+        let in_flight: BTreeSet<Seq> = self.in_flight().map(|(seq, _)| *seq).collect();
         // A batch waits in the same queues as those before it.
         let mut bytes = 0;
-        for (seq, pending) in self.pending.iter_mut().take(limit) {
+        for (seq, pending) in self.pending.iter_mut().filter(|(seq, _)| in_flight.contains(seq)) {
             bytes += registers::batch_weight(&pending.entries);
             if now.mono < pending.next_send {
                 continue;
             }
             let transfer = registers::transfer_time(bytes).min(node.timing.grant * 3);
             pending.next_send = now.mono + node.timing.retry + transfer;
-            for (_, addr) in audience.iter().filter(|(id, _)| !pending.acks.contains(id)) {
+            // A part stays pending until the last one is stored. Learners get no repeats for all that time.
+            let is_for_voters = *seq <= self.recovery.last_part && pending.acks.iter().any(|id| *id != node.me.id);
+            for (id, addr) in audience.iter().filter(|(id, _)| !pending.acks.contains(id)) {
+                if is_for_voters && node.voters().iter().all(|voter| voter.id != *id) {
+                    continue;
+                }
                 node.send(*addr, Body::Write { epoch: self.epoch, seq: *seq, entries: pending.entries.clone() });
             }
         }
     }
 
-    /// How many of the oldest pending batches may be on their way.
-    fn send_limit(&self) -> usize {
-        if self.recovery.is_done { usize::MAX } else { RECOVERY_IN_FLIGHT }
+    /// The pending batches that may be on their way, some of them twice. Of a recovery, these are the first few that each
+    /// voter lacks.
+    fn in_flight(&self) -> impl Iterator<Item = (&Seq, &Pending)> {
+        let limit = if self.recovery.is_done { usize::MAX } else { RECOVERY_IN_FLIGHT };
+        let lacking = self.recovery.receivers.keys().flat_map(move |voter| {
+            self.pending.iter().filter(move |(_, pending)| !pending.acks.contains(voter)).take(limit)
+        });
+        self.pending.iter().take(limit).chain(lacking)
     }
 
     /// When a batch must be sent next.
     pub(crate) fn next_send(&self) -> Option<Duration> {
-        self.pending.values().take(self.send_limit()).map(|pending| pending.next_send).min()
+        self.in_flight().map(|(_, pending)| pending.next_send).min()
     }
 
-    /// A voter has stored this batch.
-    pub(crate) fn note_ack(&mut self, node: &Node, voter: &MemberId, seq: Seq, now: Now) {
+    /// A voter has acknowledged this batch.
+    pub(crate) fn note_ack(&mut self, node: &Node, voter: &Process, seq: Seq, now: Now) {
+        let is_own = voter.id == node.me.id;
+        if self.is_part(seq) && is_own {
+            for (_, part) in self.pending.range_mut(..=seq) {
+                part.acks.insert(voter.id.clone());
+            }
+        } else if self.is_part(seq) && self.pending.contains_key(&seq) {
+            self.note_process(voter);
+            self.recovery.receivers.insert(voter.id.clone(), voter.boot);
+        }
         let Some(pending) = self.pending.get_mut(&seq) else { return };
-        if pending.acks.insert(voter.clone()) && !self.recovery.is_done && *voter != node.me.id {
+        if pending.acks.insert(voter.id.clone()) && !self.recovery.is_done && !is_own {
             self.recovery.acknowledged_at = now.mono;
         }
     }
 
     /// Commits a pending batch if this quorum has stored it. Returns whether it did.
     pub(crate) fn commit(&mut self, node: &mut Node, seq: Seq, quorum: &Quorum) -> bool {
+        if self.is_part(seq) {
+            return self.commit_parts(quorum);
+        }
         let Some(&Pending { id, .. }) = self.pending.get(&seq).filter(|it| quorum.is_met_by(&it.acks)) else {
             return false;
         };
         self.pending.remove(&seq);
-        self.committed = self.pending.keys().next().map_or(self.last, |first| Seq(first.0 - 1));
+        self.advance_committed();
         if let Some(id) = id {
             node.outputs.event(Event::Committed(id));
         }
         true
     }
 
+    fn advance_committed(&mut self) {
+        self.committed = self.pending.keys().next().map_or(self.last, |first| Seq(first.0 - 1));
+    }
+
     // The recovery.
+
+    /// Adds the parts of a recovery as the first batches.
+    pub(crate) fn append_parts(&mut self, parts: impl ExactSizeIterator<Item = Vec<Put>>, now: Now) {
+        assert_eq!(self.last, Seq(0), "the recovery is the first write of an epoch");
+        self.recovery.last_part = Seq(parts.len() as u64);
+        for mut part in parts {
+            part.push(recovery_parts::header(self.epoch, self.recovery.last_part));
+            self.append(part, None, now);
+        }
+    }
+
+    /// Whether this batch is a part of the recovery. Its acknowledgement alone does not say that it is on a disk.
+    pub(crate) fn is_part(&self, seq: Seq) -> bool {
+        (Seq(1)..=self.recovery.last_part).contains(&seq)
+    }
+
+    /// Forgets the parts that another process of this voter has acknowledged, because they were only in its memory.
+    pub(crate) fn note_process(&mut self, from: &Process) {
+        let Some(boot) = self.recovery.receivers.get_mut(&from.id).filter(|boot| **boot != from.boot) else { return };
+        *boot = from.boot;
+        for (_, part) in self.pending.range_mut(..=self.recovery.last_part) {
+            part.acks.remove(&from.id);
+        }
+    }
+
+    /// Commits all parts if a quorum has acknowledged every one of them. Returns whether it did.
+    fn commit_parts(&mut self, quorum: &Quorum) -> bool {
+        let last = self.recovery.last_part;
+        let Some(mut complete) = self.pending.get(&last).map(|part| part.acks.clone()) else { return false };
+        complete.retain(|voter| self.pending.range(..last).all(|(_, part)| part.acks.contains(voter)));
+        if !quorum.is_met_by(&complete) {
+            return false;
+        }
+        self.pending = self.pending.split_off(&last.next());
+        self.recovery.receivers.clear();
+        self.advance_committed();
+        true
+    }
+
+    /// Whether a voter has received all parts but the last, so that it is about to store them.
+    fn is_storing_parts(&self) -> bool {
+        let has_all = |voter| self.pending.range(..self.recovery.last_part).all(|(_, part)| part.acks.contains(voter));
+        self.recovery.receivers.keys().any(has_all)
+    }
 
     /// So many batches after the last one belong to the recovery.
     pub(crate) fn extend_recovery(&mut self, batches: usize) {
@@ -196,6 +278,9 @@ impl Writes {
         let needs_others = node.voting.mode == LeadershipMode::Quorum && !node.is_tiebreaker_in_use();
         let (since, limit) = if self.recovery.is_done {
             (oldest.since, WRITE_MIN)
+        } else if self.is_storing_parts() {
+            let bytes = self.pending.len() * node.rules.batch_bytes();
+            (self.recovery.acknowledged_at, WRITE_MIN.min(RECOVERY_MIN + registers::transfer_time(bytes)))
         } else {
             (
                 self.recovery.acknowledged_at,

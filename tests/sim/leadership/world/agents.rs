@@ -10,7 +10,7 @@ use quorate_proto::identity::AgentRole;
 use quorate_proto::message::{Entry, Put};
 
 use super::{GRANT, MARGIN, SimEvent, World};
-use crate::leadership::checkers::value_of;
+use crate::leadership::checkers::{second_write, value_of};
 use crate::leadership::clock::Real;
 use crate::leadership::facts::{Fact, ProcessId, Value};
 use crate::leadership::scenario::{MS, SECOND};
@@ -159,11 +159,12 @@ impl World {
         for<'a> Put: From<&'a P>,
     {
         let Put { key, value: contents } = Put::from(entry);
+        let puts = [Put::from(entry), second_write(value)];
         let mut id = None;
         let now = self.hosts[host].now(self.real);
         let mut stamp = None;
         if let Some(running) = &mut self.hosts[host].running {
-            id = running.machine.propose(std::slice::from_ref(entry), now);
+            id = running.machine.propose::<Put>(&puts, now);
             stamp = running.machine.durable().registers.get(&key).map(|(stamp, _)| *stamp);
             if let Some(id) = id {
                 running.writes.insert(id, (key.clone(), value));
@@ -171,6 +172,7 @@ impl World {
         }
         if let (Some(_), Some(stamp)) = (id, stamp) {
             self.stats.count("writes");
+            self.fact(&Fact::Batch { stamp, puts: &puts });
             if contents.is_some() {
                 self.fact(&Fact::Proposed { value, stamp });
             } else {

@@ -221,7 +221,7 @@ fn acknowledgements_of_a_learner_do_not_prolong_a_recovery() {
     cluster.machines.get_mut(&1).unwrap().handle_members(with_learner, at(cluster.now));
     cluster.run_until(|cluster| cluster.failure.is_some());
     assert!(
-        cluster.machines[&4].node.acceptor.applied() > Seq(0)
+        cluster.machines[&4].node.acceptor.promised() > Epoch(2)
             && cluster.failure.unwrap().contains("too few voters store")
     );
 }

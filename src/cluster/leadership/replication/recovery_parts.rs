@@ -1,0 +1,112 @@
+//! R24: a member stores a recovery in one transaction, however many messages it takes.
+//!
+//! A recovery gives old values new stamps. If a disk had only half of them, they would beat half of an uncommitted batch
+//! that the recovery has missed, and the next claimant would merge the other half.
+//!
+//! So a large recovery travels in *parts*: the first batches of its epoch, each with a [`header`]. A member collects them in
+//! memory. It acknowledges each part but the last on receipt, which only paces the leader. When it has all, it stores them
+//! with the mark of R23, and then acknowledges the last one. The leader counts a voter when one process of it has
+//! acknowledged every part (`writes`).
+//!
+//! # Agents that know no parts
+//!
+//! They store each part before they acknowledge it, so the leader's count is right for them too. They take the header for
+//! an invalid mark, and get the valid one with the batch after the parts.
+
+use std::collections::BTreeMap;
+
+use quorate_proto::message::{Process, Put, Value};
+use quorate_proto::{Epoch, Seq, codec};
+
+use super::Batch;
+use crate::durable::Change;
+use crate::leadership::leftovers;
+use crate::leadership::node::acceptor::Refusal;
+use crate::leadership::node::{AfterPersist, Node};
+use crate::leadership::registers::RECOVERED_KEY;
+
+/// A header begins with an epoch that nobody leads, so that no release reads it as a mark.
+const NO_MARK: Epoch = Epoch(0);
+
+/// The last entry of each part of this epoch's recovery. `last`: the number of its last part.
+pub(crate) fn header(epoch: Epoch, last: Seq) -> Put {
+    Put { key: RECOVERED_KEY.to_owned(), value: codec::encode(&(NO_MARK, epoch, last)).ok().map(Value::Inline) }
+}
+
+/// Splits a part into its registers and the number of the last part. `None`: the batch is no part.
+fn split(batch: &Batch) -> Option<(&[Put], Seq)> {
+    let (header, registers) = batch.entries.split_last().filter(|(header, _)| header.key == RECOVERED_KEY)?;
+    let (_, epoch, last): (Epoch, Epoch, Seq) = codec::decode_frame(header.value.as_ref()?.inline()?).ok()?;
+    // An older leader may write back the header of an earlier epoch like any register.
+    (epoch == batch.epoch && (Seq(1)..=last).contains(&batch.seq)).then_some((registers, last))
+}
+
+/// Accepts all parts of a recovery, and its mark. Returns one transaction, and the steps that follow it.
+pub(crate) fn accept_whole(
+    node: &mut Node,
+    epoch: Epoch,
+    parts: &BTreeMap<Seq, Vec<Put>>,
+    leader: &Process,
+) -> Result<(Vec<Change>, Vec<AfterPersist>), Refusal> {
+    let mut changes = Vec::new();
+    for (seq, part) in parts {
+        changes.extend(node.acceptor.write(epoch, *seq, part, leader)?);
+    }
+    let after_parts = Seq(parts.len() as u64).next();
+    changes.extend(node.acceptor.write(epoch, after_parts, &[leftovers::mark(epoch)], leader)?);
+    Ok((changes, parts.keys().map(|&seq| AfterPersist::Applied { epoch, seq }).collect()))
+}
+
+/// The parts that a member has received and not stored yet.
+#[derive(Debug, Clone, Hash, Default)]
+pub(super) struct ReceivedParts {
+    epoch: Epoch,
+    parts: BTreeMap<Seq, Vec<Put>>,
+}
+
+impl ReceivedParts {
+    /// Accepts a batch, or collects it if it is a part. Returns the changes to store, and the steps that follow them.
+    pub(super) fn accept(
+        &mut self,
+        node: &mut Node,
+        batch: &Batch,
+    ) -> Result<(Vec<Change>, Vec<AfterPersist>), Refusal> {
+        let Batch { addr: to, ref leader, epoch, seq, is_relayed, .. } = *batch;
+        let stored =
+            |seq| if is_relayed { AfterPersist::Applied { epoch, seq } } else { AfterPersist::Ack { to, epoch, seq } };
+        let (registers, last) = match split(batch) {
+            Some(part) if !leftovers::is_marked(node.acceptor.registers(), epoch) => part,
+            // With the mark, the whole recovery is on this disk or on a majority.
+            _ => return Ok((node.acceptor.write(epoch, seq, &batch.entries, leader)?, vec![stored(seq)])),
+        };
+        let mut changes = node.acceptor.write(epoch, seq, &[], leader)?;
+        if self.epoch != epoch {
+            *self = Self { epoch, parts: BTreeMap::new() };
+        }
+        self.parts.insert(seq, registers.to_vec());
+        let mut after = Vec::new();
+        if seq < last && !is_relayed {
+            after.push(AfterPersist::Receipt { to, epoch, seq });
+        }
+        if self.parts.len() as u64 == last.0 {
+            let (whole, applied) = accept_whole(node, epoch, &std::mem::take(self).parts, leader)?;
+            changes.extend(whole);
+            after.extend(applied);
+            after.push(stored(last));
+        }
+        Ok((changes, after))
+    }
+
+    /// Drops the parts of a recovery that has failed, or has ended without this member. It then catches up by a pull.
+    pub(super) fn drop_outdated(&mut self, node: &Node) {
+        if !self.parts.is_empty()
+            && (self.epoch < node.acceptor.promised() || leftovers::is_marked(node.acceptor.registers(), self.epoch))
+        {
+            *self = Self::default();
+        }
+    }
+
+    pub(super) fn puts(&self) -> impl Iterator<Item = &Put> {
+        self.parts.values().flatten()
+    }
+}

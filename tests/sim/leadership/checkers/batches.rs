@@ -1,0 +1,91 @@
+//! I16: a leader that becomes active has all writes of a batch or none. A later write of a key counts as that key's write.
+
+use std::collections::{BTreeMap, HashMap};
+
+use quorate_core::cluster::Feature;
+use quorate_core::cluster::leadership::registers::{Registers, VERSION_KEY};
+use quorate_proto::Stamp;
+use quorate_proto::message::{Put, Value};
+
+use super::{Broken, Checker};
+use crate::leadership::facts::Fact;
+
+/// The second write of the batch with this unique number. The keys take turns, so each has another age than the first key.
+pub(crate) fn second_write(number: u64) -> Put {
+    let value = Value::Inline(u128::from(number).to_le_bytes().to_vec());
+    Put { key: format!("second/{}", number % 3), value: Some(value) }
+}
+
+#[derive(Default)]
+pub(super) struct Batches {
+    keys: BTreeMap<Stamp, Vec<String>>,
+    /// The batch of each write. Values are unique; of the deletions of a key, this has the newest.
+    origins: HashMap<Put, Stamp>,
+}
+
+impl Batches {
+    fn origin(&self, registers: &Registers, key: &str) -> Option<Stamp> {
+        let value = registers.get(key).and_then(|(_, value)| value.clone());
+        self.origins.get(&Put { key: key.to_owned(), value }).copied()
+    }
+
+    fn check_whole(&self, registers: &Registers) -> Result<(), Broken> {
+        for (key, _) in registers.iter().filter(|(_, (_, value))| value.is_some()) {
+            let Some(batch) = self.origin(registers, key) else { continue };
+            if let Some(lacking) = self.keys[&batch].iter().find(|other| self.origin(registers, other) < Some(batch)) {
+                return Err(("I16", format!("a leader has {key} of the batch {batch}, but not {lacking}")));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Whether the cluster version promises the invariant.
+fn is_promised(registers: &Registers) -> bool {
+    let version = registers.get(VERSION_KEY).and_then(|(_, value)| value.as_ref()?.inline()?.first().copied());
+    version >= Some(Feature::RecoveryMark.since())
+}
+
+impl Checker for Batches {
+    fn check(&mut self, fact: &Fact<'_>) -> Result<(), Broken> {
+        match fact {
+            Fact::Batch { stamp, puts } => {
+                self.keys.insert(*stamp, puts.iter().map(|put| put.key.clone()).collect());
+                for put in *puts {
+                    let origin = self.origins.entry(put.clone()).or_default();
+                    *origin = (*origin).max(*stamp);
+                }
+                Ok(())
+            }
+            Fact::Active { registers, .. } if is_promised(registers) => self.check_whole(registers),
+            _ => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_core::cluster::version::NEWEST;
+    use quorate_proto::{Epoch, Seq};
+
+    use super::super::finds;
+    use super::*;
+
+    #[test]
+    fn half_of_a_batch_is_found_unless_a_later_one_has_replaced_the_rest() {
+        let stamp = |seq| Stamp { epoch: Epoch(1), seq: Seq(seq) };
+        let first = [0, 1].map(second_write);
+        let second = [4, 5].map(second_write);
+        for (has, expected) in [(&[][..], None), (&[0, 4, 5], None), (&[0], Some("I16")), (&[0, 1, 5], Some("I16"))] {
+            let puts = has.iter().copied().map(second_write);
+            let mut registers: Registers = puts.map(|put| (put.key, (stamp(9), put.value))).collect();
+            registers.insert(VERSION_KEY.to_owned(), (stamp(9), Some(Value::Inline(vec![NEWEST]))));
+            let history = [
+                Fact::Batch { stamp: stamp(1), puts: &first },
+                Fact::Batch { stamp: stamp(2), puts: &second },
+                Fact::Active { epoch: Epoch(2), registers: &registers },
+            ];
+            assert_eq!(finds(&mut Batches::default(), &history), expected, "{has:?}");
+        }
+    }
+}
