@@ -45,7 +45,7 @@ pub mod resource_changes;
 pub mod revision;
 pub mod run;
 pub mod settings;
-pub mod state_json;
+pub mod state_lock;
 pub mod steps;
 pub mod template;
 pub mod version;

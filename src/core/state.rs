@@ -21,10 +21,10 @@
 
 mod call;
 mod content;
-mod covers;
 mod credentials;
 mod decide;
 mod document;
+pub mod file;
 pub mod holds;
 mod list;
 pub mod rename;
@@ -38,6 +38,7 @@ pub use self::decide::{Decision, decide, is_task_name, needs};
 pub use self::document::{
     CONTENT_PREFIX, Document, INDEX_PREFIX, Lock, SetAside, Version, index_key, quoted, slot_key,
 };
+pub use self::file::{StateFile, StateVersion};
 pub use self::list::{LockSummary, SetAsideSummary, Summary, VersionSummary, summary};
 pub use self::service::{Answering, StateService};
 pub use self::token::Token;

@@ -2,17 +2,23 @@
 //!
 //! Each agent has its own backend configuration. The cluster stores the [`Location`] that the last run has used, and a run
 //! stores its own before it plans anything. So a run with another location knows that it must move the state first.
+//! [`search`] makes that decision. [`usage`] says who may have locked the state, and which task owns its address.
 //!
 //! # Not here
 //!
-//! Storing the record (`coordinator::workspaces`), and moving the state (`run::runner::state_location`).
+//! Storing the record (`coordinator::workspaces`), and reading and copying states (`run::runner::state_migration`).
+
+pub mod search;
+pub mod usage;
 
 use std::collections::BTreeMap;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use self::usage::Usage;
 use crate::extensible::{UnknownFields, is_default};
+use crate::state::StateVersion;
 
 /// The number of addresses and of imported states that a record remembers.
 const REMEMBERED_MAX: usize = 16;
@@ -47,26 +53,21 @@ pub struct Access {
     pub location: Location,
     /// A hash of the address. Two addresses may or may not lead to the same server.
     pub address: String,
+    /// A hash of the URL of a configured backend `http`. That backend has no workspaces, so the URL alone names the state.
+    pub url: Option<String>,
 }
 
-/// Terraform's name for one version of a state.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct StateVersion {
-    /// The same in all versions of one state.
-    pub lineage: String,
-    /// Grows with each version.
-    pub serial: u64,
-}
-
-impl StateVersion {
-    /// The version of a state file. `None`: it shows none.
-    pub fn of(content: &[u8]) -> Option<Self> {
-        serde_json::from_slice(content).ok().filter(|version: &Self| !version.lineage.is_empty())
+impl Access {
+    /// Whether this leads to the cluster's storage. A configured `backend "http" {}` looks the same in a directory and in
+    /// stored locations, but has a URL.
+    fn is_cluster(&self) -> bool {
+        self.location == Location::Cluster && self.url.is_none()
     }
+}
 
-    /// Whether this is the other version, or a later one of the same state.
-    pub fn continues(&self, other: &Self) -> bool {
-        self.lineage == other.lineage && self.serial >= other.serial
+impl fmt::Display for Access {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.url.is_some() { f.write_str("backend \"http\"") } else { self.location.fmt(f) }
     }
 }
 
@@ -79,6 +80,9 @@ pub struct Workspace {
     /// The hashes of the addresses that are known to lead to its newest version.
     #[serde(default, skip_serializing_if = "is_default")]
     addresses: Vec<String>,
+    /// [`Access::url`] of the last run.
+    #[serde(default, skip_serializing_if = "is_default")]
+    url: Option<String>,
     /// A version that the backend has had. The present one continues it.
     #[serde(default, skip_serializing_if = "is_default")]
     version: Option<StateVersion>,
@@ -91,21 +95,11 @@ pub struct Workspace {
     /// `task destroy` has succeeded, and no run has used the state since.
     #[serde(default, skip_serializing_if = "is_default")]
     is_destroyed: bool,
+    /// Who uses the state.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub usage: Usage,
     #[serde(flatten)]
     unknown: UnknownFields,
-}
-
-/// Where a run looks for the state.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Search<'a> {
-    /// Nowhere: its own backend has the state.
-    Own,
-    /// The cluster knows no more than the run's directory and the versions of the state that the cluster stores.
-    Directory,
-    /// Its own backend must show the state. Otherwise the task waits.
-    Verify,
-    /// It must copy the state from this location. If it cannot, the task waits.
-    Move(&'a Location),
 }
 
 impl Workspace {
@@ -124,26 +118,19 @@ impl Workspace {
         self.version.as_ref()
     }
 
-    /// Decides for a run with the backend `own`. `last`: the backend of the last `init` in its directory.
-    pub fn search(&self, own: &Access, last: Option<&Access>) -> Search<'_> {
-        match &self.location {
-            None if self.is_unlocated && last.is_none() => Search::Verify,
-            None | Some(Location::Cluster) => Search::Directory,
-            // The directory also has the address and the credentials for a move.
-            _ if last.is_some_and(|last| self.is_at(last)) => Search::Directory,
-            _ if self.is_at(own) => Search::Own,
-            Some(location) if *location == own.location => Search::Verify,
-            Some(location) => Search::Move(location),
-        }
-    }
-
     /// Whether this is known to lead to the state.
     pub fn is_at(&self, access: &Access) -> bool {
-        self.location.as_ref() == Some(&access.location) && self.addresses.contains(&access.address)
+        self.location.as_ref() == Some(&access.location)
+            && self.addresses.contains(&access.address)
+            && !self.has_other_url(access)
+    }
+
+    fn has_other_url(&self, access: &Access) -> bool {
+        self.url.is_some() && self.url != access.url
     }
 
     /// Whether a run may go on with the state that it has found. `None`: it has found none.
-    pub fn accepts(&self, found: Option<&StateVersion>) -> bool {
+    fn accepts(&self, found: Option<&StateVersion>) -> bool {
         match &self.version {
             _ if self.is_destroyed && found.is_none() => true,
             Some(known) => found.is_some_and(|found| found.continues(known)),
@@ -152,9 +139,11 @@ impl Workspace {
     }
 
     /// A run has found the state, or its absence, behind one more address.
-    pub fn note_verified(&mut self, access: &Access) {
+    fn note_verified(&mut self, access: &Access) {
         if self.location.as_ref() == Some(&access.location) && !self.is_at(access) {
+            self.addresses.retain(|address| *address != access.address);
             remember(&mut self.addresses, access.address.clone());
+            self.url.clone_from(&access.url);
         }
     }
 
@@ -163,13 +152,16 @@ impl Workspace {
         self.is_destroyed = false;
         if !self.is_at(access) {
             self.forget_location();
-            (self.location, self.addresses) = (Some(access.location.clone()), vec![access.address.clone()]);
+            self.location = Some(access.location.clone());
+            self.addresses = vec![access.address.clone()];
         }
+        self.url.clone_from(&access.url);
     }
 
     /// The resources of the task are destroyed.
     pub fn note_destroyed(&mut self) {
         self.is_destroyed = true;
+        self.usage.claim = None;
     }
 
     /// Whether the state is known to have no resources.
@@ -179,7 +171,7 @@ impl Workspace {
 
     /// Whether a backend of Terraform has the state. Each apply then reads its version, so that no agent takes an older copy.
     pub fn is_in_backend(&self) -> bool {
-        matches!(self.location, Some(Location::Backend { .. }))
+        matches!(self.location, Some(Location::Backend { .. })) || self.url.is_some()
     }
 
     /// A run has left this version behind its address. Every other address may lead to a copy, so it must show it first.
@@ -196,16 +188,20 @@ impl Workspace {
 
     /// The state is deleted, or a person accepts whatever the next run finds.
     pub fn forget_location(&mut self) {
-        (self.location, self.addresses, self.version, self.is_unlocated) = (None, Vec::new(), None, false);
+        self.location = None;
+        self.addresses.clear();
+        self.url = None;
+        self.version = None;
+        self.is_unlocated = false;
     }
 
     /// Whether a run has copied this left-over state before.
-    pub fn has_imported(&self, version: &StateVersion) -> bool {
+    fn has_imported(&self, version: &StateVersion) -> bool {
         self.imported.contains(version)
     }
 
     /// A run has copied this left-over state.
-    pub fn note_imported(&mut self, version: StateVersion) {
+    fn note_imported(&mut self, version: StateVersion) {
         remember(&mut self.imported, version);
     }
 }
@@ -213,74 +209,4 @@ impl Workspace {
 fn remember<T>(list: &mut Vec<T>, newest: T) {
     list.insert(0, newest);
     list.truncate(REMEMBERED_MAX);
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn consul(address: &str, path: &str) -> Access {
-        let key = BTreeMap::from([("path".to_owned(), path.to_owned())]);
-        Access { location: Location::Backend { kind: "consul".to_owned(), key }, address: address.to_owned() }
-    }
-
-    fn version(lineage: &str, serial: u64) -> StateVersion {
-        StateVersion { lineage: lineage.to_owned(), serial }
-    }
-
-    fn used(access: &Access) -> Workspace {
-        let mut workspace = Workspace::default();
-        workspace.note_used(access);
-        workspace.set_version(Some(version("one", 5)));
-        workspace
-    }
-
-    #[test]
-    fn a_run_believes_its_directory_only_if_the_cluster_agrees() {
-        let (old, new, third) = (consul("a", "old"), consul("a", "new"), consul("a", "third"));
-        let workspace = used(&old);
-        assert_eq!(workspace.search(&new, Some(&old)), Search::Directory);
-        for last in [None, Some(&new), Some(&third)] {
-            assert_eq!(workspace.search(&new, last), Search::Move(&old.location));
-            assert_eq!(workspace.search(&old, last), Search::Own);
-        }
-    }
-
-    #[test]
-    fn another_address_must_show_the_same_state_once() {
-        let (first, second) = (consul("a", "p"), consul("b", "p"));
-        let mut workspace = used(&first);
-        assert_eq!(workspace.search(&second, Some(&second)), Search::Verify);
-        let found = [None, Some(version("two", 9)), Some(version("one", 4)), Some(version("one", 6))];
-        assert_eq!(found.map(|found| workspace.accepts(found.as_ref())), [false, false, false, true]);
-        workspace.note_verified(&second);
-        workspace.note_used(&second);
-        assert_eq!([&first, &second].map(|own| workspace.search(own, None)), [Search::Own; 2]);
-        workspace.note_used(&consul("c", "p"));
-        assert_eq!(workspace.search(&first, None), Search::Verify, "the state was copied to another server");
-    }
-
-    #[test]
-    fn an_address_must_show_each_version_that_was_written_through_another_one() {
-        let (first, second) = (consul("a", "p"), consul("b", "p"));
-        let mut workspace = used(&first);
-        workspace.note_verified(&second);
-        workspace.note_written(&second, version("one", 5));
-        assert_eq!(workspace.search(&first, None), Search::Own, "the apply has changed nothing");
-        workspace.note_written(&second, version("one", 6));
-        assert_eq!(workspace.search(&first, Some(&first)), Search::Verify);
-        assert_eq!(workspace.search(&second, None), Search::Own);
-    }
-
-    #[test]
-    fn resources_from_before_the_upgrade_need_a_state() {
-        let (own, mut workspace) = (consul("a", "p"), Workspace::unlocated());
-        assert_eq!(
-            (workspace.search(&own, None), workspace.search(&own, Some(&own))),
-            (Search::Verify, Search::Directory)
-        );
-        assert!(!workspace.accepts(None) && workspace.accepts(Some(&version("any", 1))));
-        workspace.forget_location();
-        assert_eq!(workspace.search(&own, None), Search::Directory);
-    }
 }

@@ -5,7 +5,7 @@
 //! | [`attempt`] | the order for every kind of run: revision, secrets, journal, then one of the next two |
 //! | [`command`] | writes the input and runs the command |
 //! | [`module`] | writes the workspace, and joins the next four |
-//! | [`unsaved_state`], [`state_migration`] | make sure that Terraform gets the current state, and that it is saved |
+//! | [`unsaved_state`], [`state_search`], [`state_migration`] | make sure that Terraform gets the current state, and that it is saved |
 //! | [`manual`], [`steps`] | the steps of Terraform, with the [`review`] of a plan and the check of a [`first_run`] |
 //! | [`working_dir`] | one process of Terraform |
 //! | [`run_context`], [`processes`] | one process of any kind, under the lease and through the guardian |
@@ -40,8 +40,11 @@ mod secrets;
 mod standby;
 mod state_access;
 mod state_location;
+mod state_lock;
 mod state_migration;
 mod state_move;
+mod state_record;
+mod state_search;
 mod steps;
 mod stopped;
 mod terraform_tools;

@@ -35,10 +35,52 @@ fn variables_of(kind: &str) -> &'static [&'static str] {
     }
 }
 
+/// The arguments of the backend `http` that are URLs, and the variables that Terraform reads in their absence.
+const URLS: [(&str, &str); 3] = [
+    ("address", "TF_HTTP_ADDRESS"),
+    ("lock_address", "TF_HTTP_LOCK_ADDRESS"),
+    ("unlock_address", "TF_HTTP_UNLOCK_ADDRESS"),
+];
+
+/// Stands for the name of the task in these URLs.
+pub const TASK_PLACEHOLDER: &str = "{task}";
+
+/// Puts the name of a task into the URLs of a backend `http`.
+pub fn name_task_in_backend(backend: &mut Backend, task: &str) {
+    if backend.kind != "http" {
+        return;
+    }
+    for (argument, _) in URLS {
+        if let Some(serde_json::Value::String(url)) = backend.body.get_mut(argument) {
+            *url = url.replace(TASK_PLACEHOLDER, task);
+        }
+    }
+}
+
+/// Puts the name of a task into the variables with these URLs.
+pub fn name_task_in_env(env: &mut [(String, String)], task: &str) {
+    for (_, url) in env.iter_mut().filter(|(name, _)| URLS.iter().any(|(_, variable)| name == variable)) {
+        *url = url.replace(TASK_PLACEHOLDER, task);
+    }
+}
+
+/// The URL of the state in a backend `http`, without user and password.
+fn url_of(backend: &Backend, env: &[(String, String)]) -> Option<String> {
+    if backend.kind != "http" {
+        return None;
+    }
+    let (argument, variable) = URLS[0];
+    let in_env = env.iter().find(|(name, _)| name == variable).map(|(_, url)| url.as_str());
+    let text = backend.body.get(argument).and_then(|url| url.as_str()).or(in_env).unwrap_or_default();
+    let Ok(url) = reqwest::Url::parse(text) else { return Some(text.to_owned()) };
+    Some(format!("{}{}?{}", url.origin().ascii_serialization(), url.path(), url.query().unwrap_or_default()))
+}
+
 /// Where a backend has the state of the task with this directory and this environment.
 pub fn of(backend: &Backend, dir: &Path, env: &[(String, String)]) -> Access {
+    let url = url_of(backend, env).map(|url| Digest::of(&url).short().to_string());
     if last_backend::is_same(backend, &backend_http::backend()) {
-        return Access { location: Location::Cluster, address: String::new() };
+        return Access { location: Location::Cluster, address: String::new(), url };
     }
     let ((key, address), all) = (arguments_of(&backend.kind), last_backend::arguments(backend));
     let select = |names: &[&str]| -> BTreeMap<String, String> {
@@ -52,7 +94,7 @@ pub fn of(backend: &Backend, dir: &Path, env: &[(String, String)]) -> Access {
         Digest::of(&address)
     };
     let location = Location::Backend { kind: backend.kind.clone(), key: select(key) };
-    Access { location, address: address.short().to_string() }
+    Access { location, address: address.short().to_string(), url }
 }
 
 /// The backend at this location, with the address and the credentials of `known`. `None`: that is of another kind.
@@ -74,6 +116,18 @@ mod tests {
 
     fn s3(body: &Value) -> Backend {
         Backend { kind: "s3".to_owned(), body: body.as_object().unwrap().clone() }
+    }
+
+    #[test]
+    fn a_url_is_the_same_in_the_block_and_in_the_environment() {
+        let body = json!({"address": "https://me:pw@Git.example:443/state/{task}"}).as_object().unwrap().clone();
+        let mut block = Backend { kind: "http".to_owned(), body };
+        name_task_in_backend(&mut block, "web");
+        for (task, is_same) in [("web", true), ("db", false)] {
+            let mut env = [("TF_HTTP_ADDRESS".to_owned(), "https://git.example/state/{task}".to_owned())];
+            name_task_in_env(&mut env, task);
+            assert_eq!(url_of(&block, &env) == url_of(&backend_http::backend(), &env), is_same, "{task}");
+        }
     }
 
     #[test]

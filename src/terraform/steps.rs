@@ -55,6 +55,14 @@ impl StepKind {
         )
     }
 
+    /// Whether it may lock the state of the task.
+    pub fn locks(self) -> bool {
+        matches!(
+            self,
+            Self::WorkspaceNew | Self::StatePush | Self::Plan | Self::SavePlan | Self::ApplyPlan | Self::Apply
+        )
+    }
+
     /// All steps.
     pub const ALL: [Self; 12] = [
         Self::Init,

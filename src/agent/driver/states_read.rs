@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::coordinator::StatesRead;
 use crate::run::state::service::ClusterState;
-use crate::state::{Caller, Request, StateAnswer, StateCall, StateService as _, rename};
+use crate::state::{Caller, Request, StateAnswer, StateCall, StateFile, StateService as _};
 use crate::task::TaskName;
 
 /// `service`: the cluster stores the states. A state that cannot be read may have resources.
@@ -22,7 +22,9 @@ pub(super) async fn read(service: Option<Arc<ClusterState>>, tasks: BTreeSet<Tas
         };
         let has_resources = match answer {
             StateAnswer::Content { content, .. } => {
-                tokio::task::spawn_blocking(move || rename::has_resources(&content)).await.unwrap_or(true)
+                tokio::task::spawn_blocking(move || StateFile::read(&content).has_managed_resources())
+                    .await
+                    .unwrap_or(true)
             }
             answer => answer != StateAnswer::Nothing,
         };

@@ -13,7 +13,7 @@ use crate::access::{Need, Role, Scope};
 use crate::agent::handle::Request;
 use crate::api::bodies::{RequestId, StatePushed};
 use crate::state::rename::{self, RenameError};
-use crate::state::{self as stored, Caller, Content, StateAnswer, StateCall, StateService as _, Summary};
+use crate::state::{self as stored, Caller, Content, StateAnswer, StateCall, StateFile, StateService as _, Summary};
 use crate::task::TaskName;
 use crate::task::manual::ManualRun;
 
@@ -63,7 +63,7 @@ pub(super) async fn delete_if_empty(at: &AtLeader<'_>, task: &str) {
     let states = States { at };
     if let Ok(Some((summary, content))) = states.current(task).await
         && summary.errored.is_empty()
-        && !rename::has_resources(&content)
+        && !StateFile::read(&content).has_managed_resources()
     {
         drop(states.remove(&summary, None).await);
     }
@@ -141,7 +141,7 @@ impl States<'_> {
         })?;
         let lineage = |content: &[u8]| Content::of_file(content).ok().map(|it| it.lineage);
         let force = match self.current(to).await? {
-            Some((_, there)) if !rename::has_resources(&there) => true,
+            Some((_, there)) if !StateFile::read(&there).has_managed_resources() => true,
             Some((_, there)) if lineage(&there) != lineage(&content) => {
                 return Err(ApiError::conflict(format!(
                     "task '{to}' has a state with resources of its own: destroy them (quorate task destroy {to}), or \

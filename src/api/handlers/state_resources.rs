@@ -9,8 +9,8 @@ use super::query::{form_pairs, number};
 use super::state;
 use crate::access::Role;
 use crate::api::bodies::{StateOutput, StateResource, StateResources};
+use crate::state::file::{Listing, Output, StateFile};
 use crate::state::{StateAnswer, StateService as _};
-use crate::terraform::state_json::{Output, State};
 
 /// Default and maximum number of resources in an answer.
 const LIMIT: usize = 1000;
@@ -54,14 +54,14 @@ pub(crate) async fn list(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
     let request_id = call.id();
     let read = tokio::task::spawn_blocking(move || {
         let _turn = turn;
-        State::read(&content).map(|state| body(&state, &wanted, request_id))
+        StateFile::read(&content).listing().map(|state| body(&state, &wanted, request_id))
     });
     let read = read.await.map_err(|error| ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, error))?;
     let body = read.map_err(|why| ApiError::conflict(format!("the state of '{task}' cannot be listed: {why}")))?;
     Ok(json(StatusCode::OK, &body))
 }
 
-fn body(state: &State<'_>, wanted: &Wanted, request_id: String) -> StateResources {
+fn body(state: &Listing<'_>, wanted: &Wanted, request_id: String) -> StateResources {
     let (mut resources, mut matching, mut total) = (Vec::new(), 0, 0);
     for instance in state.instances() {
         total += 1;

@@ -12,6 +12,7 @@ use crate::config::read::{Labelled, Read, Spanned, nearest};
 use crate::config::span::Span;
 use crate::config::tree::{Entry, Kind};
 use crate::task::spec::{TaskSpec, Work};
+use crate::terraform::location::TASK_PLACEHOLDER;
 use crate::terraform::{Backend, RequiredProvider, Settings};
 
 /// The backends of CTS, and Terraform's standard backend `http`.
@@ -162,6 +163,15 @@ pub(super) fn state_notice(
             let help = "a run that lost its lease can still write there, as no epoch is checked; leave the backend out, \
                         then the agents of a cluster keep the state themselves and refuse such writes";
             problems.add(at(Diagnostic::warning(message), "not in CTS").help(help));
+            let address = backend.body.get("address").and_then(Json::as_str);
+            let is_shared = address.is_some_and(|address| !address.contains(TASK_PLACEHOLDER));
+            if is_shared && tasks.iter().filter(|task| task.module().is_some()).count() > 1 {
+                let message = "all tasks have one `address` of backend \"http\": one will own that state, and the others are held";
+                let help = format!(
+                    "write {TASK_PLACEHOLDER} for the task's name in `address`, `lock_address` and `unlock_address`"
+                );
+                problems.add(at(Diagnostic::warning(message), "this backend has no workspaces").help(help));
+            }
         }
         Some(backend) if backend.kind == "local" && mode.is_some() => {
             let shared =

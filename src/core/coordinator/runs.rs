@@ -16,7 +16,6 @@ use super::{CallId, LogEnd, Output, Plan, RunReport, TrialResult, plans, revisio
 use crate::cluster::Success;
 use crate::commit::ProposeError;
 use crate::delegation::calls::{Call, ExecutorProcess, Reply, RunEnd, WireOutcome};
-use crate::hold::{Change, Reason};
 use crate::journal::{self, Begun, JournalEntry, Placed, RunInputs};
 use crate::records::plans::Basis;
 use crate::records::{self, Owner, PLAN};
@@ -217,8 +216,10 @@ impl Runs {
                 let Some(workspace) = records::WORKSPACE.decode(&workspace) else {
                     return state.emit(Output::Reply(id, Reply::Refused("the workspace cannot be read".to_owned())));
                 };
-                super::workspaces::keep(&task, workspace, state);
-                state.change_holds(&task, &Change::Release(Reason::StateNotFound));
+                let kind = self.get(run).map_or(RunKind::Inspect, |attempt| attempt.kind);
+                if let Err(owner) = super::workspaces::keep_from_run(&task, kind, workspace, state) {
+                    return state.recorder.hold(Held::Reply(id, Reply::UrlOwnedBy(owner.to_string())));
+                }
             }
             Call::Outputs { outputs, .. } => match serde_json::from_slice(&outputs) {
                 Ok(outputs) => state.tasks.note_outputs(run, outputs),

@@ -355,7 +355,7 @@ impl State {
         }
         let mut holds = self.leading.holds.of(task).to_vec();
         if change == Change::Dismiss && holds.iter().any(|hold| hold.reason == Reason::StateNotFound) {
-            super::workspaces::forget_location(task, self);
+            super::workspaces::handle_dismissal(task, self);
         }
         if matches!(change, Change::Dismiss | Change::Release(Reason::OutdatedFiles))
             && holds.iter().any(|hold| hold.reason == Reason::OutdatedFiles)
@@ -378,6 +378,7 @@ impl State {
     /// cluster stores, the lock knows better (`state::holds`).
     pub(super) fn note_lost_apply(&mut self, task: &TaskName, run: RunId, agent: &MemberId) {
         if !self.settings.keeps_states && self.roster.task(task).is_some_and(|spec| spec.module().is_some()) {
+            super::workspaces::note_lost_run(task, self);
             self.change_holds(task, &Change::Place(Hold::lost_apply(task, run, agent)));
         }
     }

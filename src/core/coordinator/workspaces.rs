@@ -11,8 +11,9 @@ use crate::hold::{Change, Hold, Reason};
 use crate::records::{HOLDS, WORKSPACE};
 use crate::rules::Rule;
 use crate::task::report::RunResult;
-use crate::task::{SavedHistory, TaskName, TaskSpec, Trigger};
+use crate::task::{ObstacleKind, RunKind, SavedHistory, TaskName, TaskSpec, Trigger};
 use crate::workspace::Workspace;
+use crate::workspace::usage::Claim;
 
 /// A new leader has these records and holds. It may have another backend, so its runs search for missing states again.
 pub(super) fn take_over(
@@ -31,32 +32,93 @@ pub(super) fn take_over(
 
 /// The record for a run of this task. `None`: it has no state, or the cluster stores no locations.
 pub(super) fn for_run(spec: &TaskSpec, state: &State) -> Option<Arc<Workspace>> {
-    spec.module().filter(|_| are_stored(state))?;
-    Some(state.leading.workspaces.get(&spec.name).cloned().unwrap_or_else(|| {
-        let has_created = state.tasks.kept(&spec.name).is_some_and(has_created);
-        Arc::new(if has_created { Workspace::unlocated() } else { Workspace::default() })
-    }))
+    if spec.module().is_none() || !are_stored(state) {
+        return None;
+    }
+    let mut workspace = record_of(&spec.name, state);
+    // A run starts only when all earlier ones of its task are over (I9).
+    workspace.usage.note_lost(state.time.wall.timestamp_millis());
+    Some(Arc::new(workspace))
 }
 
-/// A run has found the state, and this is its record.
-pub(super) fn keep(task: &TaskName, workspace: Workspace, state: &mut State) {
-    state.recorder.write([WORKSPACE.put(task, &workspace)]);
-    state.leading.workspaces.insert(task.clone(), Arc::new(workspace));
+fn record_of(task: &TaskName, state: &State) -> Workspace {
+    match state.leading.workspaces.get(task) {
+        Some(workspace) => Workspace::clone(workspace),
+        None if state.tasks.kept(task).is_some_and(has_created) => Workspace::unlocated(),
+        None => Workspace::default(),
+    }
+}
+
+/// Stores the record that a run of this kind has sent. Refuses it with the name of the task that owns its URL (W7).
+pub(super) fn keep_from_run(
+    task: &TaskName,
+    kind: RunKind,
+    sent: Workspace,
+    state: &mut State,
+) -> Result<(), TaskName> {
+    let mut known = record_of(task, state);
+    if let Some(claim @ Claim::Owns(_)) = &sent.usage.claim
+        && known.usage.claim != sent.usage.claim
+        && let Some(owner) = owner_of(claim, state)
+    {
+        return Err(owner.clone());
+    }
+    known.usage.clone_from(&sent.usage);
+    let only_looks = matches!(kind, RunKind::Inspect | RunKind::DriftCheck | RunKind::Prepare);
+    if only_looks || known == sent {
+        keep(task, known, state);
+    } else {
+        keep(task, sent, state);
+        state.change_holds(task, &Change::Release(Reason::StateNotFound));
+    }
+    Ok(())
+}
+
+/// The task with this claim. That of a removed task does not count: its resources in the state protect themselves.
+fn owner_of<'a>(claim: &Claim, state: &'a State) -> Option<&'a TaskName> {
+    let claimants =
+        state.leading.workspaces.iter().filter(|(_, workspace)| workspace.usage.claim.as_ref() == Some(claim));
+    claimants.map(|(task, _)| task).find(|task| state.roster.has(task) || state.tasks.has_run(task))
+}
+
+fn keep(task: &TaskName, workspace: Workspace, state: &mut State) {
+    match &workspace.usage.blocked_by {
+        Some(lock) => state.tasks.place_obstacle(task, ObstacleKind::StateLocked.by_person(&lock.command, &lock.text)),
+        None => state.tasks.lift_obstacle(task, ObstacleKind::StateLocked),
+    }
+    // Without a record, the events of an existing task would say that it has a state.
+    if state.roster.has(task) || workspace != Workspace::default() {
+        state.recorder.write([WORKSPACE.put(task, &workspace)]);
+        state.leading.workspaces.insert(task.clone(), Arc::new(workspace));
+    } else {
+        state.recorder.write([WORKSPACE.delete(task)]);
+        state.leading.workspaces.remove(task);
+    }
+}
+
+/// Stores that a lost run is over, so that no later lock is taken for its own while the task is held (W6).
+pub(super) fn note_lost_run(task: &TaskName, state: &mut State) {
+    if let Some(mut workspace) = state.leading.workspaces.get(task).map(|workspace| Workspace::clone(workspace)) {
+        workspace.usage.note_lost(state.time.wall.timestamp_millis());
+        keep(task, workspace, state);
+    }
+}
+
+/// A person has dismissed the hold `state-not-found`. A task that was held for another's URL has not lost its own state.
+pub(super) fn handle_dismissal(task: &TaskName, state: &mut State) {
+    if record_of(task, state).usage.claim != Some(Claim::Refused) {
+        forget_location(task, state);
+    }
 }
 
 /// The next run of a task goes on with whatever its backend has.
-pub(super) fn forget_location(task: &TaskName, state: &mut State) {
+fn forget_location(task: &TaskName, state: &mut State) {
     if !are_stored(state) || state.leading.is_undecodable(task) {
         return;
     }
     let mut workspace = state.leading.workspaces.remove(task).map(Arc::unwrap_or_clone).unwrap_or_default();
     workspace.forget_location();
-    // Without a record, the events of an existing task would say that it has a state.
-    if state.roster.has(task) || workspace != Workspace::default() {
-        keep(task, workspace, state);
-    } else {
-        state.recorder.write([WORKSPACE.delete(task)]);
-    }
+    keep(task, workspace, state);
 }
 
 /// The state of a task is deleted, or moved to the task `to`.

@@ -188,4 +188,6 @@ pub enum Reply {
     NotLeading,
     /// To the calls about revisions: the description as JSON, and the encoded [`crate::revision::Content`].
     Revision(Option<Vec<u8>>, Option<Vec<u8>>),
+    /// This other task owns the URL that [`Call::KeepWorkspace`] claims. Agents that do not know this reply claim none.
+    UrlOwnedBy(String),
 }

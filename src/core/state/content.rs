@@ -3,11 +3,9 @@
 use std::collections::BTreeMap;
 
 use md5::{Digest, Md5};
-use serde::Deserialize;
-use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
 
-use super::CONTENT_MAX;
+use super::{CONTENT_MAX, StateFile};
 
 /// Longest lineage; Terraform's is a UUID.
 const LINEAGE_MAX: usize = 128;
@@ -53,28 +51,14 @@ pub struct Content {
     pub kind: Kind,
 }
 
-#[derive(Deserialize)]
-struct Head<'a> {
-    lineage: Option<String>,
-    serial: Option<u64>,
-    encrypted_data: Option<IgnoredAny>,
-    encryption_version: Option<IgnoredAny>,
-    terraform_version: Option<IgnoredAny>,
-    #[serde(borrow)]
-    resources: Option<&'a RawValue>,
-    #[serde(borrow)]
-    outputs: Option<&'a RawValue>,
-}
-
-impl Head<'_> {
-    fn kind(&self) -> Kind {
-        let is_empty = |raw: Option<&RawValue>| raw.is_some_and(|raw| matches!(raw.get(), "[]" | "{}"));
-        if self.encrypted_data.is_some() && self.encryption_version.is_some() {
-            Kind::Encrypted
-        } else if self.terraform_version.is_some() && is_empty(self.resources) && is_empty(self.outputs) {
-            Kind::Blank
+impl Kind {
+    fn of(file: &StateFile<'_>) -> Self {
+        if file.is_encrypted() {
+            Self::Encrypted
+        } else if file.is_blank() {
+            Self::Blank
         } else {
-            Kind::Plain
+            Self::Plain
         }
     }
 }
@@ -88,8 +72,8 @@ impl Content {
 
     /// The same for a state that is already in a file, of any size.
     pub fn of_file(bytes: &[u8]) -> Result<Self, ContentError> {
-        let head: Head<'_> = serde_json::from_slice(bytes).map_err(|error| form(&error))?;
-        let kind = head.kind();
+        let head = StateFile::parse(bytes).map_err(|error| form(&error))?;
+        let kind = Kind::of(&head);
         let (lineage, serial) = match (head.lineage, head.serial) {
             (Some(lineage), Some(serial)) => (lineage, serial),
             (lineage, serial) if kind == Kind::Encrypted => (lineage.unwrap_or_default(), serial.unwrap_or_default()),

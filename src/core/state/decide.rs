@@ -11,8 +11,8 @@ use serde_json::Value;
 use super::LOCK_INFO_MAX;
 use super::call::{Caller, Fence, Leadership, Request, StateAnswer, StateCall};
 use super::content::{Content, Kind, lineage_of, renamed};
-use super::covers::covers;
 use super::document::{Document, Lock, SetAside, Version, slot_key};
+use super::file::StateFile;
 use super::list::summary;
 use super::parts::Manifest;
 use super::token::Token;
@@ -382,7 +382,7 @@ impl RequestContext<'_> {
         } else if later.contains(&None) {
             // The person may have removed a resource so that no run destroys it.
             conflict("a person has changed the state, maybe after that run had read it")
-        } else if covers(bytes, &current) {
+        } else if StateFile::read(bytes).covers(&StateFile::read(&current)) {
             Ok(())
         } else {
             conflict("a later version has resources that it lacks")

@@ -1,4 +1,4 @@
-//! A state under the name of another task.
+//! Rewrites a state for one task: under its name, or with only its resources.
 //!
 //! The generated configuration names its module after the task, so every address in a state begins with `module.<task>`.
 //! Under another name Terraform would destroy all resources and create them again.
@@ -6,6 +6,8 @@
 use serde::de::{Deserializer, MapAccess, Visitor};
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::value::{RawValue, to_raw_value};
+
+use super::file::Resource;
 
 /// Why a state cannot be renamed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -21,18 +23,20 @@ pub enum RenameError {
 /// The fields of an object in their order. Values stay the same byte for byte, also numbers of any precision.
 struct Object(Vec<(String, Box<RawValue>)>);
 
-/// Whether a state has resources that could be created twice. True if that cannot be seen.
-pub fn has_resources(content: &[u8]) -> bool {
-    #[derive(Deserialize)]
-    struct State {
-        resources: Vec<Resource>,
-    }
-    #[derive(Deserialize)]
-    struct Resource {
-        mode: Option<String>,
-    }
-    let is_data = |resource: &Resource| resource.mode.as_deref() == Some("data");
-    !serde_json::from_slice::<State>(content).is_ok_and(|state| state.resources.iter().all(is_data))
+/// The state without the resources of other tasks than this one.
+pub fn without_other_tasks(content: &[u8], task: &str) -> Result<Vec<u8>, RenameError> {
+    let mut state: Object = serde_json::from_slice(content).map_err(|_| RenameError::Format)?;
+    let filtered = state.change("resources", |resources: &mut Vec<Box<RawValue>>| {
+        for raw in std::mem::take(resources) {
+            if serde_json::from_str::<Resource>(raw.get())?.task().is_none_or(|owner| owner == task) {
+                resources.push(raw);
+            }
+        }
+        Ok(())
+    });
+    // They may be another task's. The next apply finds them again.
+    state.0.retain(|(name, _)| name != "check_results" && name != "outputs");
+    filtered.and_then(|()| serde_json::to_vec(&state)).map_err(|_| RenameError::Format)
 }
 
 /// The state of task `from` with the addresses of task `to`.
@@ -139,11 +143,17 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_is_not_renamed_and_may_have_resources() {
+    fn what_cannot_be_read_is_not_renamed() {
         for (content, error) in [(r#"{"encrypted_data":"x"}"#, RenameError::Encrypted), ("[", RenameError::Format)] {
-            assert_eq!((for_task(content.as_bytes(), "a", "b"), has_resources(content.as_bytes())), (Err(error), true));
+            assert_eq!(for_task(content.as_bytes(), "a", "b"), Err(error));
         }
-        assert!(!has_resources(br#"{"resources":[{"mode":"data"}]}"#));
-        assert!(has_resources(br#"{"resources":[{"mode":"data"},{"mode":"managed"}]}"#));
+    }
+
+    #[test]
+    fn a_task_takes_only_its_own_resources_out_of_a_shared_state() {
+        let own = r#"{"module":"module.a.module.inner","n":1.0e400}"#;
+        let shared = format!(r#"{{"serial":3,"outputs":{{"o":1}},"resources":[{{"module":"module.ab"}},{own}]}}"#);
+        let expected = format!(r#"{{"serial":3,"resources":[{own}]}}"#);
+        assert_eq!(without_other_tasks(shared.as_bytes(), "a"), Ok(expected.into_bytes()));
     }
 }

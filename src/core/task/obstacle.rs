@@ -91,6 +91,8 @@ obstacles! {
     NoExecutor = "no-executor", stops NONE, Waiver::None, Wait::Delay;
     /// The task has a process.
     Running = "running", stops NONE, Waiver::None, Wait::Delay;
+    /// The last apply has met a lock of the state that is not that of a lost run, or could not be released.
+    StateLocked = "state-locked", stops NONE, Waiver::None, Wait::Delay;
     /// An attempt has failed, and the next one follows.
     Retry = "retry", stops NONE, Waiver::None, Wait::Delay;
     /// The task gathers more triggers.

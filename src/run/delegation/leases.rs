@@ -171,9 +171,13 @@ impl DelegatedLeases {
     }
 
     /// Stores where the state of a run lives. `Err`: it is not stored, or that is unknown; the reason is for people.
-    pub(crate) async fn keep_workspace(&self, run: RunId, record: &Workspace) -> Result<(), String> {
+    /// `Some`: it is not stored, because this other task owns the URL that it claims.
+    pub(crate) async fn keep_workspace(&self, run: RunId, record: &Workspace) -> Result<Option<String>, String> {
         let workspace = serde_json::to_vec(record).map_err(|error| error.to_string())?;
-        done(self.call_with_retries(run, &Call::KeepWorkspace { from: self.from(), run, workspace }).await)
+        match self.call_with_retries(run, &Call::KeepWorkspace { from: self.from(), run, workspace }).await {
+            Some(Reply::UrlOwnedBy(owner)) => Ok(Some(owner)),
+            reply => done(reply).map(|()| None),
+        }
     }
 
     /// Tells the leader what an attempt has changed. A repetition could count twice, so a loss is accepted.

@@ -10,17 +10,28 @@ use crate::terraform::directory::real_path;
 
 /// A lock for each directory that is in use.
 #[derive(Debug, Default)]
-pub(super) struct DirectoryLocks(Mutex<BTreeMap<PathBuf, Weak<Mutex<()>>>>);
+pub(super) struct DirectoryLocks(KeyedLocks<PathBuf>);
 
 impl DirectoryLocks {
     /// Waits until all who came earlier have left the directory.
     pub(super) async fn lock(&self, dir: &Path) -> OwnedMutexGuard<()> {
         let given = dir.to_owned();
         let dir = tokio::task::spawn_blocking(move || real_path(&given)).await.unwrap_or_else(|_| dir.to_owned());
+        self.0.lock(dir).await
+    }
+}
+
+/// A lock for each key that is in use.
+#[derive(Debug, Default)]
+pub(super) struct KeyedLocks<K>(Mutex<BTreeMap<K, Weak<Mutex<()>>>>);
+
+impl<K: Ord> KeyedLocks<K> {
+    /// Waits until all who came earlier have given the lock of this key back.
+    pub(super) async fn lock(&self, key: K) -> OwnedMutexGuard<()> {
         let mut locks = self.0.lock().await;
         locks.retain(|_, lock| lock.strong_count() > 0);
-        let lock = locks.get(&dir).and_then(Weak::upgrade).unwrap_or_default();
-        locks.insert(dir, Arc::downgrade(&lock));
+        let lock = locks.get(&key).and_then(Weak::upgrade).unwrap_or_default();
+        locks.insert(key, Arc::downgrade(&lock));
         drop(locks);
         lock.lock_owned().await
     }

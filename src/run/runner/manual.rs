@@ -68,6 +68,11 @@ impl Manual<'_> {
         if command.name() == "state pull" && printed.stdout.contains(crate::task::spec::HIDDEN) {
             printed.stderr += "Warning: secrets are hidden in this state, so it is no backup. Do not push it.\n";
         }
+        if command.name() == "force-unlock" && workspace.state.backend.kind == "pg" {
+            let task = &workspace.run.start.task;
+            let advice = terraform::state_lock::advice_for_pg(task, &workspace.state.backend, &workspace.env);
+            printed.stderr += &mask.hide_text(&format!("Warning: {}: {}\n", advice.text, advice.command));
+        }
         let outcome = if command.succeeds_with(exit_code) {
             Outcome::Success
         } else {

@@ -8,8 +8,8 @@ use super::review::PlanReview;
 use super::run_context::RunContext;
 use super::secrets::Environment;
 use super::state_access::StateAccess;
-use super::state_location::RunRecord;
 use super::state_migration::StateMigration;
+use super::state_record::RunRecord;
 use super::steps::Steps;
 use super::stopped::{Stopped, blocking};
 use super::terraform_tools::TerraformTools;
@@ -69,6 +69,7 @@ impl<'a> ModuleRun<'a> {
             handlers,
             is_initialised,
             has_lost_apply: false.into(),
+            record: RunRecord::new(run.start),
         })
     }
 
@@ -102,8 +103,12 @@ impl<'a> ModuleRun<'a> {
         let Self { run, environment, terraform, state, .. } = *self;
         let (service, hasher) = (&state.service, InputHasher { run, environment, terraform, state });
         let guard = StateGuard { run, workspace, service };
-        let record = &RunRecord::new(run.start);
-        let states = StateMigration { run, workspace, access: state, record };
+        let states = StateMigration { run, workspace, access: state };
+        // Without a record no leader decides who owns a URL. The run that comes second then finds the first one's resources.
+        let _turn = match states.own_access().url {
+            Some(url) if run.start.workspace.is_none() => Some(run.wait_for(terraform.state_urls.lock(url)).await?),
+            _ => None,
+        };
         let review = PlanReview { run, env: &workspace.env, service, hasher, guard };
         let first_run = FirstRun::of(workspace).await?;
         let errored_at = Box::pin(guard.check_state_is_current()).await?;

@@ -7,7 +7,7 @@ use super::secrets::{Environment, unfilled};
 use super::state_access::StateAccess;
 use super::terraform_tools::TerraformTools;
 use crate::task::spec::{TaskSpec, Work};
-use crate::terraform::workspace;
+use crate::terraform::{location, workspace};
 
 /// Writes the directories, one after the other. Errors are only logged. The task can still be enabled, and its run then
 /// fails.
@@ -28,7 +28,8 @@ pub(super) async fn disabled(
         let (task, settings) = unfilled(&task, &terraform.settings);
         let work = if let Work::Terraform(work) = task.work.clone() { work } else { work };
         let name = task.name.clone();
-        let state = state.without_run(terraform.settings.backend.as_ref(), state.consul.as_ref());
+        let mut state = state.without_run(terraform.settings.backend.as_ref(), state.consul.as_ref());
+        location::name_task_in_backend(&mut state.backend, &name);
         // If the task is enabled now, its run writes the same files.
         let _alone = terraform.directories.lock(&task.working_dir).await;
         let write = move || workspace::prepare(&task.working_dir, &task, &work, &binary, &settings, &state);

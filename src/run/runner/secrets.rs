@@ -153,6 +153,7 @@ impl Environment {
         // Variables that the operator sets for runs are never left out, and replace others of the same name.
         env.retain(|(name, _)| !secrets.set.contains_key(name));
         env.extend(secrets.set.clone());
+        terraform::location::name_task_in_env(&mut env, &secrets.spec.name);
         env
     }
 
@@ -241,6 +242,9 @@ impl Environment {
             Work::Terraform(work) => {
                 let mut settings = settings.clone();
                 settings.providers.retain(|provider| work.providers.contains(&provider.id()));
+                if let Some(backend) = &mut settings.backend {
+                    terraform::location::name_task_in_backend(backend, &spec.name);
+                }
                 (settings, work.variables.clone())
             }
         };

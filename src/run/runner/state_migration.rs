@@ -1,15 +1,4 @@
-//! Before a run: finds the state of the task if it is not in the task's backend, so that nothing is created twice.
-//!
-//! The cluster's record of the location comes first (`state_location`). Where it knows no more, this table decides:
-//!
-//! | backend of the task | state in the cluster | where the state is |
-//! |---|---|---|
-//! | the cluster | yes | there; the directory's record of earlier backends is ignored |
-//! | the cluster | no | in the backend of the last `init` in this directory, else where CTS and single agents have it in Consul |
-//! | another | yes | in the cluster, from before the backend was configured |
-//! | another | no | in the backend of the last `init` in this directory, or already in the new one |
-//!
-//! The last place to look is the path in Consul that the first release made of a `kv_path` without a slash at its end.
+//! Copies the state of a task to its backend before a run, from the place that `state_search` has found.
 //!
 //! The found state is stored in the backend of the task, by Terraform if that is not the cluster
 //! ([`crate::terraform::last_backend`]). When a run has taken a state out of the cluster, it deletes the current
@@ -18,46 +7,30 @@
 //!
 //! `state pull` prints and `state push` reads plain text, but the cluster stores what a run sends. So OpenTofu encrypts a
 //! state before it moves in, and decrypts it before it moves out, each time by way of a file.
-//!
-//! If a state was in a cluster and is not found again, the run fails. Creating everything a second time is worse.
 
 use quorate_proto::hex;
 use tracing::{info, warn};
 
 use super::run_context::RunContext;
 use super::state_access::StateAccess;
-use super::state_location::{Located, RunRecord, StateLocation};
+use super::state_search::StateSearch;
 use super::stopped::{Stopped, blocking};
 use super::working_dir::WorkingDir;
 use crate::guardian::Exit;
-use crate::state::{Caller, Content, ContentKind, Request, StateAnswer, StateCall, StateService as _, Summary};
+use crate::state::{Caller, Content, Request, StateAnswer, StateCall, StateFile, StateService as _, Summary};
 use crate::task::Start;
 use crate::terraform::binary::Kind;
-use crate::terraform::{Backend, Chosen, DefaultBackend, StepKind, backend, backend_http, last_backend, steps};
-use crate::workspace::StateVersion;
-
-/// Where a state was found.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Origin {
-    /// In the cluster's own storage.
-    Cluster,
-    /// In the backend of the last `init` in the task's directory.
-    Directory,
-    /// Where the cluster says that the last run has kept it.
-    Recorded,
-    /// In Consul, at the path of CTS.
-    Consul,
-    /// In Consul, at the path of the first release ([`backend::at_former_path`]).
-    FormerPath,
-}
+use crate::terraform::{Backend, StepKind, last_backend, location, steps};
+use crate::workspace::search::Place;
+use crate::workspace::{Access, Location};
 
 /// A state, and where it was found.
-pub(super) type Found = (Vec<u8>, Origin);
+pub(super) type Found = (Vec<u8>, Place);
 
 /// The steps that a run must take before it uses the state.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Migration {
-    pub(super) origin: Option<Origin>,
+    pub(super) origin: Option<Place>,
     /// Terraform stores it after `init`, with [`crate::terraform::Run::with_earlier_state`].
     pub(super) is_pushed: bool,
     /// The steps use a copy of the state in a file, not the backend of the task.
@@ -72,7 +45,6 @@ pub(super) struct StateMigration<'a> {
     pub(super) run: &'a RunContext<'a>,
     pub(super) workspace: &'a WorkingDir<'a>,
     pub(super) access: &'a StateAccess,
-    pub(super) record: &'a RunRecord,
 }
 
 impl StateMigration<'_> {
@@ -83,58 +55,34 @@ impl StateMigration<'_> {
         let dir = self.run.dir().to_owned();
         let last = blocking(move || last_backend::recorded(&dir)).await?;
         let last = self.without_old_secrets(last).await?;
-        let own = &self.workspace.state.backend;
-        let other = last.as_ref().filter(|last| !last_backend::is_same(last, own));
-        // CTS may have used the directory since.
-        let is_initialised = self.workspace.is_initialised && other.is_none_or(|other| other.kind == own.kind);
-        if stored.current.is_none() {
-            match Box::pin(StateLocation(*self).locate(last.as_ref())).await? {
-                Located::Unknown => {}
-                Located::Own if other.is_none() => return Ok(Migration::default()),
-                Located::Own => return self.bring(None).await,
-                Located::Searched(found) => return self.bring(found).await,
-            }
-        }
-        let former = self.former_path().filter(|_| stored.versions.is_empty());
-        let mut found = match (self.workspace.is_kept(), stored.current.is_some()) {
-            (true, true) if other.is_none() => return Ok(Migration::default()),
-            (true, true) => None,
-            (false, true) => Some((self.content().await?, Origin::Cluster)),
-            (true, false) if is_initialised && !moved_out(&stored) => return Ok(Migration::default()),
-            (true, false) => self.find_for_cluster(&stored, other).await?,
-            (false, false) if is_initialised => return Ok(Migration::default()),
-            (false, false) if other.is_none() && former.is_some() => None,
-            (false, false) if other.is_none() && !moved_out(&stored) => return Ok(Migration::default()),
-            (false, false) => self.find_for_backend(&stored, last.as_ref()).await?,
-        };
-        if let (None, Some(former)) = (&found, &former) {
-            found = self.find_at_former_path(former).await?;
-        }
-        self.bring(found).await
+        Box::pin(StateSearch::new(*self, stored, last).run()).await
     }
 
-    /// The state that CTS or an earlier release has left in Consul, for a run in a new directory.
-    pub(super) async fn find_left_over(&self) -> Result<Option<Found>, Stopped> {
-        if self.workspace.is_kept()
-            && let Some(found) = self.find_for_cluster(&self.stored_state().await?, None).await?
-        {
-            return Ok(Some(found));
+    /// Where the backend of the run leads.
+    pub(super) fn own_access(&self) -> Access {
+        self.access_of(&self.workspace.state.backend)
+    }
+
+    /// Where a backend leads with the directory and the environment of the run.
+    pub(super) fn access_of(&self, backend: &Backend) -> Access {
+        let mut access = location::of(backend, self.run.dir(), &self.workspace.env);
+        if access.location == Location::Cluster && self.workspace.is_kept() {
+            access.url = None;
         }
-        let Some(former) = self.former_path() else { return Ok(None) };
-        self.find_at_former_path(&former).await
+        access
     }
 
     /// Lets the directory forget its earlier backend, and prepares the copy of a state that was found.
-    async fn bring(&self, found: Option<Found>) -> Result<Migration, Stopped> {
+    pub(super) async fn bring(&self, found: Option<Found>) -> Result<Migration, Stopped> {
         let own = &self.workspace.state.backend;
         let origin = found.as_ref().map(|(_, origin)| *origin);
         let is_copy = found.is_some() && !self.run.start.writes_state();
         if let Some(origin) = origin {
             let state = match origin {
-                Origin::Cluster => "the state in the cluster",
-                Origin::Directory | Origin::Recorded => "the state in the backend of the last run",
-                Origin::Consul => "the state that CTS or a single agent has left in Consul",
-                Origin::FormerPath => "the state that an earlier release has left at another path in Consul",
+                Place::Cluster => "the state in the cluster",
+                Place::Own | Place::Directory | Place::Recorded => "the state in the backend of the last run",
+                Place::Consul => "the state that CTS or a single agent has left in Consul",
+                Place::FormerPath => "the state that an earlier release has left at another path in Consul",
             };
             let to = match (is_copy, self.workspace.is_kept()) {
                 (true, _) => "a file for this run, which changes nothing".to_owned(),
@@ -181,7 +129,7 @@ impl StateMigration<'_> {
 
     /// The state in plain text if it `is_pushed`, and otherwise as the program of this run would have written it.
     async fn recoded(&self, content: Vec<u8>, is_pushed: bool) -> Result<Vec<u8>, Stopped> {
-        if self.workspace.binary.kind != Kind::OpenTofu || is_encrypted(&content) != is_pushed {
+        if self.workspace.binary.kind != Kind::OpenTofu || StateFile::read(&content).is_encrypted() != is_pushed {
             return Ok(content);
         }
         let (lend, step): (fn(&_, &_, &_) -> _, _) = if is_pushed {
@@ -204,7 +152,7 @@ impl StateMigration<'_> {
         }
         let dir = self.run.dir().to_owned();
         let written = blocking(move || last_backend::take_output(&dir)).await?;
-        Ok(written.filter(|written| is_encrypted(written)).unwrap_or(content))
+        Ok(written.filter(|written| StateFile::read(written).is_encrypted()).unwrap_or(content))
     }
 
     /// Stores the state in the cluster. For another backend, Terraform does it later.
@@ -216,107 +164,12 @@ impl StateMigration<'_> {
             }
             // Terraform would give it another lineage, and then it could not be moved back.
             Some(content) => {
+                Content::of(&content).map_err(Stopped::failed)?;
                 self.change_stored(|lock| Request::Put { lock_id: Some(lock), content }).await?;
             }
             None => {}
         }
         blocking(move || last_backend::settle(&dir)).await
-    }
-
-    /// The state for a cluster that has none. `other`: the backend of the last `init`, if it was not the cluster.
-    async fn find_for_cluster(&self, stored: &Summary, other: Option<&Backend>) -> Result<Option<Found>, Stopped> {
-        let mut places = Vec::new();
-        if let Some(other) = other {
-            places.push((self.earlier(other), Origin::Directory));
-        }
-        // Files may be left from before the state was in Consul.
-        if let Some(access) = self.access.consul_now().filter(|_| other.is_none_or(|other| other.kind == "local")) {
-            let chosen = backend::choose(None, Some(&access), &DefaultBackend::Consul(access.clone()));
-            places.push((chosen, Origin::Consul));
-        }
-        for (old, origin) in places {
-            let Some(content) = self.pull(&old, origin).await? else { continue };
-            let is_it = if moved_out(stored) {
-                is_current(&content, stored)
-            } else {
-                has_resources(&content) && self.record.import(&content)
-            };
-            if is_it {
-                Content::of(&content).map_err(|error| Stopped::Failed(error.to_string()))?;
-                return Ok(Some((content, origin)));
-            }
-        }
-        if moved_out(stored) { Err(lost(&self.run.start.task, stored)) } else { Ok(None) }
-    }
-
-    /// The state for a configured backend, if the cluster has none. `None`: that backend has it, or there is none.
-    /// `last`: the backend of the last `init`.
-    async fn find_for_backend(&self, stored: &Summary, last: Option<&Backend>) -> Result<Option<Found>, Stopped> {
-        let of_cluster = backend_http::backend();
-        let is_noted = last.is_some_and(|last| last_backend::is_same(last, &self.workspace.state.backend));
-        let other = last.filter(|_| !is_noted);
-        if !moved_out(stored) && other.is_some_and(|other| last_backend::is_same(other, &of_cluster)) {
-            return Err(unseen(self.run.start));
-        }
-        if let Some(other) = other.filter(|other| !last_backend::is_same(other, &of_cluster)) {
-            match self.pull(&self.earlier(other), Origin::Directory).await {
-                // Another agent has moved a newer version out of the cluster.
-                Ok(Some(content)) if is_older(&content, stored) => {}
-                Ok(Some(content)) if has_resources(&content) => return Ok(Some((content, Origin::Directory))),
-                Ok(Some(content)) if is_current(&content, stored) => return Ok(None),
-                Ok(_) if !moved_out(stored) => return Ok(None),
-                Ok(_) => {}
-                // Consul has another address now, and the old one does not answer any more.
-                Err(Stopped::Failed(why)) if last_backend::differs_in_access(other, &self.workspace.state.backend) => {
-                    let here = self.pull(&self.workspace.state, Origin::Directory).await?;
-                    return if here.is_some_and(|here| has_resources(&here) && !is_older(&here, stored)) {
-                        Ok(None)
-                    } else {
-                        Err(Stopped::Failed(why))
-                    };
-                }
-                // The address of a database may contain a password that has been changed.
-                Err(Stopped::Failed(_)) if Box::pin(StateLocation(*self).has_recorded_state()).await? => {
-                    return Ok(None);
-                }
-                Err(stopped) => return Err(stopped),
-            }
-        }
-        let here = self.pull(&self.workspace.state, Origin::Directory).await?;
-        // This agent has used that backend: people may have replaced the state there meanwhile.
-        let is_it =
-            |here: &[u8]| is_current(here, stored) || is_noted && has_resources(here) && !is_older(here, stored);
-        if here.is_some_and(|here| is_it(&here)) { Ok(None) } else { Err(lost(&self.run.start.task, stored)) }
-    }
-
-    /// Where the first release kept the state of this task in Consul, if that is another place than today.
-    fn former_path(&self) -> Option<Chosen> {
-        let access = &self.access.consul_now()?;
-        if self.workspace.is_kept() {
-            backend::at_former_path(&backend::choose(None, None, &DefaultBackend::Consul(access.clone())), access)
-        } else {
-            backend::at_former_path(&self.workspace.state, access)
-        }
-    }
-
-    /// The state at that place, unless the backend of the task has one that was ever used.
-    async fn find_at_former_path(&self, former: &Chosen) -> Result<Option<Found>, Stopped> {
-        let found = self.pull(former, Origin::FormerPath).await?;
-        let Some(content) = found.filter(|content| is_of_task(content, &self.run.start.task)) else { return Ok(None) };
-        if self.workspace.is_kept() {
-            Content::of(&content).map_err(|error| Stopped::Failed(error.to_string()))?;
-        } else if let Some(here) = self.pull(&self.workspace.state, Origin::Directory).await?
-            && (has_resources(&here) || continues(&here, &content))
-        {
-            return Ok(None);
-        }
-        Ok(self.record.import(&content).then_some((content, Origin::FormerPath)))
-    }
-
-    /// A backend of the last `init`, with what this agent knows about the access to it.
-    pub(super) fn earlier(&self, last: &Backend) -> Chosen {
-        let known = backend::choose(Some(last), self.access.consul_now().as_ref(), &DefaultBackend::Local);
-        Chosen { backend: last.clone(), env: known.env }
     }
 
     /// Terraform has stored the state, or the configured backend has a newer version of it (`refusal`).
@@ -326,7 +179,7 @@ impl StateMigration<'_> {
             warn!(task = self.run.start.task.as_str(), "{text}");
             self.run.note(&text);
         }
-        if moved.origin == Some(Origin::Cluster) {
+        if moved.origin == Some(Place::Cluster) {
             self.delete_stored().await?;
         }
         let dir = self.run.dir().to_owned();
@@ -371,7 +224,8 @@ impl StateMigration<'_> {
         self.ask_state(caller, Request::Unlock { info }).await.map(drop)
     }
 
-    async fn content(&self) -> Result<Vec<u8>, Stopped> {
+    /// The current version in the cluster.
+    pub(super) async fn content(&self) -> Result<Vec<u8>, Stopped> {
         match self.ask_state(Caller::Operator, Request::Get { version: None }).await? {
             StateAnswer::Content { content, .. } => Ok(content),
             other => Err(Stopped::Interrupted(format!("the state in the cluster has changed meanwhile: {other:?}"))),
@@ -411,49 +265,6 @@ impl StateMigration<'_> {
         }
     }
 
-    /// Reads the task's state from a backend. `None`: there is none.
-    pub(super) async fn pull(&self, old: &Chosen, origin: Origin) -> Result<Option<Vec<u8>>, Stopped> {
-        let (dir, backend, run) = (self.run.dir().to_owned(), old.backend.clone(), run_name(self.run.start));
-        blocking(move || last_backend::point_to(&dir, &backend, &run)).await?;
-        self.run.chown_directory().await?;
-        let mut env = self.workspace.env.clone();
-        env.retain(|(name, _)| {
-            !(old.env.contains_key(name) || self.workspace.is_kept() && name.starts_with(backend_http::VARIABLES))
-        });
-        env.extend(old.env.clone());
-        if let Err(said) = self.old_step(StepKind::Init, &env).await? {
-            let dir = self.run.dir().to_owned();
-            let noted = blocking(move || last_backend::recorded(&dir)).await?;
-            let is_guess = matches!(origin, Origin::Consul | Origin::FormerPath);
-            if is_guess && said.contains("403") && said.contains("ermission denied") {
-                let text = if origin == Origin::Consul {
-                    "this agent may not look in Consul for a state that CTS has left: the task begins without one"
-                } else {
-                    "this agent may not look in Consul for a state that an earlier release has left at another path"
-                };
-                warn!(task = self.run.start.task.as_str(), "{text}");
-                self.run.note(text);
-                return Ok(None);
-            }
-            // If the backend is noted, only a module or a provider is missing. The run itself reports that.
-            if !noted.is_some_and(|noted| last_backend::is_same(&noted, &old.backend)) {
-                return Err(unreadable(self.run.start, old, origin, StepKind::Init, &said));
-            }
-        }
-        if old.has_workspaces()
-            && let Err(said) = self.old_step(StepKind::WorkspaceSelect, &env).await?
-        {
-            if said.contains("doesn't exist") || said.contains("does not exist") {
-                return Ok(None);
-            }
-            return Err(unreadable(self.run.start, old, origin, StepKind::WorkspaceSelect, &said));
-        }
-        match self.old_step(StepKind::StatePull, &env).await? {
-            Ok(content) => Ok(Some(content).filter(|content| !content.trim_ascii().is_empty())),
-            Err(said) => Err(unreadable(self.run.start, old, origin, StepKind::StatePull, &said)),
-        }
-    }
-
     /// Runs a step with an earlier backend. The inner error is what it printed.
     pub(super) async fn old_step(
         &self,
@@ -468,149 +279,7 @@ impl StateMigration<'_> {
     }
 }
 
-/// The cluster had a state of the task, and a run has moved it elsewhere.
-fn moved_out(stored: &Summary) -> bool {
-    stored.current.is_none() && !stored.versions.is_empty()
-}
-
-/// Whether a state continues what the cluster had before it was moved.
-fn is_current(found: &[u8], stored: &Summary) -> bool {
-    // Some encrypted states show no lineage.
-    if stored.versions.first().is_some_and(|newest| newest.lineage.is_empty()) {
-        return has_resources(found);
-    }
-    let newest = stored.versions.first();
-    newest.is_none_or(|newest| {
-        StateVersion::of(found).is_some_and(|it| newest.lineage == it.lineage && newest.serial <= it.serial)
-    })
-}
-
-/// Whether the cluster had a newer version of this state.
-fn is_older(found: &[u8], stored: &Summary) -> bool {
-    let newest = stored.versions.first();
-    newest.is_some_and(|newest| {
-        StateVersion::of(found).is_some_and(|it| newest.lineage == it.lineage && newest.serial > it.serial)
-    })
-}
-
-/// Whether a state is the other one, or a later version of it.
-pub(super) fn continues(state: &[u8], other: &[u8]) -> bool {
-    StateVersion::of(state).zip(StateVersion::of(other)).is_some_and(|(state, other)| state.continues(&other))
-}
-
-/// Whether a state has resources, and all of them are in the module of the task. A run would destroy any others.
-fn is_of_task(content: &[u8], task: &str) -> bool {
-    let state = serde_json::from_slice::<serde_json::Value>(content).unwrap_or_default();
-    let is_inside = |resource: &serde_json::Value| {
-        resource["module"].as_str().is_some_and(|module| module.split('.').take(2).eq(["module", task]))
-    };
-    state["resources"].as_array().is_some_and(|resources| !resources.is_empty() && resources.iter().all(is_inside))
-}
-
-fn is_encrypted(content: &[u8]) -> bool {
-    Content::of_file(content).is_ok_and(|content| content.kind == ContentKind::Encrypted)
-}
-
-fn run_name(start: &Start) -> String {
+/// The name of a run in the files of a move.
+pub(super) fn run_name(start: &Start) -> String {
     start.run.uuid().simple().to_string()
-}
-
-/// Whether a state has resources that could be created twice. True for an unreadable state.
-pub(super) fn has_resources(content: &[u8]) -> bool {
-    let state = serde_json::from_slice::<serde_json::Value>(content).ok();
-    let resources = state.as_ref().and_then(|state| state.get("resources")?.as_array());
-    resources.is_none_or(|resources| !resources.is_empty())
-}
-
-fn unreadable(start: &Start, old: &Chosen, origin: Origin, step: StepKind, said: &str) -> Stopped {
-    let way = if origin == Origin::Consul {
-        "CTS may have left one there, and without it everything would be created again".to_owned()
-    } else if origin == Origin::Recorded {
-        "without that state everything may be created again".to_owned()
-    } else if origin == Origin::FormerPath {
-        "an earlier release may have left one there, and without it everything would be created again".to_owned()
-    } else {
-        let noted = start.spec.working_dir.join(".terraform");
-        format!(
-            "the last run used it, and without that state everything may be created again. Only if the configured backend \
-             already has the right state, remove {}",
-            noted.display()
-        )
-    };
-    Stopped::Failed(format!(
-        "error tf-{} for '{}': {said}\n\nThe run first reads the state of the task from backend \"{}\": {way}",
-        step.as_str(),
-        start.task,
-        old.backend.kind
-    ))
-}
-
-/// The error for a state that is in a cluster which this agent does not see: it has other data, or the cluster stores no
-/// states any more.
-fn unseen(start: &Start) -> Stopped {
-    let (task, noted) = (&start.task, start.spec.working_dir.join(".terraform"));
-    Stopped::Failed(format!(
-        "the last run of task {task} in this directory kept its state in a cluster, and this agent does not see it there. \
-         Without that state everything may be created again: save it on an agent of the cluster with `quorate state pull \
-         {task} > FILE`, then run `quorate state push {task} FILE` on this agent. Only if the configured backend already \
-         has the right state, or there is none, remove {}",
-        noted.display()
-    ))
-}
-
-/// The error for a state that left the cluster for a place that this agent does not know.
-fn lost(task: &str, stored: &Summary) -> Stopped {
-    let newest = stored.versions.first().map_or(0, |version| version.version);
-    Stopped::Failed(format!(
-        "the state of task {task} was moved from the cluster to another backend, and this agent does not find it there: \
-         configure that backend again, or bring the state back with `quorate state push {task} FILE` or `quorate state \
-         restore {task} -version {newest}`"
-    ))
-}
-
-#[cfg(test)]
-mod tests {
-    use quorate_proto::MemberId;
-
-    use super::*;
-    use crate::state::{Document, Version, summary};
-
-    #[test]
-    fn only_a_state_with_resources_is_moved() {
-        for (content, has) in [
-            (r#"{"version": 4, "resources": []}"#, false),
-            (r#"{"version": 4, "resources": [{}]}"#, true),
-            (r#"{"encrypted_data": "x"}"#, true),
-        ] {
-            assert_eq!(has_resources(content.as_bytes()), has, "{content}");
-        }
-    }
-
-    #[test]
-    fn a_state_with_resources_outside_the_module_is_not_that_of_the_task() {
-        for (resources, is) in [
-            (r#"{"module": "module.web"}, {"module": "module.web.module.inner"}"#, true),
-            (r#"{"module": "module.web"}, {"type": "aws_vpc"}"#, false),
-            (r#"{"module": "module.web2"}"#, false),
-            ("", false),
-        ] {
-            assert_eq!(is_of_task(format!(r#"{{"resources": [{resources}]}}"#).as_bytes(), "web"), is, "{resources}");
-        }
-    }
-
-    #[test]
-    fn an_older_or_unrelated_state_does_not_follow_one_that_was_moved_out() {
-        let state =
-            |lineage: &str, serial: u64| format!(r#"{{"lineage": "{lineage}", "serial": {serial}}}"#).into_bytes();
-        let Content { lineage, serial, size, md5, hash, .. } = Content::of(&state("l", 5)).unwrap();
-        let agent = MemberId::new("a1").unwrap();
-        let version = Version { number: 1, lineage, serial, size, md5, hash, at_ms: 0, token: None, agent };
-        let stored = summary("t", &Document { versions: vec![version], ..Document::default() });
-        assert!(moved_out(&stored));
-        let found = [state("l", 4), state("l", 5), state("l", 6), state("m", 6), b"?".to_vec()];
-        assert_eq!(found.each_ref().map(|found| is_current(found, &stored)), [false, true, true, false, false]);
-        assert_eq!(found.each_ref().map(|found| is_older(found, &stored)), [true, false, false, false, false]);
-        let none = summary("t", &Document::default());
-        assert!(!moved_out(&none) && is_current(&found[0], &none) && !is_older(&found[0], &none));
-    }
 }

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use super::stopped::{Stopped, blocking};
 use super::working_dir::WorkingDir;
 use crate::guardian::Exit;
-use crate::state::{Content, rename};
+use crate::state::{StateFile, rename};
 use crate::task::Outcome;
 use crate::task::manual::{ManualResult, ManualRun};
 use crate::terraform::directory::Directory;
@@ -47,8 +47,8 @@ impl StateMove<'_> {
             }
         };
         let own = self.exec(&["state", "pull"], None).await?;
-        let head = |content: &[u8]| Content::of_file(content).ok().map(|it| it.lineage);
-        let is_empty = own.trim_ascii().is_empty() || !rename::has_resources(&own);
+        let head = |content: &[u8]| StateFile::read(content).version().map(|it| it.lineage);
+        let is_empty = own.trim_ascii().is_empty() || !StateFile::read(&own).has_managed_resources();
         if !is_empty && head(&own) != head(&content) {
             return conflict(format!("task '{to}' has a state with resources of its own"));
         }

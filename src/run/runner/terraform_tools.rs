@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use tokio::sync::{Mutex, OnceCell};
 use tracing::{info, warn};
 
-use super::directory_locks::DirectoryLocks;
+use super::directory_locks::{DirectoryLocks, KeyedLocks};
 use super::revision::RunRevisions;
 use crate::attempt::SavedPlans;
 use crate::terraform;
@@ -22,6 +22,8 @@ pub(crate) struct TerraformTools {
     pub(super) called: terraform::handler::Called,
     /// Whoever uses the directory of a module holds its lock.
     pub(super) directories: DirectoryLocks,
+    /// Runs with one URL of the backend `http` take turns, if the cluster does not know its owner.
+    pub(super) state_urls: KeyedLocks<String>,
     pub(super) revisions: RunRevisions,
     pub(super) saved_plans: Mutex<SavedPlans>,
 }
@@ -35,6 +37,7 @@ impl TerraformTools {
             caches: terraform::Caches::default(),
             called: terraform::handler::Called::default(),
             directories: DirectoryLocks::default(),
+            state_urls: KeyedLocks::default(),
             revisions,
             saved_plans: Mutex::default(),
         }

@@ -12,6 +12,8 @@ use super::processes::{OutputKind, ProcessResult, end_span, join_trace};
 use super::progress::{Listener, ProgressTable};
 use super::run_context::RunContext;
 use super::state_access::OpenState;
+use super::state_lock::{Next, StateLock};
+use super::state_record::RunRecord;
 use super::stopped::{Stopped, blocking};
 use super::terraform_tools::TerraformTools;
 use crate::guardian::{Exit, Spawn, Stream};
@@ -43,6 +45,7 @@ pub(super) struct WorkingDir<'a> {
     pub(super) is_initialised: bool,
     /// An apply was killed, so the state may lack what it has made.
     pub(super) has_lost_apply: AtomicBool,
+    pub(super) record: RunRecord,
 }
 
 impl WorkingDir<'_> {
@@ -75,6 +78,17 @@ impl WorkingDir<'_> {
         }
         if let Some(parallelism) = self.run.start.spec.run.rollout.parallelism {
             step.limit(parallelism);
+        }
+        if step.kind.locks()
+            && let Some(mut lock) = StateLock::of(self)
+        {
+            loop {
+                lock.announce().await;
+                let ended = Box::pin(self.process(step.clone(), env, printed)).await;
+                if let Next::GoOn(ended) = Box::pin(lock.handle_end(ended)).await? {
+                    return Ok(ended);
+                }
+            }
         }
         let revision = self.run.revision.as_ref().filter(|_| step.kind == Init);
         if let Some(revision) = revision {
@@ -144,6 +158,29 @@ impl WorkingDir<'_> {
     /// Runs a command of a person, and returns its output. Only the caller gets that: it may show the state, and a log
     /// needs a lower role. `shown`: the command for the log. `workspace`: the command uses this one, not the task's.
     pub(super) async fn command(
+        &self,
+        words: &[&str],
+        shown: &str,
+        workspace: Option<&str>,
+    ) -> Result<(ProcessResult, Vec<u8>), Stopped> {
+        // The lock of another workspace is not that of this task.
+        let (Some(mut lock), None) = (StateLock::of(self), workspace) else {
+            return self.plain_command(words, shown, workspace).await;
+        };
+        loop {
+            lock.announce().await;
+            let (ended, stdout) = match self.plain_command(words, shown, None).await {
+                Ok((ended, stdout)) => (Ok(ended), stdout),
+                Err(stopped) => (Err(stopped), Vec::new()),
+            };
+            if let Next::GoOn(ended) = Box::pin(lock.handle_end(ended)).await? {
+                return Ok((ended, stdout));
+            }
+        }
+    }
+
+    /// Runs a command once, without regard to the lock of the state.
+    pub(super) async fn plain_command(
         &self,
         words: &[&str],
         shown: &str,

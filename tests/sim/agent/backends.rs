@@ -5,9 +5,12 @@
 use std::collections::BTreeMap;
 
 use quorate_core::delegation::calls::{Call, Reply};
+use quorate_core::state::StateFile;
 use quorate_core::task::{Outcome, Start};
-use quorate_core::workspace::{Access, Location, Search};
+use quorate_core::workspace::search::{self, Decision, Difference, Found, InCluster, LastInit, Place, Places};
+use quorate_core::workspace::{Access, Location};
 
+use super::terraform::State;
 use super::world::{Life, World};
 
 /// The name of the module.
@@ -23,23 +26,68 @@ pub(super) struct Backends {
     directories: BTreeMap<usize, Access>,
 }
 
+impl Backends {
+    fn serial_at(&self, access: &Access) -> Option<u64> {
+        self.states.get(&access.location.to_string()).copied()
+    }
+
+    fn read(&self, access: &Access) -> Found {
+        let Some(serial) = self.serial_at(access) else { return Found::Nothing };
+        let file = State { serial, resources: (0..serial).collect() }.encode(EXTERNAL);
+        Found::State(StateFile::read(&file).outline())
+    }
+}
+
+fn access_to<'a>(places: &'a Places<'_>, place: Place) -> &'a Access {
+    match place {
+        Place::Own => &places.own,
+        Place::Recorded => places.recorded.as_ref().unwrap(),
+        Place::Directory => &places.directory.as_ref().unwrap().access,
+        Place::Cluster | Place::Consul | Place::FormerPath => panic!("{place:?} was not offered"),
+    }
+}
+
 fn backend_of(life: Life) -> Access {
     let key = BTreeMap::from([("path".to_owned(), ((life.host + life.number as usize) % 3).to_string())]);
-    Access { location: Location::Backend { kind: "consul".to_owned(), key }, address: String::new() }
+    Access { location: Location::Backend { kind: "consul".to_owned(), key }, address: String::new(), url: None }
 }
 
 impl World {
-    /// As `run::runner::state_location`: moves the state, stores its location, and then starts the process.
+    /// Reads and copies as the search decides, stores the location, and then starts the process. Some reads fail.
     pub(super) fn spawn_with_moved_state(&mut self, life: Life, start: &Start) {
-        let (run, own) = (start.run, backend_of(life));
-        let mut workspace = start.workspace.as_deref().cloned().unwrap_or_default();
-        let last = self.backends.directories.insert(life.host, own.clone());
-        let from = match workspace.search(&own, last.as_ref()) {
-            Search::Directory => last.map(|last| last.location),
-            Search::Move(from) => Some(from.clone()),
-            Search::Own | Search::Verify => None,
+        let run = start.run;
+        let own = backend_of(life);
+        let record = start.workspace.as_deref().cloned().unwrap_or_default();
+        let last = self.backends.directories.get(&life.host).cloned();
+        let difference = if last.as_ref() == Some(&own) { Difference::None } else { Difference::Other };
+        let places = Places {
+            task: EXTERNAL,
+            record: &record,
+            own: own.clone(),
+            cluster: InCluster::Never,
+            directory: last.map(|access| LastInit { access, difference }),
+            recorded: record.location().cloned().map(|location| Access { location, ..own.clone() }),
+            left_over: Vec::new(),
+            is_initialised: difference == Difference::None,
+            is_clustered: true,
+            plans: true,
         };
-        let found = from.and_then(|from| self.backends.states.get(&from.to_string()).copied()).unwrap_or_default();
+        let mut read = BTreeMap::new();
+        let (from, mut workspace) = loop {
+            match search::decide(&places, &read) {
+                (Decision::Read(place), _) => {
+                    let fails = start.attempt == 0 && !self.is_calm() && self.rng.percent(10);
+                    let found = if fails { Found::Unreadable } else { self.backends.read(access_to(&places, place)) };
+                    assert!(read.insert(place, found).is_none(), "{place:?} is read twice");
+                }
+                (Decision::Use | Decision::UseAfterReset, record) => break (Place::Own, record),
+                (Decision::Copy(from), record) => break (from, record),
+                (Decision::Fail(why), _) => return self.end(life, run, Outcome::Failure(format!("{why:?}"))),
+                (Decision::Hold(why), _) => return self.fail("state location", format!("held without need: {why:?}")),
+            }
+        };
+        self.backends.directories.insert(life.host, own.clone());
+        let found = self.backends.serial_at(access_to(&places, from)).unwrap_or_default();
         let state = self.backends.states.entry(own.location.to_string()).or_default();
         self.stats.add("states copied", (found > *state).into());
         *state = found.max(*state);

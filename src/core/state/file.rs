@@ -1,0 +1,316 @@
+//! Reads Terraform's state file. Resources are parsed only on demand, and without their attributes, so a large state costs
+//! little memory beyond its text.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::de::IgnoredAny;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use serde_json::value::RawValue;
+
+/// A state file. What it does not show is unknown, never empty.
+#[derive(Default, Deserialize)]
+pub struct StateFile<'a> {
+    pub(super) lineage: Option<String>,
+    pub(super) serial: Option<u64>,
+    #[serde(borrow, rename = "version")]
+    format: Option<&'a RawValue>,
+    encrypted_data: Option<IgnoredAny>,
+    encryption_version: Option<IgnoredAny>,
+    terraform_version: Option<IgnoredAny>,
+    #[serde(borrow)]
+    resources: Option<&'a RawValue>,
+    #[serde(borrow)]
+    outputs: Option<&'a RawValue>,
+}
+
+impl std::fmt::Debug for StateFile<'_> {
+    /// Leaves out resources and outputs, which have secrets.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("StateFile").field(&self.version()).finish()
+    }
+}
+
+impl<'a> StateFile<'a> {
+    /// Reads the outermost fields. Bytes that are no state give a file that shows nothing.
+    pub fn read(content: &'a [u8]) -> Self {
+        Self::parse(content).unwrap_or_default()
+    }
+
+    pub(super) fn parse(content: &'a [u8]) -> serde_json::Result<Self> {
+        serde_json::from_slice(content)
+    }
+
+    /// Its lineage and serial, if it shows them.
+    pub fn version(&self) -> Option<StateVersion> {
+        Some(StateVersion { lineage: self.lineage.clone().filter(|it| !it.is_empty())?, serial: self.serial? })
+    }
+
+    /// Whether OpenTofu has encrypted it.
+    pub fn is_encrypted(&self) -> bool {
+        self.encrypted_data.is_some() && self.encryption_version.is_some()
+    }
+
+    /// Whether Terraform has written it without resources and outputs.
+    pub(super) fn is_blank(&self) -> bool {
+        let is_empty = |raw: Option<&RawValue>| raw.is_some_and(|raw| matches!(raw.get(), "[]" | "{}"));
+        self.terraform_version.is_some() && is_empty(self.resources) && is_empty(self.outputs)
+    }
+
+    /// Whether it may have resources that could be created twice.
+    pub fn has_managed_resources(&self) -> bool {
+        self.resources().is_none_or(|resources| resources.iter().any(Resource::is_managed))
+    }
+
+    /// Whether it has every managed resource of `older`, with the same id. False if one of them does not show that.
+    pub(super) fn covers(&self, older: &Self) -> bool {
+        self.objects().zip(older.objects()).is_some_and(|(newer, older)| newer.is_superset(&older))
+    }
+
+    /// What the search for a task's state needs to know of it.
+    pub fn outline(&self) -> Outline {
+        let resources = self.resources();
+        Outline {
+            version: self.version(),
+            has_resources: resources.as_ref().is_none_or(|resources| !resources.is_empty()),
+            tasks: resources.iter().flatten().map(|resource| resource.task().map(str::to_owned)).collect(),
+        }
+    }
+
+    /// Its resources and outputs, for people.
+    pub fn listing(&self) -> Result<Listing<'a>, Unlisted> {
+        fn field<'a, T: Default + Deserialize<'a>>(raw: Option<&'a RawValue>) -> Result<T, Unlisted> {
+            raw.map_or_else(|| Ok(T::default()), |raw| serde_json::from_str(raw.get()))
+                .map_err(|_| Unlisted::UnknownFormat)
+        }
+        if self.encrypted_data.is_some() {
+            return Err(Unlisted::Encrypted);
+        }
+        if field::<u64>(self.format)? != 4 {
+            return Err(Unlisted::UnknownFormat);
+        }
+        Ok(Listing { outputs: field(self.outputs)?, resources: field(self.resources)? })
+    }
+
+    fn resources(&self) -> Option<Vec<Resource>> {
+        serde_json::from_str(self.resources?.get()).ok()
+    }
+
+    /// The address and the id of each managed instance.
+    fn objects(&self) -> Option<BTreeSet<(String, String)>> {
+        let mut objects = BTreeSet::new();
+        for resource in self.resources()?.iter().filter(|resource| resource.is_managed()) {
+            for instance in &resource.instances {
+                let id = instance.attributes.as_ref().map_or(&Value::Null, |attributes| &attributes.id);
+                objects.insert((resource.address(instance), id.to_string()));
+            }
+        }
+        Some(objects)
+    }
+}
+
+/// Terraform's name for one version of a state.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StateVersion {
+    /// The same in all versions of one state.
+    pub lineage: String,
+    /// Grows with each version.
+    pub serial: u64,
+}
+
+impl StateVersion {
+    /// Whether this is the other version, or a later one of the same state.
+    pub fn continues(&self, other: &Self) -> bool {
+        self.lineage == other.lineage && self.serial >= other.serial
+    }
+}
+
+/// The version of a state, and whose resources it has.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Outline {
+    /// `None`: it shows none.
+    pub version: Option<StateVersion>,
+    /// It has resources or data sources, or does not show that.
+    pub has_resources: bool,
+    /// `None` stands for resources outside of any module.
+    tasks: BTreeSet<Option<String>>,
+}
+
+impl Outline {
+    /// Whether this is the other state, or a later version of it.
+    pub fn continues(&self, other: &Self) -> bool {
+        self.version.as_ref().zip(other.version.as_ref()).is_some_and(|(own, other)| own.continues(other))
+    }
+
+    /// Whether it has resources, and all of them belong to this task. A run would destroy any others.
+    pub fn is_only_of(&self, task: &str) -> bool {
+        self.tasks.iter().map(Option::as_deref).eq([Some(task)])
+    }
+
+    /// Another task that has resources in it.
+    pub fn task_besides(&self, task: &str) -> Option<&str> {
+        self.tasks.iter().flatten().map(String::as_str).find(|other| *other != task)
+    }
+}
+
+/// Why the contents of a state cannot be listed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum Unlisted {
+    /// Only OpenTofu has the key.
+    #[error("OpenTofu has encrypted it")]
+    Encrypted,
+    /// The parser's message is left out, because it may quote a secret.
+    #[error("it is not in Terraform's format of version 4")]
+    UnknownFormat,
+}
+
+/// The parts of a state that are listed.
+#[derive(Debug)]
+pub struct Listing<'a> {
+    /// The outputs of the root module, by name.
+    pub outputs: BTreeMap<String, Output<'a>>,
+    resources: Vec<Resource>,
+}
+
+impl Listing<'_> {
+    /// The instances of all resources, in the order of the state.
+    pub fn instances(&self) -> impl Iterator<Item = Instance<'_>> {
+        self.resources.iter().flat_map(|resource| {
+            resource.instances.iter().map(move |instance| {
+                let status = instance.deposed.map(|_| "deposed").or(instance.status.as_deref());
+                Instance { address: resource.address(instance), kind: &resource.kind, status }
+            })
+        })
+    }
+}
+
+/// An output of the root module.
+#[derive(Debug, Deserialize)]
+pub struct Output<'a> {
+    #[serde(borrow)]
+    value: Option<&'a RawValue>,
+    /// Terraform hides its value.
+    #[serde(default)]
+    pub sensitive: bool,
+}
+
+impl Output<'_> {
+    /// Its value as JSON text, unless it is sensitive.
+    pub fn value(&self) -> Option<&str> {
+        (!self.sensitive).then(|| self.value.map_or("null", RawValue::get))
+    }
+}
+
+/// One instance of a resource.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Instance<'a> {
+    /// As `terraform state list` prints it.
+    pub address: String,
+    /// The type of the resource.
+    pub kind: &'a str,
+    /// `tainted` or `deposed`: the next run destroys it.
+    pub status: Option<&'a str>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Resource {
+    module: Option<String>,
+    mode: String,
+    #[serde(rename = "type")]
+    kind: String,
+    name: String,
+    instances: Vec<StoredInstance>,
+}
+
+impl Resource {
+    /// The task that it belongs to: the generated configuration names its only module after the task.
+    pub(super) fn task(&self) -> Option<&str> {
+        self.module.as_deref()?.strip_prefix("module.")?.split('.').next()
+    }
+
+    fn is_managed(&self) -> bool {
+        self.mode != "data"
+    }
+
+    fn address(&self, instance: &StoredInstance) -> String {
+        let module = self.module.as_ref().map_or_else(String::new, |module| format!("{module}."));
+        let data = if self.is_managed() { "" } else { "data." };
+        let index = instance.index_key.as_ref().map_or_else(String::new, |key| format!("[{key}]"));
+        format!("{module}{data}{}.{}{index}", self.kind, self.name)
+    }
+}
+
+#[derive(Debug, Deserialize)]
+struct StoredInstance {
+    index_key: Option<Value>,
+    status: Option<String>,
+    deposed: Option<IgnoredAny>,
+    attributes: Option<Attributes>,
+}
+
+#[derive(Debug, Deserialize)]
+struct Attributes {
+    #[serde(default)]
+    id: Value,
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn addresses_are_those_of_terraform_and_sensitive_outputs_have_no_value() {
+        let instances = json!([{"index_key": "a\"b", "status": "tainted"}, {"index_key": 1, "deposed": "00ab"}]);
+        let text = json!({
+            "version": 4,
+            "outputs": {"door": {"value": "swordfish", "sensitive": true}, "size": {"value": [1]}},
+            "resources": [
+                {"module": "module.m", "mode": "managed", "type": "t", "name": "n", "instances": instances},
+                {"mode": "data", "type": "t", "name": "d", "instances": [{"attributes": {"id": "1"}}]},
+            ],
+        })
+        .to_string();
+        let state = StateFile::read(text.as_bytes()).listing().unwrap();
+        let listed: Vec<_> =
+            state.instances().map(|it| format!("{} {}", it.address, it.status.unwrap_or("-"))).collect();
+        assert_eq!(listed, [r#"module.m.t.n["a\"b"] tainted"#, "module.m.t.n[1] deposed", "data.t.d -"]);
+        assert_eq!((state.outputs["door"].value(), state.outputs["size"].value()), (None, Some("[1]")));
+    }
+
+    #[test]
+    fn a_state_that_cannot_be_read_is_not_empty() {
+        let refusal = |text: &str| StateFile::read(text.as_bytes()).listing().unwrap_err();
+        assert_eq!(refusal(r#"{"serial": 1, "encrypted_data": "x"}"#), Unlisted::Encrypted);
+        for text in [r#"{"version": 3}"#, r#"{"version": 4, "resources": 7}"#, "{"] {
+            assert_eq!(refusal(text), Unlisted::UnknownFormat, "{text}");
+        }
+    }
+
+    #[test]
+    fn resources_belong_to_the_task_whose_module_has_them() {
+        let outline =
+            |resources: &str| StateFile::read(format!(r#"{{"resources": [{resources}]}}"#).as_bytes()).outline();
+        for (resources, is_of_web, other) in [
+            (r#"{"module": "module.web"}, {"module": "module.web.module.inner"}"#, true, None),
+            (r#"{"module": "module.web"}, {"type": "aws_vpc"}"#, false, None),
+            (r#"{"module": "module.web2"}"#, false, Some("web2")),
+            ("", false, None),
+        ] {
+            let outline = outline(resources);
+            assert_eq!((outline.is_only_of("web"), outline.task_besides("web")), (is_of_web, other), "{resources}");
+            assert_eq!(outline.has_resources, !resources.is_empty());
+        }
+    }
+
+    #[test]
+    fn data_sources_are_not_managed_and_an_unreadable_state_may_have_resources() {
+        assert!(!StateFile::read(br#"{"resources":[{"mode":"data"}]}"#).has_managed_resources());
+        for text in [r#"{"resources":[{"mode":"data"},{"mode":"managed"}]}"#, r#"{"encrypted_data":"x"}"#, "["] {
+            let file = StateFile::read(text.as_bytes());
+            assert!(file.has_managed_resources() && file.outline().has_resources, "{text}");
+        }
+    }
+}

@@ -1,0 +1,158 @@
+use serde_json::json;
+
+use super::Decision::{Copy, Fail, Hold, Read, Use, UseAfterReset};
+use super::*;
+use crate::state::StateFile;
+
+#[test]
+fn a_run_believes_its_directory_only_if_the_cluster_agrees() {
+    let [old, new, third] = ["old", "new", "third"].map(|path| consul("a", path));
+    let record = used(&old);
+    let found = [(Place::Own, Found::Nothing), (Place::Directory, state("one", 5)), (Place::Recorded, state("one", 5))];
+    assert_eq!(next(&places(&record, &new, Some(&old)), &found), Copy(Place::Directory));
+    for last in [None, Some(&new), Some(&third)] {
+        let moving = Places { recorded: Some(old.clone()), ..places(&record, &new, last) };
+        assert_eq!(next(&moving, &found), Copy(Place::Recorded));
+        assert_eq!(next(&places(&record, &old, last), &[]), if last.is_some() { UseAfterReset } else { Use });
+    }
+}
+
+#[test]
+fn a_state_is_copied_only_if_it_is_found_and_replaces_no_other() {
+    let record = used(&consul("a", "old"));
+    let moving = Places { recorded: Some(consul("a", "old")), ..places(&record, &consul("a", "new"), None) };
+    for (own, recorded, expected) in [
+        (state("one", 4), state("one", 5), Copy(Place::Recorded)),
+        (state("two", 1), state("one", 5), Hold(Doubt::TwoStates)),
+        (state("one", 5), Found::Nothing, Use),
+        (Found::Nothing, Found::Nothing, Hold(Doubt::InNeither)),
+        (Found::Nothing, Found::Unreadable, Fail(Failure::Unreadable(Place::Recorded))),
+        (Found::Unreadable, state("one", 5), Fail(Failure::Unreadable(Place::Own))),
+    ] {
+        assert_eq!(next(&moving, &[(Place::Own, own), (Place::Recorded, recorded)]), expected);
+    }
+    assert_eq!(next(&Places { recorded: None, ..moving }, &[(Place::Own, Found::Nothing)]), Hold(Doubt::OutOfReach));
+}
+
+#[test]
+fn another_address_must_show_each_version_that_was_written_through_another_one() {
+    let [first, second] = ["a", "b"].map(|address| consul(address, "p"));
+    let record = used(&first);
+    let with = |own| decide(&places(&record, &second, Some(&second)), &BTreeMap::from([(Place::Own, own)]));
+    assert_eq!(with(Found::Nothing).0, Hold(Doubt::Missing));
+    assert_eq!(with(state("two", 9)).0, Hold(Doubt::Outdated));
+    assert_eq!(with(state("one", 4)).0, Hold(Doubt::Outdated));
+    let (decision, mut record) = with(state("one", 5));
+    assert_eq!(decision, Use);
+    let both = |record: &Workspace| [&first, &second].map(|own| next(&places(record, own, None), &[]));
+    record.note_used(&second);
+    record.note_written(&second, version("one", 5));
+    assert_eq!(both(&record), [Use, Use], "the apply has changed nothing");
+    record.note_written(&second, version("one", 6));
+    assert_eq!(both(&record), [Read(Place::Own), Use]);
+    record.note_used(&consul("c", "p"));
+    assert_eq!(both(&record), [Read(Place::Own), Read(Place::Own)], "the state was copied to another server");
+}
+
+#[test]
+fn resources_from_before_the_upgrade_need_a_state() {
+    let own = consul("a", "p");
+    let mut record = Workspace::unlocated();
+    assert_eq!(next(&places(&record, &own, Some(&own)), &[]), Use);
+    assert_eq!(next(&places(&record, &own, None), &[(Place::Own, Found::Nothing)]), Hold(Doubt::Missing));
+    assert_eq!(next(&places(&record, &own, None), &[(Place::Own, state("any", 1))]), Use);
+    record.forget_location();
+    assert_eq!(next(&places(&record, &own, None), &[]), Use);
+}
+
+#[test]
+fn an_older_or_unrelated_state_does_not_follow_one_that_was_moved_out() {
+    let record = Workspace::default();
+    let moved = Places { cluster: InCluster::MovedOut(version("l", 5)), ..places(&record, &consul("a", "p"), None) };
+    for (own, is_used) in [(state("l", 4), false), (state("l", 5), true), (state("l", 6), true), (state("m", 6), false)]
+    {
+        assert_eq!(next(&moved, &[(Place::Own, own)]), if is_used { Use } else { Fail(Failure::MovedAway) });
+    }
+}
+
+#[test]
+fn a_left_over_state_is_copied_once() {
+    for place in [Place::Consul, Place::FormerPath] {
+        let search = |record: &Workspace| {
+            let places = Places { left_over: vec![place], ..places(record, &empty_http_block(None), None) };
+            decide(&places, &BTreeMap::from([(place, state("one", 1))]))
+        };
+        let (decision, record) = search(&Workspace::default());
+        assert_eq!((decision, search(&record).0), (Copy(place), UseAfterReset));
+    }
+}
+
+#[test]
+fn no_plan_is_made_with_the_resources_of_another_task() {
+    let own = empty_http_block(Some("shared"));
+    let record = used(&own);
+    let found = [(Place::Own, state("one", 5))];
+    let owner = Places { is_initialised: true, ..places(&record, &own, Some(&own)) };
+    assert_eq!(next(&owner, &found), Use);
+    for cluster in [InCluster::Never, InCluster::Current] {
+        assert_eq!(
+            next(&Places { task: "db", cluster, ..owner.clone() }, &found),
+            Hold(Doubt::SharedWith("web".to_owned()))
+        );
+    }
+    assert_eq!(next(&Places { task: "db", plans: false, ..owner }, &[]), Use);
+}
+
+#[test]
+fn another_url_in_the_environment_must_show_the_state() {
+    let record = used(&empty_http_block(Some("old")));
+    for own in [empty_http_block(Some("new")), empty_http_block(None)] {
+        let places = Places { is_initialised: true, ..places(&record, &own, Some(&own)) };
+        assert_eq!(next(&places, &[(Place::Own, Found::Nothing)]), Hold(Doubt::Missing));
+    }
+}
+
+fn next(places: &Places<'_>, found: &[(Place, Found)]) -> Decision {
+    decide(places, &found.iter().cloned().collect()).0
+}
+
+fn places<'a>(record: &'a Workspace, own: &Access, last: Option<&Access>) -> Places<'a> {
+    let difference = if last == Some(own) { Difference::None } else { Difference::Other };
+    Places {
+        task: "web",
+        record,
+        own: own.clone(),
+        cluster: InCluster::Never,
+        directory: last.cloned().map(|access| LastInit { access, difference }),
+        recorded: None,
+        left_over: Vec::new(),
+        is_initialised: false,
+        is_clustered: true,
+        plans: true,
+    }
+}
+
+fn consul(address: &str, path: &str) -> Access {
+    let key = BTreeMap::from([("path".to_owned(), path.to_owned())]);
+    Access { location: Location::Backend { kind: "consul".to_owned(), key }, address: address.to_owned(), url: None }
+}
+
+fn empty_http_block(url: Option<&str>) -> Access {
+    Access { location: Location::Cluster, address: String::new(), url: url.map(str::to_owned) }
+}
+
+fn version(lineage: &str, serial: u64) -> StateVersion {
+    StateVersion { lineage: lineage.to_owned(), serial }
+}
+
+fn state(lineage: &str, serial: u64) -> Found {
+    let file = json!({"lineage": lineage, "serial": serial, "resources": [{"module": "module.web"}]}).to_string();
+    Found::State(StateFile::read(file.as_bytes()).outline())
+}
+
+fn used(access: &Access) -> Workspace {
+    let mut record = Workspace::default();
+    record.note_used(access);
+    record.set_version(Some(version("one", 5)));
+    record
+}

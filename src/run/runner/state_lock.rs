@@ -1,0 +1,119 @@
+//! Surrounds each process that may lock a state in a configured backend. It releases the lock of a lost run, which
+//! [`crate::workspace::usage`] recognises, and names the holder of any other.
+
+use nix::unistd::{Uid, User};
+use tracing::{debug, info};
+
+use super::processes::ProcessResult;
+use super::stopped::Stopped;
+use super::working_dir::WorkingDir;
+use crate::clock;
+use crate::guardian::Exit;
+use crate::terraform::state_lock::{Lock, LockError, advice_for_pg};
+use crate::workspace::usage::{LockAdvice, Usage};
+
+/// The lock of the state, for one step or command.
+pub(super) struct StateLock<'a> {
+    dir: &'a WorkingDir<'a>,
+    /// A lock that is still there after its release needs a person.
+    has_released: bool,
+}
+
+/// What follows a process.
+pub(super) enum Next {
+    /// It has met the lock of a lost run, which is released now.
+    Repeat,
+    /// Its result counts.
+    GoOn(ProcessResult),
+}
+
+impl<'a> StateLock<'a> {
+    /// `None`: no lock outlives its run. The cluster takes it over, and the kernel ends that of a file.
+    pub(super) fn of(dir: &'a WorkingDir<'a>) -> Option<Self> {
+        (!dir.is_kept() && dir.state.backend.kind != "local").then_some(Self { dir, has_released: false })
+    }
+
+    /// Stores who is about to lock.
+    pub(super) async fn announce(&self) {
+        let start = self.dir.run.start;
+        let who = self.who().await;
+        self.store(|usage| {
+            usage.note_start(start.run, who, clock::utc().timestamp_millis());
+            if start.kind.applies() {
+                usage.blocked_by = None;
+            }
+        })
+        .await;
+    }
+
+    /// Stores whether the process may have left a lock, and deals with one that it has met.
+    pub(super) async fn handle_end(&mut self, ended: Result<ProcessResult, Stopped>) -> Result<Next, Stopped> {
+        let WorkingDir { run, state, env, .. } = self.dir;
+        let error = ended.as_ref().ok().filter(|ended| ended.exit != Exit::Code(0)).and_then(|ended| {
+            let [stdout, stderr] = [&ended.stdout, &ended.stderr].map(|bytes| String::from_utf8_lossy(bytes));
+            LockError::read(&state.backend.kind, &stdout, &stderr)
+        });
+        // Terraform ends with 11 when it crashes.
+        let is_orderly = matches!(&ended, Ok(ProcessResult { exit: Exit::Code(0..=2), .. }));
+        if is_orderly && error != Some(LockError::NotReleased) {
+            self.store(Usage::note_clean_end).await;
+        } else if !matches!(ended, Err(Stopped::Lost(_))) {
+            self.store(|usage| usage.note_lost(clock::utc().timestamp_millis())).await;
+        }
+        let mut ended = ended?;
+        let advice = match error {
+            Some(LockError::Taken(lock)) if self.release_if_lost(&lock).await? => return Ok(Next::Repeat),
+            Some(LockError::Taken(lock)) => lock.advice(&run.start.task),
+            Some(LockError::TakenByConnection) => advice_for_pg(&run.start.task, &state.backend, env),
+            Some(LockError::NotReleased) | None => return Ok(Next::GoOn(ended)),
+        };
+        let [text, command] = [advice.text, advice.command].map(|text| run.mask().hide_text(&text));
+        let line = format!("{text}: {command}");
+        run.note(&line);
+        ended.stderr.extend(format!("\n{line}\n").into_bytes());
+        if run.start.kind.applies() {
+            self.store(|usage| usage.blocked_by = Some(LockAdvice { text, command })).await;
+        }
+        Ok(Next::GoOn(ended))
+    }
+
+    /// Releases a lock by its id, if a lost run has left it. Returns whether that was tried.
+    async fn release_if_lost(&mut self, lock: &Lock) -> Result<bool, Stopped> {
+        let WorkingDir { run, record, .. } = self.dir;
+        let Some((who, created)) = &lock.holder else { return Ok(false) };
+        let Some(lost) = record.usage().lost_run_with_lock(who, created.timestamp_millis()) else { return Ok(false) };
+        if std::mem::replace(&mut self.has_released, true) {
+            return Ok(false);
+        }
+        let words = ["force-unlock", "-no-color", "-force", &lock.id];
+        let (ended, _) = self.dir.plain_command(&words, "force-unlock", None).await?;
+        let text = if ended.exit == Exit::Code(0) {
+            format!("the lock of the lost run {lost} ({who}) is released")
+        } else {
+            format!("the lock of the lost run {lost} ({who}) could not be released: {}", ended.said())
+        };
+        info!(task = run.start.task.as_str(), "{text}");
+        run.note(&text);
+        Ok(true)
+    }
+
+    /// `user@host`, as Terraform writes it into its lock.
+    async fn who(&self) -> String {
+        let user = if let Some(account) = &self.dir.run.secrets.account {
+            Some(account.name.clone())
+        } else {
+            let name = || Some(User::from_uid(Uid::current()).ok()??.name);
+            tokio::task::spawn_blocking(name).await.unwrap_or_default()
+        };
+        let in_env = || self.dir.env.iter().find(|(name, _)| name == "USER").map(|(_, user)| user.clone());
+        format!("{}@{}", user.or_else(in_env).unwrap_or_default(), rustix::system::uname().nodename().to_string_lossy())
+    }
+
+    /// A failure does not stop the run: at worst, a person must release its lock.
+    async fn store(&self, change: impl FnOnce(&mut Usage)) {
+        let WorkingDir { run, record, .. } = self.dir;
+        if let Err(stopped) = record.change_usage(run, change).await {
+            debug!(task = run.start.task.as_str(), reason = stopped.text(), "the holder of the lock is not stored");
+        }
+    }
+}

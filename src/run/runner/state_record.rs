@@ -1,0 +1,89 @@
+//! The cluster's record of a state ([`crate::workspace`]) during one run.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use super::run_context::RunContext;
+use super::stopped::Stopped;
+use crate::task::Start;
+use crate::workspace::Workspace;
+use crate::workspace::usage::{Claim, Usage};
+
+/// The longest wait for a change of the usage. It is also stored after a cancellation, which ends no wait any more.
+const USAGE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The record of a run. It stays in memory if the cluster stores none.
+pub(super) struct RunRecord(Mutex<Versions>);
+
+struct Versions {
+    /// What the leader has.
+    stored: Workspace,
+    /// The same with what the run has learned since.
+    current: Workspace,
+}
+
+impl RunRecord {
+    pub(super) fn new(start: &Start) -> Self {
+        let stored = start.workspace.as_deref().cloned().unwrap_or_default();
+        Self(Mutex::new(Versions { current: stored.clone(), stored }))
+    }
+
+    pub(super) fn current(&self) -> Workspace {
+        self.lock().current.clone()
+    }
+
+    pub(super) fn usage(&self) -> Usage {
+        self.lock().current.usage.clone()
+    }
+
+    /// Changes the record in memory.
+    pub(super) fn change(&self, change: impl FnOnce(&mut Workspace)) {
+        change(&mut self.lock().current);
+    }
+
+    /// Stores all changes on a majority.
+    pub(super) async fn store(&self, run: &RunContext<'_>) -> Result<(), Stopped> {
+        run.wait_for(self.send(run, self.current())).await??.map_or(Ok(()), |owner| {
+            Err(Stopped::Failed(format!("task {owner} has taken the address of the state during this run")))
+        })
+    }
+
+    /// Changes and stores the usage alone. What the search has learned is true only when the state is copied.
+    pub(super) async fn change_usage(
+        &self,
+        run: &RunContext<'_>,
+        change: impl FnOnce(&mut Usage),
+    ) -> Result<(), Stopped> {
+        self.change(|record| change(&mut record.usage));
+        tokio::time::timeout(USAGE_TIMEOUT, self.send_usage(run)).await.map_err(Stopped::failed)?.map(drop)
+    }
+
+    /// Stores the claim of the task. Returns the other task that owns that URL, if there is one.
+    pub(super) async fn claim(&self, run: &RunContext<'_>, claim: Option<Claim>) -> Result<Option<String>, Stopped> {
+        self.change(|record| record.usage.claim = claim);
+        run.wait_for(self.send_usage(run)).await?
+    }
+
+    async fn send_usage(&self, run: &RunContext<'_>) -> Result<Option<String>, Stopped> {
+        let mut record = self.lock().stored.clone();
+        record.usage = self.usage();
+        self.send(run, record).await
+    }
+
+    /// Returns the owner of the claimed URL if the leader refuses the record for that reason.
+    async fn send(&self, run: &RunContext<'_>, record: Workspace) -> Result<Option<String>, Stopped> {
+        if run.start.workspace.is_none() || record == self.lock().stored {
+            return Ok(None);
+        }
+        let owner =
+            run.authority.delegated.keep_workspace(run.start.run, &record).await.map_err(Stopped::Interrupted)?;
+        if owner.is_none() {
+            self.lock().stored = record;
+        }
+        Ok(owner)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Versions> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,349 @@
+//! Carries out the search for a task's state: reads the places that [`search::decide`] names, and reports its decision.
+
+use std::collections::BTreeMap;
+
+use tracing::warn;
+
+use super::state_migration::{Migration, StateMigration, run_name};
+use super::stopped::{Stopped, blocking};
+use super::unsaved_state::StateGuard;
+use crate::hold::{Hold, Reason};
+use crate::state::{StateFile, Summary, rename};
+use crate::task::{RunKind, Start};
+use crate::terraform::location::TASK_PLACEHOLDER;
+use crate::terraform::{Backend, Chosen, DefaultBackend, StepKind, backend, backend_http, last_backend, location};
+use crate::workspace::Workspace;
+use crate::workspace::search::{self, Decision, Difference, Doubt, Failure, Found, InCluster, LastInit, Place, Places};
+use crate::workspace::usage::Claim;
+
+/// The search of one run.
+pub(super) struct StateSearch<'a> {
+    states: StateMigration<'a>,
+    stored: Summary,
+    /// The backend of the last `init` in the directory.
+    last: Option<Backend>,
+    /// The states that were read.
+    contents: BTreeMap<Place, Vec<u8>>,
+    /// Why places could not be read.
+    errors: BTreeMap<Place, String>,
+    /// A read has initialised the directory anew, so the run must do that again.
+    has_changed_directory: bool,
+}
+
+impl<'a> StateSearch<'a> {
+    pub(super) fn new(states: StateMigration<'a>, stored: Summary, last: Option<Backend>) -> Self {
+        Self { states, stored, last, contents: BTreeMap::new(), errors: BTreeMap::new(), has_changed_directory: false }
+    }
+
+    /// Finds the state, and prepares its copy if the run's backend lacks it.
+    pub(super) async fn run(mut self) -> Result<Migration, Stopped> {
+        let record = &self.states.workspace.record;
+        let known = record.current();
+        let places = self.places(&known);
+        let mut found = BTreeMap::new();
+        let (decision, learned) = loop {
+            match search::decide(&places, &found) {
+                (Decision::Read(place), _) => found.insert(place, self.read(place).await?),
+                (Decision::Hold(doubt), _) => return self.hold(&doubt).await,
+                (Decision::Fail(failure), _) => return self.fail(failure).await,
+                decided => break decided,
+            };
+        };
+        record.change(|record| *record = learned);
+        // Before the copy, or two tasks could both move their states to one URL.
+        if self.states.run.start.writes_state()
+            && let Some(owner) = record.claim(self.states.run, places.own.url.map(Claim::Owns)).await?
+        {
+            return self.hold(&Doubt::SharedWith(owner)).await;
+        }
+        match decision {
+            Decision::Copy(place) => {
+                let content = match self.contents.remove(&place) {
+                    Some(content) => content,
+                    None => self.states.content().await?,
+                };
+                self.states.bring(Some((content, place))).await
+            }
+            Decision::Use if !self.has_changed_directory => Ok(Migration::default()),
+            _ => self.states.bring(None).await,
+        }
+    }
+
+    fn places<'r>(&self, record: &'r Workspace) -> Places<'r>
+    where
+        'a: 'r,
+    {
+        let StateMigration { run, workspace, access } = self.states;
+        let last_init = |last| LastInit {
+            access: self.states.access_of(last),
+            difference: difference(last, &workspace.state.backend),
+        };
+        Places {
+            task: &run.start.task,
+            record,
+            own: self.states.own_access(),
+            cluster: InCluster::of(&self.stored),
+            directory: self.last.as_ref().map(last_init),
+            recorded: self.backend_at(Place::Recorded).map(|recorded| self.states.access_of(&recorded.backend)),
+            left_over: [Place::Consul, Place::FormerPath]
+                .into_iter()
+                .filter(|it| self.backend_at(*it).is_some())
+                .collect(),
+            is_initialised: self.is_initialised(),
+            is_clustered: access.clustered,
+            plans: !matches!(run.start.kind, RunKind::Prepare | RunKind::Terraform),
+        }
+    }
+
+    fn is_initialised(&self) -> bool {
+        let workspace = self.states.workspace;
+        // CTS may have used the directory since.
+        let is_same_kind = self.last.as_ref().is_none_or(|last| last.kind == workspace.state.backend.kind);
+        workspace.is_initialised && is_same_kind && !self.has_changed_directory
+    }
+
+    /// The backend of a place, with this agent's addresses and credentials. `None`: it knows none.
+    fn backend_at(&self, place: Place) -> Option<Chosen> {
+        let StateMigration { run, workspace, access } = self.states;
+        let consul = access.consul_now();
+        let of_cts = consul.clone().map(|consul| backend::choose(None, None, &DefaultBackend::Consul(consul)));
+        let with_env = |backend: Backend| {
+            let env = backend::choose(Some(&backend), consul.as_ref(), &DefaultBackend::Local).env;
+            Chosen { backend, env }
+        };
+        match place {
+            Place::Cluster => None,
+            Place::Own => Some(workspace.state.clone()),
+            Place::Directory => self.last.clone().map(with_env),
+            Place::Consul => of_cts,
+            Place::FormerPath if workspace.is_kept() => backend::at_former_path(&of_cts?, consul.as_ref()?),
+            Place::FormerPath => backend::at_former_path(&workspace.state, consul.as_ref()?),
+            Place::Recorded => {
+                let recorded = run.start.workspace.as_ref()?.location()?;
+                let last = self.last.as_ref();
+                let last_there = last.filter(|last| self.states.access_of(last).location == *recorded);
+                let known = [last_there, Some(&workspace.state.backend), last, of_cts.as_ref().map(|it| &it.backend)];
+                known.into_iter().flatten().find_map(|known| location::reached_like(recorded, known)).map(with_env)
+            }
+        }
+    }
+
+    /// Reads a place, and keeps its state or its error.
+    async fn read(&mut self, place: Place) -> Result<Found, Stopped> {
+        match Box::pin(self.content_at(place)).await {
+            Ok(None) => Ok(Found::Nothing),
+            Ok(Some(content)) => {
+                let outline = StateFile::read(&content).outline();
+                self.contents.insert(place, content);
+                Ok(Found::State(outline))
+            }
+            Err(Stopped::Failed(why)) => {
+                self.errors.insert(place, why);
+                Ok(Found::Unreadable)
+            }
+            Err(stopped) => Err(stopped),
+        }
+    }
+
+    /// The state in a place. Of an earlier backend that tasks may have shared, it has only this task's resources.
+    async fn content_at(&mut self, place: Place) -> Result<Option<Vec<u8>>, Stopped> {
+        let StateMigration { run, workspace, .. } = self.states;
+        let Some(backend) = self.backend_at(place) else { return self.states.content().await.map(Some) };
+        if place == Place::Own
+            && !backend.has_workspaces()
+            && self.is_initialised()
+            && let Ok(content) = self.states.old_step(StepKind::StatePull, &workspace.env).await?
+        {
+            return Ok(unless_empty(content));
+        }
+        self.has_changed_directory = true;
+        let Some(content) = self.pull(&backend, place).await? else { return Ok(None) };
+        let task = &run.start.task;
+        if place == Place::Own
+            || backend.has_workspaces()
+            || StateFile::read(&content).outline().task_besides(task).is_none()
+        {
+            return Ok(Some(content));
+        }
+        run.note("the earlier backend also has resources of other tasks, which are not copied");
+        rename::without_other_tasks(&content, task).map(Some).map_err(Stopped::failed)
+    }
+
+    /// Reads the task's state from a backend. `None`: there is none.
+    async fn pull(&self, old: &Chosen, place: Place) -> Result<Option<Vec<u8>>, Stopped> {
+        let StateMigration { run, workspace, .. } = self.states;
+        let dir = run.dir().to_owned();
+        let backend = old.backend.clone();
+        let name = run_name(run.start);
+        blocking(move || last_backend::point_to(&dir, &backend, &name)).await?;
+        run.chown_directory().await?;
+        let mut env = workspace.env.clone();
+        env.retain(|(name, _)| {
+            !(old.env.contains_key(name) || workspace.is_kept() && name.starts_with(backend_http::VARIABLES))
+        });
+        env.extend(old.env.clone());
+        if let Err(said) = self.states.old_step(StepKind::Init, &env).await? {
+            let dir = run.dir().to_owned();
+            let noted = blocking(move || last_backend::recorded(&dir)).await?;
+            let is_guess = matches!(place, Place::Consul | Place::FormerPath);
+            if is_guess && said.contains("403") && said.contains("ermission denied") {
+                let text = if place == Place::Consul {
+                    "this agent may not look in Consul for a state that CTS has left: the task begins without one"
+                } else {
+                    "this agent may not look in Consul for a state that an earlier release has left at another path"
+                };
+                warn!(task = run.start.task.as_str(), "{text}");
+                run.note(text);
+                return Ok(None);
+            }
+            // If the backend is noted, only a module or a provider is missing. The run itself reports that.
+            if !noted.is_some_and(|noted| last_backend::is_same(&noted, &old.backend)) {
+                return Err(unreadable(run.start, old, place, StepKind::Init, &said));
+            }
+        }
+        if old.has_workspaces()
+            && let Err(said) = self.states.old_step(StepKind::WorkspaceSelect, &env).await?
+        {
+            if said.contains("doesn't exist") || said.contains("does not exist") {
+                return Ok(None);
+            }
+            return Err(unreadable(run.start, old, place, StepKind::WorkspaceSelect, &said));
+        }
+        match self.states.old_step(StepKind::StatePull, &env).await? {
+            Ok(content) => Ok(unless_empty(content)),
+            Err(said) => Err(unreadable(run.start, old, place, StepKind::StatePull, &said)),
+        }
+    }
+
+    /// Fails the run, and holds its task.
+    async fn hold(&self, doubt: &Doubt) -> Result<Migration, Stopped> {
+        let StateMigration { run, workspace, .. } = self.states;
+        // It only validates the module.
+        if run.start.kind == RunKind::Prepare {
+            return self.states.bring(None).await;
+        }
+        let finds =
+            |what| format!("the task has run before, but {} finds {what} in {}", run.me, self.states.own_access());
+        let why = match doubt {
+            Doubt::SharedWith(other) => shared(&run.start.task, other),
+            Doubt::Missing => finds("no state"),
+            Doubt::Outdated => finds("another or an older state"),
+            Doubt::OutOfReach => self.elsewhere("and has no access to the former"),
+            Doubt::InNeither => self.elsewhere("and finds the state in neither"),
+            Doubt::TwoStates => self.elsewhere("which has another state with resources"),
+        };
+        let (text, claim) = match doubt {
+            Doubt::SharedWith(_) => (why.clone(), Some(Claim::Refused)),
+            _ => (not_found(&run.start.task, &why), None),
+        };
+        workspace.record.claim(run, claim).await?;
+        self.place_hold(&text, run.start.kind.applies()).await;
+        Err(Stopped::Failed(why))
+    }
+
+    async fn fail(&self, failure: Failure) -> Result<Migration, Stopped> {
+        let start = self.states.run.start;
+        let error = |place| self.errors.get(&place).cloned().unwrap_or_default();
+        Err(match failure {
+            Failure::Unreadable(Place::Recorded) if start.kind == RunKind::Prepare => {
+                return self.states.bring(None).await;
+            }
+            // The backend may answer the next attempt, so the task is only marked.
+            Failure::Unreadable(Place::Recorded) => {
+                let why = self.elsewhere("and cannot read the former");
+                self.place_hold(&not_found(&start.task, &why), false).await;
+                Stopped::Failed(format!("{}\n\n{why}", error(Place::Recorded)))
+            }
+            Failure::Unreadable(place) => Stopped::Failed(error(place)),
+            Failure::InOtherCluster => unseen(start),
+            Failure::MovedAway => lost(&start.task, &self.stored),
+        })
+    }
+
+    async fn place_hold(&self, text: &str, blocks: bool) {
+        let StateMigration { run, workspace, access } = self.states;
+        let hold = Hold { blocks, ..Hold::new(&run.start.task, Reason::StateNotFound, run.mask().hide_text(text)) };
+        StateGuard { run, workspace, service: &access.service }.hold(hold).await;
+    }
+
+    /// Says that the recorded location is not that of the run.
+    fn elsewhere(&self, trouble: &str) -> String {
+        let StateMigration { run, workspace, .. } = self.states;
+        let recorded = workspace.record.current().location().map(ToString::to_string).unwrap_or_default();
+        format!("the state of the task is in {recorded}, but {} uses {}, {trouble}", run.me, self.states.own_access())
+    }
+}
+
+fn difference(last: &Backend, own: &Backend) -> Difference {
+    if last_backend::is_same(last, own) {
+        Difference::None
+    } else if last_backend::differs_in_access(last, own) {
+        Difference::WayToConsul
+    } else {
+        Difference::Other
+    }
+}
+
+/// `state pull` prints nothing if there is no state.
+fn unless_empty(printed: Vec<u8>) -> Option<Vec<u8>> {
+    if printed.trim_ascii().is_empty() { None } else { Some(printed) }
+}
+
+fn shared(task: &str, other: &str) -> String {
+    format!(
+        "the state at this address of backend \"http\" belongs to task {other}, and a run would destroy its resources. Give \
+         each task its own address: write {TASK_PLACEHOLDER} for its name in the backend's addresses or in TF_HTTP_ADDRESS. \
+         If {task} is {other} under a new name, run `quorate task terraform {task} -- state mv module.{other} module.{task}`"
+    )
+}
+
+fn not_found(task: &str, why: &str) -> String {
+    format!(
+        "{why}. A run could create its resources again. Correct the backend of that agent, or bring the state with `quorate \
+         state push {task} FILE`. Otherwise make sure that the task may go on with what that backend has"
+    )
+}
+
+fn unreadable(start: &Start, old: &Chosen, place: Place, step: StepKind, said: &str) -> Stopped {
+    let way = match place {
+        Place::Own | Place::Cluster | Place::Recorded => "without that state everything may be created again",
+        Place::Consul => "CTS may have left one there, and without it everything would be created again",
+        Place::FormerPath => {
+            "an earlier release may have left one there, and without it everything would be created again"
+        }
+        Place::Directory => &format!(
+            "the last run used it, and without that state everything may be created again. Only if the configured backend \
+             already has the right state, remove {}",
+            start.spec.working_dir.join(".terraform").display()
+        ),
+    };
+    Stopped::Failed(format!(
+        "error tf-{} for '{}': {said}\n\nThe run first reads the state of the task from backend \"{}\": {way}",
+        step.as_str(),
+        start.task,
+        old.backend.kind
+    ))
+}
+
+/// The error for a state that is in a cluster which this agent does not see: it has other data, or the cluster stores no
+/// states any more.
+fn unseen(start: &Start) -> Stopped {
+    let (task, noted) = (&start.task, start.spec.working_dir.join(".terraform"));
+    Stopped::Failed(format!(
+        "the last run of task {task} in this directory kept its state in a cluster, and this agent does not see it there. \
+         Without that state everything may be created again: save it on an agent of the cluster with `quorate state pull \
+         {task} > FILE`, then run `quorate state push {task} FILE` on this agent. Only if the configured backend already \
+         has the right state, or there is none, remove {}",
+        noted.display()
+    ))
+}
+
+/// The error for a state that left the cluster for a place that this agent does not know.
+fn lost(task: &str, stored: &Summary) -> Stopped {
+    let newest = stored.versions.first().map_or(0, |version| version.version);
+    Stopped::Failed(format!(
+        "the state of task {task} was moved from the cluster to another backend, and this agent does not find it there: \
+         configure that backend again, or bring the state back with `quorate state push {task} FILE` or `quorate state \
+         restore {task} -version {newest}`"
+    ))
+}

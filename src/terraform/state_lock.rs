@@ -1,0 +1,142 @@
+//! Reads what Terraform says about the lock of a state in a configured backend, and tells people what ends that lock.
+
+use chrono::{DateTime, SecondsFormat, Utc};
+
+use super::{Backend, events};
+use crate::state::quoted;
+use crate::workspace::usage::LockAdvice;
+
+/// The longest id or holder that is believed. Whoever can lock the state chooses these texts.
+const FIELD_MAX: usize = 300;
+
+/// What a failed process says about the lock.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum LockError {
+    /// It did nothing, because the state has this lock.
+    Taken(Lock),
+    /// It did nothing, because a connection to PostgreSQL holds the lock. That backend knows no holder and no id.
+    TakenByConnection,
+    /// It could not give its own lock back.
+    NotReleased,
+}
+
+/// A lock in a backend.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Lock {
+    /// The argument of `force-unlock`.
+    pub id: String,
+    /// `user@host`, and the time of creation. `None`: Terraform does not show them.
+    pub holder: Option<(String, DateTime<Utc>)>,
+}
+
+impl LockError {
+    /// Reads the output of a failed process that used this kind of backend.
+    pub fn read(kind: &str, stdout: &str, stderr: &str) -> Option<Self> {
+        let said = events::errors(stdout) + stderr;
+        let words = said.split_whitespace().collect::<Vec<_>>().join(" ");
+        if words.contains("Error releasing the state lock") {
+            return Some(Self::NotReleased);
+        }
+        // A provisioner may run another Terraform, with another state.
+        if events::applies(stdout) {
+            return None;
+        }
+        if kind == "pg" {
+            return words.contains("Workspace is already locked").then_some(Self::TakenByConnection);
+        }
+        let (_, info) = said.split_once("Lock Info:")?;
+        let field = |name: &str| info.lines().find_map(|line| line.trim().strip_prefix(name)).and_then(plausible);
+        // With `http`, some versions print the lock that they wanted, and only the id of the one that is there.
+        let id = match kind {
+            "http" => plausible(words.split_once("already locked: ID=")?.1.split(' ').next()?)?,
+            _ => field("ID:")?,
+        };
+        let created = field("Created:").and_then(|text| DateTime::parse_and_remainder(text, "%F %T%.f %z").ok());
+        let holder = match (field("Who:"), created) {
+            (Some(who), Some((created, _))) if field("ID:") == Some(id) => Some((who.to_owned(), created.to_utc())),
+            _ => None,
+        };
+        Some(Self::Taken(Lock { id: id.to_owned(), holder }))
+    }
+}
+
+fn plausible(field: &str) -> Option<&str> {
+    Some(field.trim()).filter(|it| (1..=FIELD_MAX).contains(&it.len()) && !it.contains(char::is_control))
+}
+
+impl Lock {
+    /// Names the holder, and the command that releases the lock.
+    pub fn advice(&self, task: &str) -> LockAdvice {
+        let holder = match &self.holder {
+            Some((who, created)) => format!("{who} since {}", created.to_rfc3339_opts(SecondsFormat::Secs, true)),
+            None => "a holder that Terraform does not name".to_owned(),
+        };
+        let id = quoted(&self.id);
+        LockAdvice {
+            text: format!("the state is locked by {holder}. Release the lock only if that Terraform has ended"),
+            command: format!("quorate task terraform {task} -- force-unlock -force {id} && quorate task run {task}"),
+        }
+    }
+}
+
+/// Says what ends the lock of a task's state in the backend `pg`, and what prevents it.
+pub fn advice_for_pg(task: &str, backend: &Backend, env: &[(String, String)]) -> LockAdvice {
+    let identifier = |argument: &str, variable: &str, default: &str| {
+        let in_env = env.iter().find(|(name, _)| name == variable).map(|(_, value)| value.as_str());
+        let name = backend.body.get(argument).and_then(|name| name.as_str()).or(in_env).unwrap_or(default);
+        format!("\"{}\"", name.replace('"', "\"\""))
+    };
+    let schema = identifier("schema_name", "PG_SCHEMA_NAME", "terraform_remote_state");
+    let table = identifier("table_name", "PG_TABLE_NAME", "states");
+    let query = format!(
+        "SELECT pg_terminate_backend(pid) FROM pg_locks JOIN pg_database d ON d.oid = database JOIN {schema}.{table} s ON \
+         s.id = objid::bigint WHERE locktype = $$advisory$$ AND classid = 0 AND objsubid = 1 AND datname = \
+         current_database() AND s.name = $${task}$$"
+    );
+    LockAdvice {
+        text: "a connection to PostgreSQL holds the lock of the state, and `force-unlock` does not end it. That of a dead \
+               machine lasts for about two hours, unless the server has a short `tcp_keepalives_idle` \
+               (docs/terraform-state.md). If no Terraform uses the state, end the connection, with the backend's `conn_str` \
+               in PG_CONN_STR"
+            .to_owned(),
+        command: format!("psql \"$PG_CONN_STR\" -c {} && quorate task run {task}", quoted(&query)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn error(message: &str, id: &str) -> String {
+        format!(
+            "Error: Error acquiring the state lock\n\nError message: {message}\nLock Info:\n  ID:        {id}\n  Who:       \
+             cts@a1\n  Created:   2026-01-02 03:04:05.678 +0000 UTC\n"
+        )
+    }
+
+    fn lock(kind: &str, stderr: &str) -> Lock {
+        let Some(LockError::Taken(lock)) = LockError::read(kind, "", stderr) else { panic!("{stderr}") };
+        lock
+    }
+
+    #[test]
+    fn the_holder_is_named_and_the_id_stays_one_word() {
+        let advice = lock("s3", &error("412", "a; b")).advice("web");
+        assert!(advice.text.contains("cts@a1 since 2026-01-02T03:04:05Z"), "{advice:?}");
+        assert!(advice.command.contains("force-unlock -force 'a; b' &&"), "{advice:?}");
+    }
+
+    #[test]
+    fn the_lock_that_terraform_wanted_is_not_taken_for_the_one_that_is_there() {
+        let said = error("HTTP remote state already locked:\nID=theirs", "ours");
+        assert_eq!(lock("http", &said), Lock { id: "theirs".to_owned(), holder: None });
+        let said = error("Workspace is already locked: web", "ours");
+        assert_eq!(LockError::read("pg", "", &said), Some(LockError::TakenByConnection));
+        assert_eq!(LockError::read("pg", "", &error("connection refused", "ours")), None);
+    }
+
+    #[test]
+    fn the_error_of_a_provisioner_is_about_another_state() {
+        assert_eq!(LockError::read("s3", "x.a: Creating...\n", &error("412", "a")), None);
+    }
+}
