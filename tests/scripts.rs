@@ -37,6 +37,11 @@ fn inventories() {
 }
 
 #[test]
+fn shared_http_backend() {
+    passes("scripts/backend-test shared-http");
+}
+
+#[test]
 fn packages() {
     passes(r#"scripts/package --programs "${QUORATE%/*}" --out "${QUORATE%/*/*}/dist" --check"#);
 }
