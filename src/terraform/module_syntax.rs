@@ -55,15 +55,28 @@ pub(super) fn configuration_files(dir: &Path) -> BTreeSet<PathBuf> {
 
 /// The sources of the modules that a file calls, or its first error.
 fn calls_in_hcl(text: &str) -> Result<Vec<String>, String> {
-    match reader::file(text) {
-        Ok(items) => Ok(items.iter().filter(|item| item.name == "module").filter_map(source_of).collect()),
+    let line = |at| text.bytes().take(at).filter(|byte| *byte == b'\n').count() + 1;
+    let items = match reader::file(text) {
+        Ok(items) => items,
         // That limit is ours, not Terraform's.
-        Err(SyntaxError { mistake: Mistake::Depth, .. }) => Ok(Vec::new()),
-        Err(SyntaxError { at, mistake }) => {
-            let line = text.bytes().take(at).filter(|byte| *byte == b'\n').count() + 1;
-            Err(format!("{mistake} at line {line}"))
-        }
+        Err(SyntaxError { mistake: Mistake::Depth, .. }) => Vec::new(),
+        Err(SyntaxError { at, mistake }) => return Err(format!("{mistake} at line {}", line(at))),
+    };
+    if let Some(loose) = items.iter().find(|item| matches!(item.content, Content::Attribute(_))) {
+        return Err(format!("an argument outside of any block at line {}", line(loose.range.start)));
     }
+    if let Some(repeated) = repeated_argument(&items) {
+        return Err(format!("an argument is set a second time at line {}", line(repeated.range.start)));
+    }
+    Ok(items.iter().filter(|item| item.name == "module").filter_map(source_of).collect())
+}
+
+fn repeated_argument(items: &[Item]) -> Option<&Item> {
+    let mut names = BTreeSet::new();
+    items.iter().find_map(|item| match &item.content {
+        Content::Attribute(_) => (!names.insert(&item.name)).then_some(item),
+        Content::Block(_, inside) => repeated_argument(inside),
+    })
 }
 
 fn source_of(module: &Item) -> Option<String> {
@@ -81,6 +94,13 @@ fn calls_in_json(text: &str) -> Result<Vec<String>, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_argument_belongs_into_a_block_and_only_once() {
+        assert!(calls_in_hcl("a = 1").unwrap_err().contains("outside of any block"));
+        assert!(calls_in_hcl("locals {\n a = 1\n a = 2\n}").unwrap_err().ends_with("second time at line 3"));
+        assert_eq!(calls_in_hcl("resource a b {\n rule { a = 1 }\n rule { a = 2 }\n}"), Ok(Vec::new()));
+    }
 
     #[test]
     fn the_files_that_terraform_reads_are_checked_and_no_others() {
