@@ -67,6 +67,10 @@ const FILES: &[File] = &[
     file!("state.js", SCRIPT),
     file!("task.js", SCRIPT),
     file!("tasks.js", SCRIPT),
+    file!("timeline.js", SCRIPT),
+    file!("network.js", SCRIPT),
+    file!("topology.js", SCRIPT),
+    file!("graph.js", SCRIPT),
 ];
 
 /// A hash of each file, in the order of [`FILES`].

@@ -36,6 +36,12 @@ fn a_plan_is_read_and_approved_or_rejected() {
     assert_eq!(browser.run(first), "+create module.net.terraform_data.old");
     assert!(browser.run("return document.querySelectorAll('.plan .f-green').length").as_u64() > Some(1));
     screenshot(&browser, 1000, 1000);
+    browser.resize(360, 640);
+    let overhang = |part: &str| {
+        let script = format!("return document.querySelector('{part}').getBoundingClientRect().bottom - innerHeight");
+        browser.run(&script).as_f64().unwrap()
+    };
+    assert!(overhang(".plan") > 0.0 && overhang(".decision button") < 0.0, "the buttons of a long plan are in view");
     fits(&browser, "a plan");
     // A plan is shown before its run has ended, and cannot be approved until then.
     until("the run is over", || task(&site, "net")["activity"]["state"] == "idle");

@@ -1,6 +1,7 @@
 //! The revisions of a task on its page, and a roll-back.
 
 use serde_json::{Value, json};
+use test_support::stdout;
 
 use crate::browser::Browser;
 use crate::site::{fits, open_gate, page, screenshot, site};
@@ -26,4 +27,25 @@ fn a_revision_is_rolled_back_after_its_changes_were_shown() {
     browser.press("Roll it back");
     browser.wait_for("Roll back to 2");
     assert_eq!(site[0].get("/v1/tasks/note").unwrap().json::<Value>()["task"]["description"], "first");
+}
+
+#[test]
+fn the_time_line_names_who_deployed_and_a_failing_revision_is_red() {
+    let site = site(1, "access { default = \"read\" }");
+    open_gate(&site);
+    let token = stdout(&site.admin(0, &["token", "create", "-role", "admin", "-description", "pipeline (main)"]));
+    for (program, status) in [("true", 200), ("false", 500)] {
+        let task = json!({"task": {"name": "fw", "command": [program], "condition": {}, "policy": {"retries": 0}}});
+        let answer = site.send(0, "POST", "/v1/tasks/fw/deploy", Some(token.trim()), Some(&task.to_string())).unwrap();
+        assert_eq!(answer.0, status, "{}", answer.1);
+    }
+    let browser = Browser::start();
+    browser.go(&page(&site, 0, "tasks/fw"));
+    browser.wait_for("Revision 2 deployed by pipeline (main) current failed");
+    assert!(!browser.text().contains("127.0.0.1"), "{}", browser.text());
+    let count = |selector: &str| browser.run(&format!("return document.querySelectorAll('{selector}').length"));
+    assert_eq!(count(".history tbody tr:first-child .good"), 0);
+    assert_eq!(count(".history tbody tr:last-child .good"), 1);
+    assert_eq!(count(".timeline .bad"), 1);
+    assert_ne!(count(".timeline .busy"), 0);
 }

@@ -10,6 +10,7 @@ mod delegation;
 mod history;
 mod live;
 mod many_tasks;
+mod network;
 mod overview;
 mod pages;
 mod prefix;

@@ -4,6 +4,7 @@ use serde_json::Value;
 use test_support::{ApiSite, stderr, stdout, until};
 
 use crate::browser::Browser;
+use crate::network::wait_for_box;
 use crate::site::{fits, page, screenshot, task};
 
 fn site() -> ApiSite {
@@ -52,6 +53,13 @@ fn equal_failures_are_one_problem_and_long_lists_are_searched_sorted_and_paged()
     screenshot(&browser, 1280, 900);
     browser.go(&page(&site, 0, "tasks/lb-31"));
     browser.wait("the reason", |page| page.contains("Task lb-31") && explains(page));
+
+    browser.go(&page(&site, 0, "network"));
+    wait_for_box(&browser, "good", "task 160 tasks: in sync");
+    wait_for_box(&browser, "bad", "task 40 tasks: behind: failed");
+    browser.click("g.bad");
+    browser.click(".members a[href$='=lb-31']");
+    wait_for_box(&browser, "bad", "task lb-31: behind: failed");
 
     let first = || browser.run("return document.querySelector('tbody a').textContent");
     browser.go(&page(&site, 0, "tasks?sort=Task"));

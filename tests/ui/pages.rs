@@ -23,6 +23,7 @@ fn every_page_opens_without_an_error_and_fits_on_a_phone() {
 
     let routes = [
         ("overview", "Needs attention"),
+        ("network", "Arrows show"),
         ("cluster", "lowest id alive"),
         ("tasks", "3 of 3 tasks, as reported by a1"),
         ("tasks/talk", "Says what it does"),

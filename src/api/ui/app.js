@@ -2,13 +2,13 @@
 
 import { get, onTokenWanted, token } from "./api.js";
 import { askToken } from "./ask.js";
-import { h, moment, notice, show, span, tick } from "./dom.js";
+import { h, moment, nothing, notice, show, span, tick } from "./dom.js";
 import { connect, disconnect, listen, onReport, Poll } from "./live.js";
 import { watchPause } from "./pause.js";
 
 const element = (id) => document.getElementById(id);
 // The files of the pages. Each is fetched when it is needed, so that the first page does not wait for the others.
-const FILES = ["overview", "cluster", "tasks", "task", "runs", "run", "state"];
+const FILES = ["overview", "network", "cluster", "tasks", "task", "runs", "run", "state"];
 // After this time without an answer, a page says what it waits for.
 const PATIENCE = 3000;
 let page = null;
@@ -27,6 +27,7 @@ function route() {
   if (name === "runs") return { title: "Runs", name, file: "runs", make: (its, context) => its.runsPage(given, context) };
   if (name === "state" && of) return { title: `State of ${of}`, name, file: "state", make: (its, context) => its.statePage(of, context) };
   if (name === "state") return { title: "State", name, file: "state", make: (its, context) => its.statesPage(given, context) };
+  if (name === "network") return { title: "Network", name, file: "network", make: (its, context) => its.networkPage(given, context) };
   if (name === "cluster") return { title: "Cluster", name, file: "cluster", make: (its, context) => its.clusterPage(context) };
   return { title: "Overview", name: "overview", file: "overview", make: (its, context) => its.overviewPage(context) };
 }
@@ -111,7 +112,7 @@ async function open() {
     else anchor.removeAttribute("aria-current");
   }
   const main = element("main");
-  main.replaceChildren(heading(title), h("p", { class: "none" }, "Loading…"));
+  main.replaceChildren(heading(title), nothing("Loading…"));
   main.setAttribute("aria-busy", "true");
   seen = { at: null, since: null };
   const own = { title };
@@ -179,7 +180,7 @@ onReport((kind, words) => {
 async function name() {
   try {
     const { body } = await get("v1/cluster");
-    element("agent").textContent = `${body.observed_by}${body.cluster_name ? ` of ${body.cluster_name}` : ""}`;
+    element("agent").textContent = `${body.observed_by}${body.details.high_availability ? ` of ${body.cluster_name}` : ""}`;
   } catch {
     // The page shows the error. The request is repeated when the agent answers again.
   }

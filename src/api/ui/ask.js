@@ -1,6 +1,6 @@
 // Dialogs. The page asks the user before each change.
 
-import { h, notice, say } from "./dom.js";
+import { h, hint, notice, say } from "./dom.js";
 import { change, setToken, token } from "./api.js";
 
 function open(title, content, buttons) {
@@ -60,7 +60,7 @@ export async function askToken(why) {
   const content = h("div", {},
     why ? h("p", {}, why) : null,
     h("p", {}, h("label", { for: "secret" }, "Token"), field),
-    h("p", { class: "hint" }, "It is kept in this tab until the tab is closed, and sent to this agent only. ",
+    hint("It is kept in this tab until the tab is closed, and sent to this agent only. ",
       "quorate token create makes one."));
   const buttons = [["", "Go back", "quiet"], ["yes", "Use it", "strong"]];
   if (token()) buttons.splice(1, 0, ["forget", "Forget the token", "quiet"]);

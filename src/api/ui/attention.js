@@ -1,6 +1,6 @@
 // Prints the agent's list of what needs a person.
 
-import { badge, brief, h, moment, to, withCode } from "./dom.js";
+import { badge, h, moment, to, who, withCode } from "./dom.js";
 import { plain } from "./ansi.js";
 import { get } from "./api.js";
 import { resourceList } from "./resources.js";
@@ -45,11 +45,11 @@ function item(problem, pageOf) {
   const next = [
     command && h("code", { class: "command" }, command),
     isLinked && obstacle?.name === "approval" && to("Review the plan", "tasks", subject.name),
-    run && to(`Run ${brief(run)}`, "runs", run),
+    run && to("Show the run", "runs", run),
   ].filter(Boolean);
   return h("li", { class: isCritical ? "bad" : "busy" },
     h("p", {}, badge(kind.replaceAll("-", " "), isCritical ? "failed" : "waiting"), " ", isLinked ? [h("b", {}, subjectLink(subject)), " "] : null, description(problem)),
-    error ? h("p", { class: "quote" }, plain(error)) : null,
+    error ? h("p", { class: "quote" }, who(plain(error))) : null,
     resources ? resourceList(resources) : null,
     next.length ? h("p", { class: "buttons" }, next) : null,
     others.length ? h("details", {}, h("summary", {}, `The same for ${others.length} more`), h("p", {}, others.map((one) => [subjectLink(one), " "]))) : null);

@@ -1,6 +1,6 @@
 // The cluster as this agent sees it.
 
-import { badge, facts, h, moment, span, table, when } from "./dom.js";
+import { badge, facts, h, hint, moment, nothing, span, subline, table, when } from "./dom.js";
 import { get } from "./api.js";
 import { fetchProblems, grouped, problemList } from "./attention.js";
 import { confirmed } from "./ask.js";
@@ -23,7 +23,7 @@ function load(executor, act, why) {
   return [
     here ? `${running}/${capacity} ` : "", drained ? [badge("drained", "waiting"), " "] : null,
     guarded(why, { onclick: drain, "aria-label": drained ? `Let ${id} take runs again` : `Drain ${id}` }, drained ? "Take runs again" : "Drain"),
-    words ? h("span", { class: "hint under" }, words) : null,
+    words ? subline(words) : null,
   ];
 }
 
@@ -53,14 +53,8 @@ function members(cluster, executors, act, why) {
 function health({ details }, { id, state }) {
   const vitals = details.vitals?.[id];
   if (!vitals) return state === "alive" ? h("span", { class: "none" }, "no answer") : "";
-  const { health_score: score, not_ready: why } = vitals;
-  return [
-    h("span", { title: "Lifeguard's local health: 0 is good, 8 the worst" }, badge(score === 0 ? "good" : `slow, ${score} of 8`, score === 0 ? "alive" : score > 2 ? "down" : "suspect")),
-    Object.keys(vitals.cannot_work || {}).map((what) => [" ", badge(`cannot use ${what}`, "failed")]),
-    vitals.differing_copies?.length ? [" ", badge("copies differ", "waiting")] : null,
-    vitals.terraform_too_old_for?.length ? [" ", badge("Terraform too old", "failed")] : null,
-    why ? h("span", { class: "hint under" }, `not ready: ${why}`) : null,
-  ];
+  const score = vitals.health_score;
+  return h("span", { title: "Lifeguard's local health: 0 is good, 8 the worst" }, badge(score === 0 ? "good" : `slow, ${score} of 8`, score === 0 ? "alive" : score > 2 ? "down" : "suspect"));
 }
 
 /** A follower has asked the leader, a moment ago. */
@@ -107,7 +101,7 @@ function epochs(cluster) {
   }));
   return [
     h("h2", {}, "Past leaders"),
-    h("p", { class: "hint" }, cluster.details.leaderships_kept
+    hint(cluster.details.leaderships_kept
       ? "As stored by a majority; the newest 64 epochs."
       : `As ${cluster.observed_by} saw it since it started${all.length > 99 ? "; the newest 100" : ""}.`),
     strip(all),
@@ -143,7 +137,7 @@ function happenings(events, known) {
     h("h2", {}, "Events"),
     events.length
       ? h("ol", { class: "events" }, [...events].reverse().map(line))
-      : h("p", { class: "none" }, known ? "No events of members since the leader began to lead." : "Earlier events are known only to a leader."),
+      : nothing(known ? "No events of members since the leader began to lead." : "Earlier events are known only to a leader."),
   ];
 }
 

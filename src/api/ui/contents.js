@@ -1,7 +1,7 @@
 // The resources and outputs of a Terraform state. The agent lists them, so the browser never gets the state for this.
 
 import { get, part } from "./api.js";
-import { badge, h, table } from "./dom.js";
+import { badge, h, nothing, table } from "./dom.js";
 
 const ROWS = 200;
 
@@ -48,7 +48,7 @@ export class Contents {
   view() {
     if (this.version === null) return null;
     const heading = h("h2", {}, "Resources");
-    if (!this.body) return [heading, h("p", { class: "none" }, this.error || "Reading the state.")];
+    if (!this.body) return [heading, nothing(this.error || "Reading the state.")];
     const { resources, matching, total } = this.body;
     const rows = resources.map(({ address, type, status }) => ({
       cells: [[h("code", { class: "value" }, address), status ? [" ", badge(status, "failed")] : null], type],

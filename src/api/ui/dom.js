@@ -1,7 +1,7 @@
 // Elements and text formats. Data from the API goes into text nodes only, and is never read as HTML.
 
 const SVG = "http://www.w3.org/2000/svg";
-const DRAWN = new Set(["svg", "rect", "line", "title", "g"]);
+const DRAWN = new Set(["svg", "rect", "line", "title", "g", "path", "text"]);
 
 /** Makes an element: `props` that begin with `on` are handlers, `key` names it among its siblings, the others are attributes. */
 export function h(tag, props, ...children) {
@@ -19,7 +19,7 @@ export function h(tag, props, ...children) {
   return node;
 }
 
-const HANDLERS = ["onclick", "oninput", "onchange", "onsubmit", "onscroll", "ontoggle"];
+const HANDLERS = ["onclick", "oninput", "onchange", "onsubmit", "onscroll", "ontoggle", "onkeydown"];
 
 /** Makes `old` look like `fresh` and keeps what is the same, with focus, selection and place. `fresh` is used up. */
 export function morph(old, fresh) {
@@ -82,11 +82,16 @@ export function show(parent, ...nodes) {
   morphChildren(parent, fresh.map((node) => (typeof node === "string" ? document.createTextNode(node) : node)));
 }
 
+// Quiet text: a second line, a remark, and what stands in for missing content.
+export const subline = (...text) => h("span", { class: "hint under" }, text);
+export const hint = (...text) => h("p", { class: "hint" }, text);
+export const nothing = (...text) => h("p", { class: "none" }, text);
+
 const columnHeading = (head) => h("th", { scope: "col", role: "columnheader" }, head);
 
 /** A table below a caption; `rows` are arrays of cells, each with a key. The first cell heads its row. */
 export function table(caption, heads, rows, empty, heading = columnHeading) {
-  if (rows.length === 0) return h("p", { class: "none" }, empty);
+  if (rows.length === 0) return nothing(empty);
   // On narrow screens each cell repeats its heading. The roles keep it a table for screen readers.
   const cell = (content, index) =>
     index === 0
@@ -178,8 +183,19 @@ export const to = (text, ...parts) => h("a", { href: link(...parts) }, text);
 /** The first part of a run's id, which is enough for people. */
 export const brief = (id) => id.slice(0, 8);
 
+/** A caller as the agent writes it: an identity if there is one, an address, and an agent. */
+const CALLER = /((?:(?:token \S+|certificate \S+|local user (?:with uid )?\S+)(?: \(.*?\))? at )?(?:\S+:\d+|a local socket) through [\w.-]*\w)/;
+
+function callerName(caller) {
+  const name = caller.match(/^token \S+ \((.*)\) at /) ?? caller.match(/^(?:certificate|local user) (\S+) (?:at|\()/) ?? caller.match(/^(.*) at /);
+  return name?.[1] ?? `somebody at ${caller.replace(/(:\d+)? through .*/, "")}`;
+}
+
+/** A text in which callers are shown by name. Their ids and ports become tooltips. */
+export const who = (text) => text?.split(CALLER).map((piece, index) => (index % 2 ? h("abbr", { title: piece }, callerName(piece)) : piece));
+
 /** The agent's texts have commands in backticks. */
-export const withCode = (text) => (typeof text === "string" ? text.split(/`([^`]+)`/).map((piece, index) => (index % 2 ? h("code", {}, piece) : piece)) : text);
+export const withCode = (text) => (typeof text === "string" ? text.split(/`([^`]+)`/).map((piece, index) => (index % 2 ? h("code", {}, piece) : who(piece))) : text);
 
 /** Tells a screen reader. */
 export function say(text) {

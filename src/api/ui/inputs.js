@@ -1,6 +1,6 @@
 // The current inputs of a task, and the inputs that had changed for a run.
 
-import { badge, h, table } from "./dom.js";
+import { badge, h, hint, nothing, table } from "./dom.js";
 
 /** Rows that are drawn: a service may have thousands of instances. */
 const ROWS = 100;
@@ -16,8 +16,8 @@ function counts({ kind, added, removed, changed }) {
 /** The inputs that changed since the previous run. Only names are stored, no values. */
 export function changedView(changed) {
   if (changed === undefined) return null;
-  if (changed === null) return h("p", { class: "hint" }, "Not known: it was the first run, or the inputs of the run before were too many to be stored.");
-  if (changed.inputs.length === 0) return h("p", { class: "none" }, "Nothing: it had the same inputs as the run before.");
+  if (changed === null) return hint("Not known: it was the first run, or the inputs of the run before were too many to be stored.");
+  if (changed.inputs.length === 0) return nothing("Nothing: it had the same inputs as the run before.");
   const items = changed.inputs.map((of) => h("li", { key: `${of.kind} ${of.name}` },
     WORDS[of.kind] || of.kind, " ", h("code", {}, of.name), " ", counts(of)));
   return h("ul", { class: "changed" }, items, changed.more ? h("li", { key: "more" }, `and ${changed.more} more`) : null);
@@ -37,7 +37,7 @@ const text = (value) => (value === null || value === undefined ? "" : typeof val
 function part(name, value) {
   const all = Object.entries(value || {});
   const rows = (cells) => all.slice(0, ROWS).map(([key, of]) => ({ key, cells: cells(key, of) }));
-  const more = all.length > ROWS ? h("p", { class: "hint" }, `${all.length - ROWS} more; the API has them all.`) : null;
+  const more = all.length > ROWS ? hint(`${all.length - ROWS} more; the API has them all.`) : null;
   const heading = h("h3", {}, h("code", {}, name), ` ${all.length}`);
   switch (name) {
     case "services":
@@ -57,6 +57,6 @@ export function inputsView({ inputs, missing }) {
   const parts = Object.entries(inputs);
   return [
     missing.length ? h("ul", { class: "troubles" }, missing.map((query) => h("li", { key: query }, `No answer yet about ${query}`))) : null,
-    parts.length || missing.length ? parts.map(([name, value]) => h("section", { key: name }, part(name, value))) : h("p", { class: "none" }, "The task has no inputs except its variables."),
+    parts.length || missing.length ? parts.map(([name, value]) => h("section", { key: name }, part(name, value))) : nothing("The task has no inputs except its variables."),
   ];
 }

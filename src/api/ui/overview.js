@@ -1,6 +1,6 @@
 // The first page: what needs a person, and the rest in a few lines.
 
-import { badge, brief, h, table, to, when } from "./dom.js";
+import { badge, brief, h, nothing, table, to, when } from "./dom.js";
 import { fetchProblems, grouped, problemList, worstOf } from "./attention.js";
 import { changeCounts } from "./resources.js";
 import { failedRun, isBehind } from "./sync.js";
@@ -63,7 +63,7 @@ export function overviewPage(context) {
   let problems = null;
 
   function render(cluster, shown) {
-    const calm = problems ? h("p", { class: "calm" }, "Nothing needs attention.") : h("p", { class: "none" }, "Asking the leader about the tasks.");
+    const calm = problems ? h("p", { class: "calm" }, "Nothing needs attention.") : nothing("Asking the leader about the tasks.");
     document.title = `${shown.length ? `(${grouped(shown).length}) ` : ""}Overview – Quorate`;
     context.show(clusterLine(cluster), tasks && tasksLine(tasks.tasks), shown.length ? attention(shown) : calm, tasks && newestRuns(tasks.tasks));
   }

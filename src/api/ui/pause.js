@@ -1,7 +1,7 @@
 // The pause of the cluster, above every page.
 
 import { get } from "./api.js";
-import { h, moment, show, when } from "./dom.js";
+import { h, moment, show, when, who } from "./dom.js";
 import { Poll } from "./live.js";
 
 function render(pause) {
@@ -10,7 +10,7 @@ function render(pause) {
   if (!pause) return;
   const { by, reason, since, until } = pause;
   show(box, h("p", {},
-    h("b", {}, "The cluster is paused"), reason ? `: ${reason}. ` : ". ", `Paused by ${by} at ${moment(since)}, `,
+    h("b", {}, "The cluster is paused"), reason ? `: ${reason}. ` : ". ", "Paused by ", who(by), ` at ${moment(since)}, `,
     until ? [`until ${moment(until)} (`, when(until), ")"] : "until somebody resumes", ". No run starts by itself. ",
     h("code", { class: "command" }, "quorate resume")));
 }

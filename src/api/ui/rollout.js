@@ -1,6 +1,6 @@
 // The chain of a task with the place where it is stuck, and the outputs of the task.
 
-import { badge, h, table, to } from "./dom.js";
+import { badge, h, hint, nothing, table, to } from "./dom.js";
 import { get } from "./api.js";
 import { syncView } from "./sync.js";
 
@@ -21,7 +21,7 @@ export function chainView(name, chain) {
 /** `path` is that of the task. `why`: why the user may not read its outputs. */
 export async function outputsView(path, why, signal) {
   const section = (content) => [h("h2", {}, "Outputs"), content];
-  if (why) return section(h("p", { class: "hint" }, `Reading them ${why}.`));
+  if (why) return section(hint(`Reading them ${why}.`));
   try {
     const { outputs } = (await get(`${path}/outputs`, signal)).body;
     const shown = ({ value, sensitive }) => (sensitive ? badge("sensitive") : h("span", { class: "why" }, JSON.stringify(value)));
@@ -29,6 +29,6 @@ export async function outputsView(path, why, signal) {
     return section(table("Outputs", ["Name", "Value"], rows, "The module has no outputs."));
   } catch (error) {
     if (error.name === "AbortError") throw error;
-    return section(h("p", { class: "none" }, error.message));
+    return section(nothing(error.message));
   }
 }

@@ -1,6 +1,6 @@
 // One run with its log as it comes.
 
-import { bytes, badge, brief, facts, h, moment, say, show, span, to, when } from "./dom.js";
+import { badge, brief, bytes, facts, h, hint, moment, say, show, span, subline, to, when, who } from "./dom.js";
 import { calm, paint, plain } from "./ansi.js";
 import { part, Refused, stream } from "./api.js";
 import { confirmed } from "./ask.js";
@@ -46,7 +46,7 @@ function changesView({ changes, outcome }) {
   const { summary, resources, more_resources: more } = changes;
   return [
     h("h2", {}, outcome === "planned" ? "Planned changes: " : "Changes: ", summaryView(summary)),
-    resourceList(resources, more) || (more ? h("p", { class: "hint" }, "The log names the resources.") : null),
+    resourceList(resources, more) || (more ? hint("The log names the resources.") : null),
   ];
 }
 
@@ -107,13 +107,13 @@ function header(run, outline) {
     ["Task", to(run.task, "tasks", run.task)],
     ["Outcome", badge(run.outcome || run.state)],
     ["Trigger", run.trigger],
-    ["Requested by", run.asked_by],
+    ["Requested by", run.asked_by && [who(run.asked_by), subline(run.asked_by)]],
     ["Began", run.start_time ? [moment(run.start_time), " ", h("span", { class: "hint" }, when(run.start_time))] : "not known"],
     ["Ended", run.end_time ? moment(run.end_time) : null],
     ["Took", ended ? span(run.took_ms) : run.start_time ? [when(run.start_time, "for"), " so far"] : null],
     ["Epoch", run.epoch === null ? "" : String(run.epoch)],
     ["Agent", run.agent],
-    ["Revision", run.revision ? h("code", {}, run.revision) : null],
+    ["Revision", run.revision_number ?? run.revision],
     ["Exit code", run.exit_code === null || run.exit_code === undefined ? null : String(run.exit_code)],
     // The log knows less than the agent's own record.
     ["Plan", run.changes && run.outcome !== "failure" ? null : planText(outline.plan)],
@@ -125,7 +125,7 @@ function header(run, outline) {
 function steps(outline) {
   if (outline.steps.length < 2) return null;
   const items = outline.steps.map((step, index) => h("li", { key: String(index) },
-    h("span", { class: "at" }, moment(step.at)), " ", step.said.replace(/^run .* by (\S+), epoch \d+: /, "on $1: "),
+    h("span", { class: "at" }, moment(step.at)), " ", who(step.said.replace(/^run .* by (\S+), epoch \d+: /, "on $1: ")),
     step.until ? h("span", { class: "hint" }, ` ${span(Date.parse(step.until) - Date.parse(step.at))}`) : null));
   return [h("h2", {}, "Steps"), h("ol", { class: "events" }, items)];
 }

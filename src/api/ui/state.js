@@ -1,6 +1,6 @@
 // Terraform state that the cluster keeps: versions, what differs between two, and going back.
 
-import { badge, brief, bytes, facts, h, moment, notice, table, to } from "./dom.js";
+import { badge, brief, bytes, facts, h, hint, moment, notice, table, to } from "./dom.js";
 import { get, part } from "./api.js";
 import { confirmed } from "./ask.js";
 import { fetchProblems, problemList } from "./attention.js";
@@ -128,7 +128,7 @@ function diffView({ from, to: until, found }) {
   if (found.length === 0) return h("p", {}, `Versions ${from} and ${until} have the same resources and outputs.`);
   const line = (sign, path, text) => (text === undefined ? null : h("div", { class: `line ${sign === "+" ? "f-green" : "f-red"}` }, `${sign} ${path}${path ? " = " : ""}${text}`));
   return [
-    h("p", { class: "hint" }, "Values are hidden if Terraform marks them as sensitive or their names look like secrets. If a provider marks nothing, secrets may still be shown."),
+    hint("Values are hidden if Terraform marks them as sensitive or their names look like secrets. If a provider marks nothing, secrets may still be shown."),
     found.map((one) => h("section", { key: one.address, class: "diff" },
       h("h3", {}, one.address, " ", badge(one.what, one.what === "added" ? "success" : one.what === "removed" ? "failure" : "running")),
       h("pre", { tabindex: "0" }, one.lines.map(({ path, from: was, to: is }) => [line("-", path, was), line("+", path, is)])))),
@@ -176,7 +176,7 @@ export function statePage(task, context) {
 
   function form() {
     const numbers = state.versions.map((version) => version.version);
-    if (numbers.length < 2) return h("p", { class: "hint" }, "There is one version: nothing to compare it with.");
+    if (numbers.length < 2) return hint("There is one version: nothing to compare it with.");
     if (!chosen || !numbers.includes(chosen.from)) chosen = { from: numbers[1], to: numbers[0] };
     const choice = (id, label, end) => [h("label", { for: id }, label), h("select", { id, onchange: (event) => { chosen[end] = Number(event.target.value); } },
       numbers.map((number) => h("option", { key: String(number), value: String(number), selected: chosen[end] === number }, `version ${number}`)))];
@@ -215,6 +215,9 @@ export function statePage(task, context) {
         ({ state } = await context.get(`${path}/history`, signal));
       } catch (error) {
         if (error.status !== 404 && error.status !== 501) throw error;
+        state = null;
+      }
+      if (!state?.versions.length && !state?.errored.length) {
         context.show(h("p", {}, `The cluster stores no state of ${task}. If the task uses another backend, this lists its resources: `,
           h("code", { class: "command" }, `quorate task terraform ${/^[\w-]+$/.test(task) ? task : "NAME"} -- state list`)));
         return;

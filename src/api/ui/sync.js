@@ -16,17 +16,18 @@ export function behindText({ since, reason }) {
   return [since ? [`since ${moment(since)} (`, when(since, "for"), ")"] : null, reason ? [", reason: ", obstacleText(reason)] : null];
 }
 
-export function syncBadge(task) {
+/** `problem`: the task's most urgent one. */
+export function syncBadge(task, problem) {
   if (!task.sync) return badge("unknown");
   if (!isBehind(task)) return badge("in sync", "success");
-  return badge("behind", task.sync.needs_person || task.sync.overdue ? "failed" : "waiting");
+  return badge("behind", problem?.severity === "critical" ? "failed" : "waiting");
 }
 
 /** The whole answer, for a cell of a table. */
-export function syncView(task) {
+export function syncView(task, problem) {
   if (!isBehind(task)) return syncBadge(task);
   const command = task.sync.reason?.command;
-  return [syncBadge(task), " ", behindText(task.sync), command ? h("code", { class: "command" }, command) : null];
+  return [syncBadge(task, problem), " ", behindText(task.sync), command ? h("code", { class: "command" }, command) : null];
 }
 
 /** The line of an error that says most: Terraform's first error, or else the last line. */

@@ -1,52 +1,30 @@
 // One task: its definition, activity, runs and buttons.
 
-import { badge, brief, facts, h, link, moment, notice, say, span, table, to, when } from "./dom.js";
+import { badge, brief, facts, h, hint, link, moment, nothing, notice, say, span, subline, table, to, when, who } from "./dom.js";
 import { change, get, part } from "./api.js";
 import { confirmed, sure, tell } from "./ask.js";
-import { fetchProblems, problemList } from "./attention.js";
-import { historySection } from "./history.js";
+import { fetchProblems, problemList, worstOf } from "./attention.js";
+import { CAUSES, historySection } from "./history.js";
 import { inputsView } from "./inputs.js";
 import { changeCounts, planText, resourceList, resourcesIn, summaryText, summaryView } from "./resources.js";
 import { because, guarded, rights } from "./rights.js";
 import { chainView, outputsView } from "./rollout.js";
 import { gist, syncBadge } from "./sync.js";
 import { activity, conditionText, result } from "./tasks.js";
+import { timeline } from "./timeline.js";
 
 /** A run as rows of a table show it. */
 export function runCells(run) {
   const outcome = run.outcome || run.state;
   const took = run.state === "running" ? [when(run.start_time, "for"), " so far"] : span(run.took_ms);
   return [
-    [to(brief(run.id), "runs", run.id), run.revision ? h("span", { class: "hint under unbroken", title: "Revision of the module" }, `rev. ${run.revision}`) : null],
+    [to(brief(run.id), "runs", run.id), run.revision_number || run.revision ? h("span", { class: "hint under unbroken", title: run.revision }, `revision ${run.revision_number ?? run.revision}`) : null],
     badge(outcome), run.skipped ? "skipped" : changeCounts(run.changes), run.start_time ? [moment(run.start_time), h("span", { class: "hint under unbroken" }, when(run.start_time))] : "",
-    h("span", { class: "unbroken" }, took), [run.trigger || "", run.asked_by ? h("span", { class: "hint under" }, run.asked_by) : null],
-    run.epoch === null ? "" : String(run.epoch), run.error ? h("span", { class: "why" }, gist(run.error)) : "",
+    h("span", { class: "unbroken" }, took), [run.trigger || "", run.asked_by ? subline(who(run.asked_by)) : null],
+    run.epoch === null ? "" : String(run.epoch), run.error ? h("span", { class: "why" }, who(gist(run.error))) : "",
   ];
 }
 export const RUN_HEADS = ["Run", "Outcome", "Changes", "Began", "Took", "Trigger", "Epoch", "Error"];
-
-const isBad = (run) => run.outcome === "failure" || run.outcome === "timed-out";
-
-/** How long the runs took, oldest left. */
-function plot(runs) {
-  const ended = runs.filter((run) => run.took_ms !== null && run.took_ms !== undefined).reverse();
-  if (ended.length < 2) return null;
-  const longest = Math.max(...ended.map((run) => run.took_ms), 1);
-  const wide = 1000 / Math.max(ended.length, 20);
-  const bars = ended.map((run, index) => {
-    const height = Math.max(3, (run.took_ms / longest) * 100);
-    const kind = run.outcome === "success" ? "good" : isBad(run) ? "bad" : "busy";
-    // A short cut for the mouse: the table below has the links.
-    const go = () => { location.hash = link("runs", run.id); };
-    return h("rect", { key: run.id, class: kind, onclick: go, x: index * wide, y: 100 - height, width: Math.max(1, wide - 2), height },
-      h("title", {}, `${moment(run.start_time)}: ${run.outcome}, ${span(run.took_ms)}`));
-  });
-  const failed = ended.filter(isBad).length;
-  const label = `Durations of the last ${ended.length} runs: up to ${span(longest)}, ${failed} failed. The table below has each.`;
-  return h("figure", {},
-    h("svg", { class: "plot", viewBox: "0 0 1000 100", preserveAspectRatio: "none", role: "img", "aria-label": label }, bars),
-    h("figcaption", { class: "hint" }, `${ended.length} runs, oldest left; the tallest took ${span(longest)}`));
-}
 
 /** The obstacles that are no problems, such as a closed window, in the form of problems. */
 function otherWaits({ name, sync, obstacles = [] }, problems) {
@@ -63,7 +41,7 @@ function drift(now) {
   const { found, checked, error } = now.drift;
   return [
     h("h2", {}, "Drift ", found ? badge("found", "failed") : badge("none", "success")),
-    h("p", { class: "hint" }, "Checked ", moment(checked), found ? [", first seen ", moment(found.since), ", by ", to(`run ${brief(found.run)}`, "runs", found.run)] : null),
+    hint("Checked ", moment(checked), found ? [", first seen ", moment(found.since), ", by ", to(`run ${brief(found.run)}`, "runs", found.run)] : null),
     error ? h("p", { class: "error" }, `The last check failed: ${error}`) : null,
     found ? [h("p", {}, found.text), resourceList(found.resources || [], found.more_resources)] : null,
   ];
@@ -75,7 +53,7 @@ function plan(name, now, detail, act, why) {
   const { id, made, agent, epoch, trigger, summary, decision } = now.plan;
   const path = `v1/tasks/${part(name)}`;
   const decide = (verb, title, text, button, done) => act({ title, text, button, method: "POST", path: `${path}/${verb}?plan=${part(id)}`, done });
-  return [
+  return h("section", { key: "plan", class: "card" },
     h("h2", {}, decision ? `The plan is ${decision.approved ? "approved" : "rejected"}` : "A plan waits for approval"),
     detail.list ? detail.list() : null,
     facts([
@@ -83,19 +61,18 @@ function plan(name, now, detail, act, why) {
       ["Made", [moment(made), ` by ${agent}, epoch ${epoch}`]],
       ["Trigger", trigger],
       ["Run", to(brief(id), "runs", id)],
-      ["Decided", decision ? `${decision.approved ? "approved" : "rejected"} ${moment(decision.at)} by ${decision.by}` : null],
+      ["Decided", decision ? [`${moment(decision.at)} by `, who(decision.by)] : null],
     ]),
     detail.text !== null ? detail.text() : h("p", {}, detail.why),
     // A user who may not read the plan may not decide either.
-    decision || detail.text === null ? null : h("p", { class: "buttons", role: "group", "aria-label": "What to do with the plan" },
+    decision || detail.text === null ? null : h("p", { class: "buttons decision", role: "group", "aria-label": "What to do with the plan" },
       guarded(why, {
         class: "strong", onclick: () => decide("approve", `Apply this plan of ${name}?`,
           `${summaryText(summary)}. Exactly this plan is applied, or none.`, "Apply it", `The plan of ${name} is approved`),
       }, "Approve"),
       guarded(why, {
         onclick: () => decide("reject", `Reject this plan of ${name}?`, "Nothing is changed. The next trigger makes a new plan.", "Reject it", `The plan of ${name} is rejected`),
-      }, "Reject")),
-  ];
+      }, "Reject")));
 }
 
 /** The views of a plan. Each is built once, because a plan may have thousands of lines. */
@@ -105,15 +82,13 @@ function planDetail(id, { text, resources = [] }) {
   return { id, list: once(list), text: once(planText(text, `text ${id}`)), why: "" };
 }
 
-const CAUSES = { first: "made", definition: "redefined", edit: "edited", upgrade: "upgraded", deploy: "deployed", rollback: "rolled back" };
-
 /** The module and the providers that every agent runs. */
 function revision(of) {
   if (!of) return null;
   const modules = (of.modules || []).filter((one) => one.version || one.commit).map((one) => `${one.name} ${one.version || one.commit.slice(0, 12)}`);
   const providers = Object.entries(of.providers || {}).map(([address, version]) => `${address.split("/").slice(-2).join("/")} ${version}`);
-  return [h("code", {}, of.id), ` number ${of.number}`,
-    [`${CAUSES[of.cause] || of.cause} ${moment(of.since)}, from ${of.agent}`, ...modules, ...providers].map((text) => h("span", { class: "hint under" }, text))];
+  return [h("abbr", { title: of.id }, of.number),
+    [`${CAUSES[of.cause] || of.cause} ${moment(of.since)}, from ${of.agent}`, ...modules, ...providers].map((text) => subline(text))];
 }
 
 function definition(task) {
@@ -204,9 +179,9 @@ export function taskPage(name, context) {
       open = event.target.open;
       if (open) context.again();
     };
-    const content = currentInputs.error ? h("p", { class: "error" }, currentInputs.error) : currentInputs.body ? inputsView(currentInputs.body) : h("p", { class: "none" }, "Loading…");
+    const content = currentInputs.error ? h("p", { class: "error" }, currentInputs.error) : currentInputs.body ? inputsView(currentInputs.body) : nothing("Loading…");
     return h("details", { ontoggle: opened, key: "inputs" }, h("summary", {}, "Inputs as they are now"),
-      why ? h("p", { class: "hint" }, `Reading them ${why}.`) : content);
+      why ? hint(`Reading them ${why}.`) : content);
   }
 
   return {
@@ -227,17 +202,18 @@ export function taskPage(name, context) {
         return;
       }
       if (now.plan) await read(now.plan, signal);
-      await revisions.load(JSON.stringify([task, now.revision]), signal);
+      await revisions.load(JSON.stringify([task, now.revision, now.candidate, now.events[0]?.revision_number, now.events[0]?.outcome]), signal);
       if (open && !why) await feed(signal);
       const outputs = now.rollout?.stores_outputs ? await outputsView(path, why, signal) : null;
       const running = runs.find((run) => run.state === "running");
-      const changed = now.changed ? `${now.changed.what} ${moment(now.changed.at)} by ${now.changed.by}` : null;
+      const changed = now.changed ? [`${now.changed.what} ${moment(now.changed.at)} by `, who(now.changed.by)] : null;
       context.show(
         task.description ? h("p", {}, task.description) : null,
         problemList([...problems.filter(({ kind }) => !kind.startsWith("drift")), ...otherWaits(now, problems)], name),
         buttons(now, task, why, context.again),
+        plan(name, now, detail, act, why),
         facts([
-          ["Sync", syncBadge(now)],
+          ["Sync", syncBadge(now, worstOf("task", problems).get(name))],
           ["Now", [activity(now), running ? [" ", h("a", { href: link("runs", running.id) }, `run ${brief(running.id)}`)] : null]],
           ["Where", place(now)],
           ["Condition", conditionText(task)],
@@ -253,7 +229,7 @@ export function taskPage(name, context) {
           ["Changed", changed],
           ["State", task.module ? h("a", { href: link("state", name) }, "resources and versions") : null],
         ]),
-        plan(name, now, detail, act, why),
+        timeline(now.sync, runs, revisions.all()),
         chainView(name, now.rollout?.chain),
         outputs,
         drift(now),
@@ -261,7 +237,6 @@ export function taskPage(name, context) {
         revisions.view(refusal("admin", name)),
         h("h2", {}, "Runs"),
         runs.length > 1 ? h("p", {}, h("a", { href: `#/runs?task=${part(name)}` }, "Filter these runs")) : null,
-        plot(runs),
         table(`Runs of ${name}`, RUN_HEADS, runs.map((run) => ({ key: run.id, cells: runCells(run) })), "It has not run, or no data of its runs is stored."),
         definition(task));
     },

@@ -1,6 +1,6 @@
 // All tasks, with a filter that is quick with a thousand.
 
-import { badge, brief, h, moment, to, when } from "./dom.js";
+import { badge, brief, h, moment, subline, to, when, who } from "./dom.js";
 import { fetchProblems, grouped, problemList, worstOf } from "./attention.js";
 import { instant, Listing } from "./listing.js";
 import { failedRun, gist, isBehind, syncView } from "./sync.js";
@@ -27,7 +27,7 @@ export function activity(now) {
   const step = progress ? ` ${progress.step}${progress.total ? ` ${progress.done} of ${progress.total}` : ""}` : "";
   // The reason of a task that is behind is shown beside this.
   if (state === "waiting" && isBehind(now)) return badge(state);
-  return [badge(state), step, since ? [" for ", when(since, "for")] : null, until ? [" until ", moment(until)] : null, why ? ` ${why}` : null];
+  return [badge(state), step, since ? [" for ", when(since, "for")] : null, until ? [" until ", moment(until)] : null, why ? who(` ${why}`) : null];
 }
 
 /** How its newest run ended. */
@@ -42,26 +42,26 @@ export function result(now) {
 const waits = (now) => Boolean(now.plan && !now.plan.decision);
 const drifts = (now) => Boolean(now.drift?.found);
 
-/** Notes that need the user's attention. */
+/** What the column `Sync` does not say. */
 function notes(now) {
   return [
-    waits(now) ? [" ", badge(`plan ${now.plan.summary.text.replace(/^[^+].*/, "($&)")} to approve`, "waiting")] : null,
-    (now.holds || []).map(({ held }) => [" ", held ? badge("held", "failed") : badge("marked", "waiting")]),
-    drifts(now) ? [" ", badge("drift", "failed")] : null,
-    now.unplaced ? [" ", badge("no member", "failed")] : null,
-  ];
+    waits(now) && `plan ${now.plan.summary.text.replace(/^[^+].*/, "($&)")} to approve`,
+    ...(now.holds || []).map(({ held }) => (held ? "held" : "marked")),
+    drifts(now) && "drift",
+    now.unplaced && "no member",
+  ].map((text) => text && [" ", badge(text, "waiting")]);
 }
 
 const FILTERS = [
   ["all", "all tasks", () => true],
-  ["attention", "needs attention", (now) => now.needsAttention],
+  ["attention", "needs attention", (now) => now.problem],
   ["behind", "behind", isBehind],
   ["in-sync", "in sync", (now) => Boolean(now.sync) && !isBehind(now)],
   ["running", "running now", (now) => now.activity.state === "running"],
-  ["failed", "failed last", (now) => Boolean(failedRun(now))],
-  ["plan", "plan to approve", (now) => waits(now)],
+  ["failed", "failed last", failedRun],
+  ["plan", "plan to approve", waits],
   ["held", "held or marked", (now) => (now.holds || []).length > 0],
-  ["drift", "drift found", (now) => drifts(now)],
+  ["drift", "drift found", drifts],
   ["waiting", "waiting or retrying", (now) => ["waiting", "retrying", "buffering"].includes(now.activity.state)],
   ["unplaced", "without a member that may run it", (now) => Boolean(now.unplaced)],
   ["enabled", "enabled", (now) => now.enabled],
@@ -82,13 +82,25 @@ const ORDERS = {
 
 const texts = (now) => [now.name, now.source, now.condition, now.status, now.agent, now.sync?.reason?.name, gist(failedRun(now)?.error)];
 
+/** A function that gives the definitions of tasks by name. They are large and change rarely, so it keeps them for a while. */
+export function definitions(context) {
+  let known = {};
+  return async (tasks, signal) => {
+    const revisions = tasks.map((now) => [now.name, now.revision?.number, now.events[0]?.revision_number]).join();
+    if (revisions !== known.revisions || performance.now() - known.at > 60000) {
+      const answer = await context.get("v1/tasks", signal);
+      known = { revisions, at: performance.now(), byName: new Map(answer.tasks.map((task) => [task.name, task])) };
+    }
+    return known.byName;
+  };
+}
+
 export function tasksPage(given, context) {
   const listing = new Listing("tasks", given, render);
   let all = [];
-  let defined = new Map();
+  const defined = definitions(context);
   let answer = null;
   let problems = [];
-  let definedAt = -Infinity;
 
   function form(only) {
     const options = FILTERS.map(([name, text, keeps]) =>
@@ -108,8 +120,8 @@ export function tasksPage(given, context) {
     const row = (now) => ({
       key: now.name,
       cells: [
-        [to(now.name, "tasks", now.name), h("span", { class: "hint under" }, now.source)],
-        syncView(now),
+        [to(now.name, "tasks", now.name), subline(now.source)],
+        syncView(now, now.problem),
         now.condition,
         now.enabled ? "yes" : badge("disabled"),
         result(now),
@@ -130,16 +142,10 @@ export function tasksPage(given, context) {
     async look(signal) {
       [answer, problems] = await Promise.all([context.get("v1/cluster/tasks", signal), fetchProblems("", signal)]);
       const troubled = worstOf("task", problems);
-      const fresh = answer.tasks.some((now) => !defined.has(now.name));
-      // Definitions change rarely, and are the larger half.
-      if (fresh || performance.now() - definedAt > 60000) {
-        const { tasks } = await context.get("v1/tasks", signal);
-        defined = new Map(tasks.map((task) => [task.name, task]));
-        definedAt = performance.now();
-      }
+      const byName = await defined(answer.tasks, signal);
       all = answer.tasks.map((now) => {
-        const condition = conditionText(defined.get(now.name));
-        return { ...now, condition, needsAttention: troubled.has(now.name) };
+        const condition = conditionText(byName.get(now.name));
+        return { ...now, condition, problem: troubled.get(now.name) };
       });
       render();
     },

@@ -1,0 +1,100 @@
+// Draws a graph in columns, from left to right.
+
+import { h } from "./dom.js";
+
+const [WIDTH, HEIGHT, COLUMN, GAP] = [176, 48, 232, 18];
+const mean = (numbers) => numbers.reduce((sum, one) => sum + one, 0) / numbers.length;
+const cut = (text, length) => (text.length > length ? `${text.slice(0, length - 7)}…${text.slice(-6)}` : text);
+
+/** A place for each node. An edge gets a lane in each column that it passes, so that it crosses no node. */
+function connect(nodes) {
+  const places = new Map();
+  const at = (node, column) => {
+    const key = `${column} ${node.id}`;
+    const isLane = column !== node.column;
+    if (!places.has(key)) {
+      places.set(key, { node, column, isLane, y: 0, height: isLane ? 0 : HEIGHT, before: [], after: [] });
+      if (isLane) join(at(node, column - 1), places.get(key));
+    }
+    return places.get(key);
+  };
+  const join = (from, to) => {
+    from.after.push(to);
+    to.before.push(from);
+  };
+  for (const node of nodes) {
+    const place = at(node, node.column);
+    for (const from of node.from) join(at(from, node.column - 1), place);
+  }
+  return [...places.values()];
+}
+
+/** Moves the places of a column as near to their neighbours on one side as they can get without overlapping. */
+function align(column, side) {
+  for (const place of column) place.wanted = place[side].length ? mean(place[side].map(({ y }) => y)) : place.y;
+  column.sort((one, other) => one.wanted - other.wanted);
+  let free = -Infinity;
+  for (const place of column) {
+    place.y = Math.max(place.wanted, free + place.height / 2);
+    free = place.y + place.height / 2 + GAP;
+  }
+  const shift = mean(column.map(({ y, wanted }) => y - wanted));
+  for (const place of column) place.y -= shift;
+}
+
+/** Gives each connected part its own rows. Returns the height of all. */
+function arrange(places) {
+  const left = new Set(places);
+  let top = 32;
+  for (const first of left) {
+    const part = new Set([first]);
+    const columns = [];
+    for (const place of part) {
+      left.delete(place);
+      columns[place.column] = [...(columns[place.column] || []), place];
+      for (const other of [...place.before, ...place.after]) part.add(other);
+    }
+    for (const side of ["before", "after", "before", "after", "before"]) {
+      for (const column of columns) if (column) align(column, side);
+      columns.reverse();
+    }
+    const shift = top - Math.min(...[...part].map(({ y, height }) => y - height / 2));
+    for (const place of part) {
+      place.y += shift;
+      top = Math.max(top, place.y + place.height / 2 + GAP);
+    }
+  }
+  return top;
+}
+
+function edge(from, to) {
+  const [start, end] = [from.column * COLUMN + WIDTH, to.column * COLUMN];
+  const middle = (start + end) / 2;
+  const tip = to.isLane ? `h${WIDTH + 6}` : "h5m-5 -4l5 4l-5 4";
+  return h("path", { class: from.node.tone, d: `M${start} ${from.y}C${middle} ${from.y} ${middle} ${to.y} ${end - 6} ${to.y}${tip}` });
+}
+
+function box({ node: { id, kind, label, state, tone, open }, column, y }) {
+  const name = `${kind} ${label}: ${state}`;
+  const onkeydown = (event) => { if (event.key === "Enter") open(); };
+  return h("g", { key: id, class: `${kind} ${tone}`, transform: `translate(${column * COLUMN} ${y - HEIGHT / 2})`, role: "link", tabindex: "0", "aria-label": name, onclick: open, onkeydown },
+    h("title", {}, name),
+    h("rect", { width: WIDTH, height: HEIGHT, rx: kind === "source" ? HEIGHT / 2 : 7 }),
+    h("text", { x: 16, y: 21 }, cut(label, 18)),
+    h("text", { x: 16, y: 38 }, cut(state, 24)));
+}
+
+/** Each node has a `column`, and `from`: the nodes in earlier columns that point to it. */
+export function graph(nodes) {
+  const places = connect(nodes);
+  const height = arrange(places);
+  const width = Math.max(...nodes.map(({ column }) => column)) * COLUMN + WIDTH + 8;
+  const heading = (kind) => {
+    const columns = nodes.filter((node) => node.kind === kind).map(({ column }) => column);
+    return columns.length ? h("text", { x: Math.min(...columns) * COLUMN, y: 16 }, `${kind}s`) : null;
+  };
+  return h("div", { class: "graph wide", key: "graph" }, h("svg", { width, height, viewBox: `-4 0 ${width} ${height}` },
+    ["source", "task", "target"].map(heading),
+    places.map((to) => to.before.map((from) => edge(from, to))),
+    places.filter(({ isLane }) => !isLane).map(box)));
+}

@@ -1,0 +1,96 @@
+//! The graph of sources, tasks and targets, and the search for an instance. Needs `terraform` or `tofu` on the PATH.
+
+use std::fs;
+use std::path::Path;
+
+use serde_json::{Value, json};
+use test_support::{ApiSite, until};
+
+use crate::browser::Browser;
+use crate::site::{fits, page, screenshot, task};
+
+const MODULE: &str = r#"
+variable "services" {}
+resource "terraform_data" "pool" { input = [for one in var.services : one.address] }
+"#;
+
+const CONFIG: &str = r#"
+buffer_period { enabled = false }
+inventory "site" { command = ["cat", "DIR/instances"]  every = "1s" }
+target "fw-1" {}
+target "lb-1" {}
+target "ns-1" {}
+task {
+  name = "firewall"  command = ["true"]  targets = ["fw-1"]
+  condition "services" { inventory = "site"  names = ["api", "web"] }
+}
+task {
+  name = "balancer"  module = "DIR/balancer"  targets = ["lb-1"]  after = ["firewall"]  approval = "always"
+  condition "services" { inventory = "site"  names = ["web"] }
+}
+task {
+  name = "dns"  command = ["true"]  targets = ["ns-1"]  after = ["balancer"]
+  condition "services" { inventory = "site"  names = ["web"] }
+}
+task {
+  name = "monitoring"  command = ["false"]  policy { retries = 0 }
+  condition "services" { inventory = "site"  names = ["api"] }
+}
+"#;
+
+#[test]
+fn a_new_instance_is_followed_through_the_graph() {
+    let dir = tempfile::tempdir().unwrap();
+    fs::create_dir(dir.path().join("balancer")).unwrap();
+    fs::write(dir.path().join("balancer/main.tf"), MODULE).unwrap();
+    list(dir.path(), 6);
+    let mut site = ApiSite::new(1, &CONFIG.replace("DIR", dir.path().to_str().unwrap()));
+    site.found();
+    let approve = || {
+        until("the plan is approved", || {
+            site.quorate(0, None, &["task", "approve", "-auto-approve", "balancer"]).status.success()
+        });
+    };
+    approve();
+    until("the chain is applied", || task(&site, "dns")["sync"]["state"] == "in-sync");
+    let browser = Browser::start();
+    browser.go(&page(&site, 0, "network"));
+    wait_for_box(&browser, "good", "target lb-1: in sync");
+    wait_for_box(&browser, "bad", "task monitoring: behind: failed");
+    browser.fill("#instance", "web-7");
+    browser.press("Find");
+    browser.wait_for("No task or source that you may see has this instance.");
+
+    list(dir.path(), 7);
+    wait_for_box(&browser, "busy", "target lb-1: behind: approval");
+    for row in
+        ["firewall\thas it", "balancer\twaits to add it", "dns\twaits to add it", "quorate task approve balancer"]
+    {
+        browser.wait_for(row);
+    }
+    screenshot(&browser, 1200, 800);
+    fits(&browser, "the network");
+    approve();
+    browser.wait_for("dns\thas it");
+
+    fs::remove_file(dir.path().join("instances")).unwrap();
+    wait_for_box(&browser, "bad", "source web: inventory site fails");
+    browser.click("g[aria-label^='task dns']");
+    browser.wait_for("Task dns");
+    assert_eq!(browser.errors(), Vec::<String>::new());
+}
+
+/// Waits until the graph has a box with this colour and description.
+#[track_caller]
+pub(crate) fn wait_for_box(browser: &Browser, tone: &str, label: &str) {
+    let exists = format!("return document.querySelector(\"g.{tone}[aria-label='{label}']\") !== null");
+    browser.wait(label, |_| browser.run(&exists) == true);
+}
+
+/// Gives the inventory one instance of `api`, and `count` of `web`.
+fn list(dir: &Path, count: u32) {
+    let instance = |name: &str, number: u32| json!({"id": format!("{name}-{number}"), "name": name, "address": format!("10.0.0.{number}"), "port": 80});
+    let instances: Value = (1..=count).map(|number| instance("web", number)).chain([instance("api", 20)]).collect();
+    fs::write(dir.join("next"), instances.to_string()).unwrap();
+    fs::rename(dir.join("next"), dir.join("instances")).unwrap();
+}
