@@ -49,27 +49,27 @@ pub enum Rule {
     RenameWaits,
     /// W5: one with another condition or other variables does not wait.
     OtherTasksRun,
-    /// V1: a run takes no key of its task from the files of the leader.
+    /// T1: a run takes no key of its task from the files of the leader.
     WholeRevision,
-    /// V2: files count when they change, not because they differ.
+    /// T2: files count when they change, not because they differ.
     FilesCountByChanging,
-    /// V3: files that all agents have got count, also if an earlier revision had them.
+    /// T3: files that all agents have got count, also if an earlier revision had them.
     FilesMayGoBack,
-    /// V4: a candidate is stored before its reload is answered.
+    /// T4: a candidate is stored before its reload is answered.
     CandidateIsStored,
-    /// V5: a command of Terraform that writes the state stores the revision that it uses.
+    /// T5: a command of Terraform that writes the state stores the revision that it uses.
     StoreBeforeWrite,
-    /// V6: a new task gets no revision of a former task with its name.
+    /// T6: a new task gets no revision of a former task with its name.
     NewTaskIsNew,
-    /// V7: a task that gets the state of another gets its pins.
+    /// T7: a task that gets the state of another gets its pins.
     PinsFollowState,
-    /// V8: a planned revision is refused if its task has got another one since.
+    /// T8: a planned revision is refused if its task has got another one since.
     OneDeploymentWins,
-    /// V9: after a restore, a task whose files differ from the snapshot waits for a person.
+    /// T9: after a restore, a task whose files differ from the snapshot waits for a person.
     RestoreComparesFiles,
-    /// V10: the run of a deployment applies the plan that was shown.
+    /// T10: the run of a deployment applies the plan that was shown.
     DeploymentAppliesPlan,
-    /// V11: an edit from before a deployment or a roll-back does not undo it.
+    /// T11: an edit from before a deployment or a roll-back does not undo it.
     RevisionEndsOffers,
     /// A plan is applied only with the inputs that it was made for, also if its fingerprint is unknown.
     PlanNamesInputs,
