@@ -105,6 +105,26 @@ pub fn load_text(
     resolve(&[file], overrides, &ConfigContext { env, hostname, cwd }, Problems::default()).0
 }
 
+/// The tasks in these files, whatever mistakes the files have. A task with a mistake is missing or incomplete. `None`:
+/// there is no file to read.
+pub fn load_tasks(
+    sources: &[PathBuf],
+    overrides: &Overrides,
+    env: &BTreeMap<String, String>,
+    hostname: &str,
+    cwd: &Path,
+) -> Option<Vec<crate::task::TaskSpec>> {
+    let world = ConfigContext { env, hostname, cwd };
+    let mut ignored = Problems::default();
+    let files = source::collect(sources, cwd, &mut ignored);
+    if files.is_empty() {
+        return None;
+    }
+    let (loaded, raw) = resolve(&files, overrides, &world, Problems::default());
+    let settings = loaded.ok().or_else(|| resolve::settings(&raw, &world, &mut ignored));
+    Some(settings.map(|settings| settings.tasks).unwrap_or_default())
+}
+
 /// The check of `quorate config check` for the same arguments, with differences from CTS.
 pub fn check(
     sources: &[PathBuf],

@@ -13,13 +13,14 @@ pub use crate::coordinator::Mode;
 use crate::peer::{at_rest, tiebreaker};
 use crate::rollout::Blocks;
 use crate::run::Secrets;
+pub use crate::run::revisions::ConfigOnDisk;
 use crate::task::LogBounds;
 use crate::task::spec::{Executor, Executors, RunEnv, TaskSpec};
 use crate::terraform;
 use crate::{access, cluster, source};
 
 /// Reads the configuration again, for a reload. Implemented where files are read.
-pub trait Reload: std::fmt::Debug + Send + Sync {
+pub trait Reload: ConfigOnDisk {
     /// The tasks that the files define now, or why they cannot be read (the text of a report; nothing changes then).
     fn load(&self) -> Result<Reloaded, String>;
     /// The variable files of the tasks. Each [`Self::load`] adds to this list.

@@ -455,6 +455,9 @@ pub struct ClusterTaskBody {
     /// The number of a newer revision, which the next run validates and applies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub candidate: Option<u64>,
+    /// The files of the agents still have what a roll-back has undone. The next edit of the task in them applies that again.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub files_rolled_back: bool,
     /// The plan that waits for a decision, or was decided but not applied yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub plan: Option<PlanBody>,
@@ -566,6 +569,9 @@ pub struct ActiveRunBody {
     /// The id of the revision that it used; absent: it had none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revision: Option<String>,
+    /// The number of its revision in the history of the task; absent: unknown.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub revision_number: Option<u64>,
 }
 
 /// `POST /v1/cluster/step-down`.

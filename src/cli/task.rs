@@ -288,7 +288,12 @@ fn render_one(
             let code = run.exit_code.map_or_else(String::new, |code| format!(", exit code {code}"));
             runs.note(Style::Dim, &format!("executed by {agent}{code}"), 1);
         }
-        if let Some(revision) = &run.revision {
+        let revision = match (run.revision_number, &run.revision) {
+            (Some(number), Some(id)) => Some(format!("{number} ({id})")),
+            (Some(number), None) => Some(number.to_string()),
+            (None, id) => id.clone(),
+        };
+        if let Some(revision) = revision {
             runs.note(Style::Dim, &format!("revision {revision}"), 1);
         }
         for line in changes.get(&run.id).into_iter().flatten() {

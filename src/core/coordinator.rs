@@ -104,7 +104,7 @@ use crate::commit::ProposeError;
 use crate::delegation::calls::{Call, ExecutorProcess, Reply, RunEnd};
 use crate::revision::{Content, ModuleSnapshot, Order};
 use crate::rollout::Blocks;
-use crate::roster::{ModuleCopy, Roster, TaskRevision};
+use crate::roster::{ModuleCopies, ModuleCopy, Roster, TaskRevision};
 use crate::rules::Rule;
 use crate::task::{self, Data, MemberInput, Query, RunId, TaskName, TaskSpec};
 
@@ -325,7 +325,7 @@ impl Coordinator {
                 }
                 let report = serde_json::from_slice(report).ok();
                 let counted =
-                    report.and_then(|it| definitions::handle_report(it, &mut self.runs, &self.recovery, state));
+                    report.and_then(|it| definitions::handle_report(&it, &mut self.runs, &self.recovery, state));
                 state
                     .recorder
                     .hold(Held::Reply(id, Reply::Revision(counted.and_then(|it| serde_json::to_vec(&it).ok()), None)));
@@ -398,6 +398,7 @@ impl Coordinator {
         if state.leading.revisions.of_run(run).is_none() && !definitions::runs_own_files(state) {
             return Err(Reply::Refused("the task was changed or deleted before its run began".to_owned()));
         }
+        revisions::check_files_are_loaded(&task, run, state)?;
         revisions::order(&task, run, state).ok_or(Reply::Done)
     }
 
@@ -417,8 +418,18 @@ impl Coordinator {
         let state = &mut self.state;
         state.time = time;
         if content.fits() && revisions::last_used(task, state).is_some() {
-            state.roster.adopt(task, module, content, &definitions::leader(state));
+            state.roster.adopt_last_module(task, module, content, &definitions::leader(state));
             definitions::apply_roster_changes(Some(task), &mut self.runs, &self.recovery, state);
+        }
+    }
+
+    /// Takes the leader's regular reading of its modules, to show which tasks need a reload. Edits count only with a run.
+    pub fn handle_modules_read(&mut self, copies: &ModuleCopies, time: Time) {
+        self.state.time = time;
+        if self.tenure.takes_changes(&self.state) && definitions::leader(&self.state).stores_modules {
+            for (task, copy) in copies {
+                self.state.roster.note_need_of_reload(task, copy);
+            }
         }
     }
 

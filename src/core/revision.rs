@@ -93,6 +93,19 @@ pub struct Package {
     /// The paths that a local one reads and that are not stored, relative to its directory. Each agent must have them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub needs: Vec<String>,
+    /// A local one reaches paths around its directory, which a copy would not find.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub needs_own_directory: bool,
+    /// The hash without the files that appeared during a run. `None`: it has no such files.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub without_run_files: Option<Digest>,
+}
+
+impl Package {
+    /// Whether an agent can run it whose own directory has other files.
+    pub fn can_run_from_copy(&self) -> bool {
+        self.is_stored && !self.needs_own_directory && !self.needs.iter().any(|path| path.starts_with("../"))
+    }
 }
 
 /// Why a revision was made.
@@ -143,7 +156,7 @@ pub struct Origin {
     pub cause: Cause,
 }
 
-/// See the module.
+/// Describes the module of one revision: its packages, the versions of its providers, and a hash of its variables.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ModuleSnapshot {
     /// 1 for the first revision of its task.

@@ -10,10 +10,16 @@
 //!
 //! The registers (`records::tasks`), their replication (`coordinator`), running tasks (`task`).
 
+mod comparison;
 mod counting;
+mod edits;
+mod migration;
+mod module_copy;
 mod offers;
 mod own_files;
 mod record;
+mod reports;
+mod rollback;
 mod submissions;
 mod supplied;
 mod task;
@@ -26,11 +32,15 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::counting::{Report, Reporters};
+pub use self::comparison::{Comparison, Differs};
+pub use self::module_copy::{LoadedConfig, ModuleCopies, ModuleCopy, ToRead, UntilReload};
 pub use self::offers::{Agents, Files, Offers, Standing};
-pub use self::own_files::{ModuleCopies, ModuleCopy, OwnFiles, ToRead};
+pub use self::own_files::OwnFiles;
 pub use self::record::{Changed, Hash, Origin, Record, Schedule, TaskId, hash, is_hash_of};
+pub use self::reports::{Report, Reporters};
+pub use self::rollback::RevisionOutcome;
 pub use self::submissions::{Source, Submission};
+pub(crate) use self::supplied::set_source;
 pub use self::supplied::{Machine, Providers, Secrets, module_directory, pin, plain_variables};
 pub use self::task::{REVISIONS_MAX, Task};
 pub use self::task_revision::{Rejection, TaskRevision};
@@ -111,33 +121,10 @@ impl Difference {
     }
 }
 
-/// How a task of an agent's files differs from the files that last counted.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Differs {
-    /// Defined differently.
-    Changed,
-    /// Only in this agent's files.
-    OnlyHere,
-    /// Not in this agent's files.
-    MissingHere,
-}
-
-impl Differs {
-    /// A text for people.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Changed => "defined differently",
-            Self::OnlyHere => "only in this agent's files",
-            Self::MissingHere => "not in this agent's files",
-        }
-    }
-}
-
 /// The last change of each task at run time.
 pub type LastChanges = BTreeMap<TaskName, Arc<Changed>>;
 
-/// See the module. Copies share the tasks and the files.
+/// All stored tasks with their revisions, and this agent's own files. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub struct Roster {
     own: OwnFiles,
@@ -161,7 +148,8 @@ impl Roster {
     #[must_use]
     pub fn with_tasks(&self, tasks: TasksByName) -> Self {
         let changes = tasks.iter().filter_map(|(name, it)| Some((name.clone(), it.record.changed.clone()?.into())));
-        let (last_changes, version) = (Arc::new(changes.collect()), self.version + 1);
+        let last_changes = Arc::new(changes.collect());
+        let version = self.version + 1;
         Self { tasks: tasks.into(), last_changes, version, ..Self::new(self.own.clone(), self.rules) }
     }
 
@@ -170,7 +158,7 @@ impl Roster {
         &self.own
     }
 
-    /// This agent has read its configuration again. Nothing counts yet.
+    /// Replaces the tasks of this agent's configuration. This makes no revision yet.
     pub fn set_files(&mut self, specs: Vec<TaskSpec>) {
         self.own.set_specs(specs);
         self.version += 1;
@@ -198,13 +186,13 @@ impl Roster {
         names.into_iter().filter_map(|(name, _)| self.task(name)).collect()
     }
 
-    /// The same, and the tasks of this agent's files of which the cluster knows nothing yet.
+    /// [`Self::tasks`], and the tasks of this agent's files of which the cluster knows nothing yet.
     pub fn expected_tasks(&self) -> Vec<TaskSpec> {
         let unknown = self.own.specs().iter().filter(|spec| !self.tasks.contains_key(&spec.name));
         self.tasks().into_iter().chain(unknown.cloned()).collect()
     }
 
-    /// One of [`Self::tasks`].
+    /// The definition with which this agent would run the task next.
     pub fn task(&self, name: &str) -> Option<TaskSpec> {
         Some(self.spec_of(self.revision(name)?))
     }
@@ -224,7 +212,7 @@ impl Roster {
         self.revision(name).is_some()
     }
 
-    /// The same, or it is a task of an earlier release whose definition only the files of another agent have.
+    /// Whether there is a task of this name, also one of an earlier release that only the files of another agent define.
     pub fn is_known(&self, name: &str) -> bool {
         self.tasks.get(name).is_some_and(|task| !task.record.deleted)
     }
@@ -290,18 +278,6 @@ impl Roster {
         own == same && task.revisions.iter().all(|it| supplied::portable(&it.spec).work != own.work)
     }
 
-    /// The tasks that this agent's configuration defines otherwise than the files that last counted.
-    pub fn differences(&self) -> BTreeMap<TaskName, Differs> {
-        let differs =
-            |name: &TaskName| match (self.own.digest(name), self.entry(name).record.offers.counted().definition) {
-                (own, counted) if own == counted => None,
-                (None, _) => Some(Differs::MissingHere),
-                (_, None) if !self.has(name) => Some(Differs::OnlyHere),
-                _ => Some(Differs::Changed),
-            };
-        self.names().into_iter().filter_map(|name| differs(&name).map(|how| (name, how))).collect()
-    }
-
     /// The names in this agent's files, in their order, and then the other stored ones.
     pub fn names(&self) -> Vec<TaskName> {
         let others = self.tasks.keys().filter(|name| self.own.spec(name).is_none());
@@ -313,7 +289,7 @@ impl Roster {
         self.tasks.get(name).cloned().unwrap_or_default()
     }
 
-    /// Changes one task. `at`: seconds since 1970.
+    /// Changes one task, and queues it for [`Self::take_changes`] if that has made a difference. `at`: seconds since 1970.
     fn edit(&mut self, name: &TaskName, at: i64, change: impl FnOnce(&mut Task)) {
         let before = self.entry(name);
         let mut task = Task::clone(&before);
@@ -334,7 +310,7 @@ impl Roster {
         self.version += 1;
     }
 
-    /// The task is stored in this form.
+    /// Replaces a task without queueing a change. A task with nothing to remember is dropped.
     pub(crate) fn set_stored(&mut self, name: &TaskName, task: Task) {
         if task.is_empty() {
             Arc::make_mut(&mut self.tasks).remove(name);
@@ -367,7 +343,7 @@ impl Roster {
         changes
     }
 
-    /// The same for one task.
+    /// Takes the queued change of one task.
     pub fn take_change(&mut self, name: &str) -> Option<Change> {
         self.changed.remove_entry(name).map(|(name, before)| Change { name, before })
     }

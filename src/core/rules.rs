@@ -71,6 +71,8 @@ pub enum Rule {
     DeploymentAppliesPlan,
     /// T11: an edit from before a deployment or a roll-back does not undo it.
     RevisionEndsOffers,
+    /// T12: a reading of a module also looks at the configuration on the disk.
+    FilesAreReadTogether,
     /// A plan is applied only with the inputs that it was made for, also if its fingerprint is unknown.
     PlanNamesInputs,
     /// A task is behind when its condition sees other data than at its last success.

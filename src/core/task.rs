@@ -27,6 +27,7 @@ pub mod drift;
 pub mod duration;
 mod fingerprint;
 mod history;
+mod inherited;
 mod input_changes;
 mod log_bounds;
 pub mod manual;

@@ -5,8 +5,9 @@ use std::path::PathBuf;
 use super::env::Environment;
 use super::objects::Objects;
 use super::service_manager::ServiceManager;
-use crate::agent::settings::{Reload, Reloaded};
+use crate::agent::settings::{ConfigOnDisk, Reload, Reloaded};
 use crate::config::{self, Overrides, REPORT_WIDTH, Settings};
+use crate::task::TaskSpec;
 use crate::terraform::revision::VariableFiles;
 
 /// The source of the configuration, to read it again.
@@ -32,6 +33,13 @@ impl Files {
     ) -> Self {
         let variables = VariableFiles::of(&running.metadata.variable_files);
         Self { paths, overrides, running: without_tasks(running.clone()), manager, objects, variables }
+    }
+}
+
+impl ConfigOnDisk for Files {
+    fn tasks(&self) -> Option<Vec<TaskSpec>> {
+        let world = Environment::read();
+        config::load_tasks(&self.paths, &self.overrides, &world.env, &world.hostname, &world.cwd)
     }
 }
 
@@ -122,7 +130,6 @@ fn changed(running: &Settings, now: &Settings) -> Vec<String> {
 mod tests {
     use super::*;
     use crate::agent::handle::TaskObjects as _;
-    use crate::task::TaskSpec;
 
     /// An agent that was started with `before`, and the result of its reload with `after`.
     fn reload(before: &str, after: &str) -> (Objects, Reloaded) {
@@ -150,6 +157,34 @@ mod tests {
         });
         assert_eq!(seconds(&objects.read(&object).unwrap()), Some(7), "a task of the API");
         assert_eq!(objects.show(&reloaded.tasks[0]).get("buffer_period"), None, "it is not a setting of the task");
+    }
+
+    #[test]
+    fn only_its_own_block_changes_a_task_on_the_disk() {
+        let dir = tempfile::tempdir().unwrap();
+        let digest = |keys: &str, other_file: &str| {
+            let block = format!("task {{ name = \"a\" command = [\"true\"] {keys} }}");
+            std::fs::write(dir.path().join("a.hcl"), block).unwrap();
+            std::fs::write(dir.path().join("b.hcl"), other_file).unwrap();
+            let tasks = config::load_tasks(&[dir.path().into()], &Overrides::default(), &[].into(), "host", dir.path());
+            tasks.unwrap()[0].block_digest()
+        };
+        let defaults = r#"buffer_period { min = "7s" } timezone = "Asia/Tokyo" warn_behind = "1h""#;
+        let mut seen = Vec::new();
+        for keys in [
+            "",
+            r#"buffer_period { max = "1m" }"#,
+            r#"buffer_period { min = "7s" }"#,
+            "buffer_period { enabled = false }",
+            r#"warn_behind = "1h""#,
+            r#"condition "schedule" { cron = "0 0 * * *" }"#,
+            r#"condition "schedule" { cron = "0 0 * * *" timezone = "Asia/Tokyo" }"#,
+        ] {
+            let alone = digest(keys, "");
+            assert_eq!([digest(keys, defaults), digest(keys, "task { not closed")], [alone; 2], "{keys}");
+            assert!(!seen.contains(&alone), "{keys}");
+            seen.push(alone);
+        }
     }
 
     #[test]

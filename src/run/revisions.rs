@@ -9,6 +9,6 @@ mod copies;
 mod state_writers;
 
 pub(crate) use self::contents::Contents;
-pub use self::copies::Survey;
+pub use self::copies::{ConfigOnDisk, Survey};
 pub(crate) use self::copies::{Copies, providers};
 pub(crate) use self::state_writers::StateWriters;

@@ -35,7 +35,7 @@ mod tests;
 mod tree;
 
 pub use self::data_sources::{installed_modules_ask_server, stored_modules_ask_server};
-pub use self::files::{PackError, list_packed};
+pub use self::files::{PackError, PackageDigests, list_packed};
 pub use self::install::{InstallError, Installation, Program};
 pub use self::lock::unlock_outdated;
 pub use self::placement::{MovedModule, Placement};

@@ -166,3 +166,66 @@ fn a_revision_whose_runs_fail_names_the_way_back() {
     eventually("the way back is named", || reason(&site).contains("quorate task rollback net"));
     site.end();
 }
+
+/// Gives all agents a module and the value of its variable. `more` is appended to the module.
+fn check_out(site: &Site, limit: u32, unit: &str, more: &str) {
+    let resource = resource(site, "it", &format!("${{var.limit}}{unit}"));
+    for agent in 0..3 {
+        put(&site[agent].dir.join("net.tfvars"), &format!("limit = {limit}\n"));
+        let module = format!("variable \"services\" {{}}\nvariable \"limit\" {{}}\n{resource}{more}");
+        put(&site[agent].dir.join("module/main.tf"), &module);
+    }
+}
+
+/// A cluster that has applied `5000kbit`.
+fn site_with_limit(more: &str) -> Site {
+    let mut site = Site::new(3, "lan", "3200ms", Vec::new());
+    site.shape.more = r#"task { name = "net" module = "./module" variable_files = ["net.tfvars"] }"#.into();
+    check_out(&site, 5000, "kbit", more);
+    site.found();
+    eventually("the first run", || task(&site, 2)["events"][0]["success"] == true);
+    site
+}
+
+#[test]
+fn a_commit_is_applied_whole_and_stays_rolled_back() {
+    let mut site = site_with_limit("");
+    check_out(&site, 5, "Mbit", "");
+    let first = run(&site);
+    assert_eq!(task(&site, 2)["sync"]["reason"]["command"], "quorate reload");
+    for verb in ["deploy", "upgrade"] {
+        let refused = site.command(0, &["task", verb, "-auto-approve", "net"]);
+        assert!(!refused.status.success() && format!("{refused:?}").contains("reload"), "{refused:?}");
+    }
+    assert!(site.command(0, &["reload"]).status.success());
+    assert_ne!(run(&site), first);
+    assert_eq!(made(&site), ["5000kbit", "5Mbit"]);
+
+    assert!(site.command(0, &["task", "rollback", "-auto-approve", "net"]).status.success());
+    put(&site[0].dir.join("module/README.md"), "a note");
+    site.shape.more.push_str("\nwarn_behind = \"1h\"\n");
+    site.configure(0);
+    assert!(site.command(0, &["reload"]).status.success());
+    assert_eq!(run(&site), first);
+    assert_eq!(made(&site), ["5000kbit", "5000kbit", "5Mbit"]);
+    let shown = task(&site, 2);
+    assert!(shown["files_rolled_back"] == true && shown["events"][0]["revision_number"] == 3, "{shown}");
+    let history: Value = site[2].get("/v1/tasks/net/history").unwrap().json();
+    assert_eq!(history["revisions"][0]["outcome"], "succeeded");
+    site.end();
+}
+
+#[test]
+fn a_module_that_cannot_run_from_its_copy_waits_for_the_reload() {
+    let outside = r#"resource "terraform_data" "beside" { input = "${path.module}/../keys" }"#;
+    let site = site_with_limit(outside);
+    check_out(&site, 5, "Mbit", outside);
+    // The request is refused if the leader has seen the files already. Otherwise its run finds them.
+    site.command(0, &["task", "run", "net"]);
+    eventually("the task waits", || task(&site, 2)["sync"]["reason"]["name"] == "revision-unusable");
+    assert!(site.command(0, &["reload"]).status.success());
+    eventually("the commit is applied", || made(&site) == ["5000kbit", "5Mbit"]);
+    let shown = task(&site, 2);
+    assert!(shown["events"].as_array().unwrap().iter().all(|event| event["success"] == true), "{shown}");
+    site.end();
+}

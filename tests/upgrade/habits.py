@@ -249,6 +249,34 @@ def waiting_plan(trial: Trial) -> None:
     trial.wait_for("edge", "made")
 
 
+def definition_of_the_leader(trial: Trial) -> None:
+    """A key that only the leader has survives an upgrade after which another agent leads. Each has its own secret."""
+    if trial.release == FIRST:
+        print("    the release has neither approvals nor `run_env`", flush=True)
+        return
+    site = trial.site
+
+    def start(agent: Agent, program: Path, approval: str) -> None:
+        keys = f'approval = "{approval}"\n{ON_REQUEST}'
+        secret = f'run_env {{ set = {{ TOKEN = "{agent.id}" }} }}\n{ON_REQUEST}'
+        site.configuration = trial.recording_task("edge", '"made"', keys) + trial.recording_task("own", '"a"', secret)
+        agent.start(program)
+
+    approvals = dict(zip(site.agents, ("always", "never", "never"), strict=True))
+    for agent, approval in approvals.items():
+        start(agent, trial.old, approval)
+    require(site.leader() is site.agents[0], "the lowest id leads first")
+    for agent, approval in reversed(approvals.items()):
+        site.leader().wait_for_rest()
+        agent.stop()
+        start(agent, trial.new, approval)
+    leader = site.leader()
+    until("the approval to stay", lambda: leader.get("/v1/tasks/edge")["task"].get("approval") == "always")
+    succeed(leader, "own")
+    # The second release has stored too little to tell another definition from another path.
+    require(trial.release == SECOND or not trial.applied("edge"), "nothing is applied without approval")
+
+
 #: Each with its number of agents.
 HABITS: list[tuple[Callable[[Trial], None], int]] = [
     (real_modules, 3),
@@ -259,6 +287,7 @@ HABITS: list[tuple[Callable[[Trial], None], int]] = [
     (deployment_and_back, 3),
     (rollback_to_the_release, 3),
     (waiting_plan, 1),
+    (definition_of_the_leader, 3),
 ]
 
 

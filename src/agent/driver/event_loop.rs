@@ -446,6 +446,7 @@ impl EventLoop {
             }
             Output::TookOver { epoch, since, tasks, unfinished } => {
                 self.published.take_over(epoch, &self.peer);
+                self.files.check(&self.coordinator, true);
                 self.execution.revisions.survey(&self.coordinator, true);
                 if self.settings.mode == Mode::Daemon {
                     self.execution.runner.traces.took_over(&self.cluster_name, epoch, since, tasks, unfinished);

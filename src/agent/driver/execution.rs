@@ -26,7 +26,7 @@ use crate::guardian::{Datagram, Guardian, GuardianEvent, OnSuccess, successes};
 use crate::peer::api_request::Forwarded;
 use crate::run::delegation::{self, DelegatedLeases, Executor, LeaderCall, Transport};
 use crate::run::logs::{self, LogWriter};
-use crate::run::revisions::{Contents, Copies};
+use crate::run::revisions::{ConfigOnDisk, Contents, Copies};
 use crate::run::runner::{
     Authority, Environment, Processes, ProgressTable, RunOutcome, RunRevisions, Runner, StateAccess, TerraformTools,
 };
@@ -98,7 +98,8 @@ impl Execution {
         let (state_listener_addr, address) = watch::channel(None);
         let variable_files = settings.tasks.reload.as_ref().map(|files| files.variable_files()).unwrap_or_default();
         let sources = Sources::new(&data_dir, &settings.runs.working_dir, variable_files);
-        let copies = Arc::new(Copies::new(sources, &settings.runs.terraform));
+        let config = settings.tasks.reload.clone().map(|files| files as Arc<dyn ConfigOnDisk>);
+        let copies = Arc::new(Copies::new(sources, config, &settings.runs.terraform));
         let contents = Arc::new(Contents::new(copies.clone(), peer.replica.clone(), transport.clone()));
         let runner = Arc::new(Runner {
             me: settings.id.clone(),

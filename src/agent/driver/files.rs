@@ -1,14 +1,16 @@
-//! The configuration files of a running agent: reads them again, and reports a follower's to the leader.
+//! The configuration files of a running agent: reads them again, compares them with the stored tasks, and reports the result.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, mpsc, watch};
 use tracing::{debug, error, info, warn};
 
 use super::execution::Execution;
 use super::requests::Answerer;
+use super::revisions::Found;
 use crate::access::Caller;
 use crate::agent::request::{ChangeError, ReloadReport, ReplyTo};
 use crate::agent::settings::{Reload, Reloaded};
@@ -20,9 +22,10 @@ use crate::peer::at_rest::Unreadable;
 use crate::peer::replica::Replica;
 use crate::records::tasks::{self, StoredTasks};
 use crate::records::{self, REVISION_CONTENT, Undecodable};
-use crate::roster::{Difference, ModuleCopies, Report, Roster};
+use crate::roster::{Comparison, Difference, Differs, ModuleCopies, Report, Roster};
 use crate::run::delegation::Transport;
-use crate::run::revisions::Copies;
+use crate::run::revisions::{Copies, Survey};
+use crate::task::TaskName;
 
 /// How often, and after which pause, a report is repeated to a leader that has not read the tasks yet.
 const REPORT_ATTEMPTS: u32 = 20;
@@ -35,7 +38,7 @@ pub const DIFFERENCES_PATH: &str = "/v1/cluster/files";
 /// The caller of a reload. A signal has none.
 pub(super) type ReloadReply = Option<ReplyTo<ReloadReport>>;
 
-/// See the module. Cheap to clone.
+/// Reads this agent's files for reloads, take-overs and regular comparisons. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Files {
     /// `None`: this agent has no files.
@@ -45,9 +48,11 @@ pub(super) struct Files {
     replica: Replica,
     transport: Transport,
     copies: Arc<Copies>,
+    survey: watch::Sender<Survey>,
+    finder: mpsc::UnboundedSender<Found>,
     /// The number of the next report.
     reports: Arc<AtomicU64>,
-    /// Held during a regular report.
+    /// Held during a regular comparison.
     reporting: Arc<Mutex<()>>,
 }
 
@@ -66,8 +71,17 @@ impl Files {
         execution: &Execution,
         is_witness: bool,
     ) -> Self {
-        let (transport, copies) = (execution.transport.clone(), execution.revisions.contents.copies.clone());
-        Self { reload, is_witness, replica, transport, copies, reports: Arc::default(), reporting: Arc::default() }
+        Self {
+            reload,
+            is_witness,
+            replica,
+            transport: execution.transport.clone(),
+            copies: execution.revisions.contents.copies.clone(),
+            survey: execution.revisions.survey.clone(),
+            finder: execution.revisions.finder.clone(),
+            reports: Arc::default(),
+            reporting: Arc::default(),
+        }
     }
 
     /// Reads the configuration and the local modules on another thread.
@@ -75,7 +89,9 @@ impl Files {
         &self,
         coordinator: &Coordinator,
     ) -> impl Future<Output = Result<(Reloaded, ModuleCopies), String>> + use<> {
-        let (this, mut roster, reads) = (self.clone(), coordinator.roster().clone(), !coordinator.runs_own_files());
+        let this = self.clone();
+        let mut roster = coordinator.roster().clone();
+        let reads = !coordinator.runs_own_files();
         async move {
             let reload = this.reload.ok_or("this agent has no configuration files to reload")?;
             let loaded =
@@ -90,7 +106,9 @@ impl Files {
         &self,
         coordinator: &Coordinator,
     ) -> impl Future<Output = Result<Option<Box<Stored>>, Unreadable>> + use<> {
-        let (this, roster, reads) = (self.clone(), coordinator.roster().clone(), !coordinator.runs_own_files());
+        let this = self.clone();
+        let roster = coordinator.roster().clone();
+        let reads = !coordinator.runs_own_files();
         async move {
             let values = this.replica.values(records::OF_COORDINATOR).await?;
             let decode = tokio::task::spawn_blocking(move || Box::new(Stored::decode(&values)));
@@ -132,14 +150,15 @@ impl Files {
             send(reply, Ok(report));
             return None;
         }
-        let (this, mut roster) = (self.clone(), roster.clone());
+        let this = self.clone();
+        let mut roster = roster.clone();
         roster.set_files(tasks.clone());
         let answerer = move |result| match result {
             Ok(Answer::Reloaded(difference)) => send(reply, Ok(ReloadReport { leading: true, difference, ..report })),
             Ok(_) => {
                 info!("configuration reloaded; changed tasks are offered to the leader");
                 let number = this.reports.fetch_add(1, Ordering::Relaxed);
-                tokio::spawn(this.compare(roster, number, reply, report));
+                tokio::spawn(this.compare_as_follower(roster, number, reply, report));
             }
             Err(ChangeError::Invalid(why)) => refuse(reply, why),
             Err(error) => send(reply, Err(error)),
@@ -147,29 +166,48 @@ impl Files {
         Some((Request::Reload(tasks, copies, blocks), Box::new(answerer)))
     }
 
-    /// A follower reports its files regularly, because a module may have changed. `is_due`: the leader is new.
+    /// Compares this agent's files with the tasks in the background, because a module may have changed. `is_due`: the
+    /// leader is new, so a comparison that is under way is not enough.
     pub(super) fn check(&self, coordinator: &Coordinator, is_due: bool) {
-        let (tenure, roster) = (coordinator.tenure(), coordinator.roster().clone());
-        if coordinator.snapshot().is_some() {
-            return self.copies.note(roster);
+        let roster = coordinator.roster().clone();
+        let leads = coordinator.snapshot().is_some();
+        if leads {
+            self.copies.note(roster.clone());
+        }
+        let turn = self.reporting.clone().try_lock_owned();
+        if self.is_witness || !is_due && turn.is_err() {
+            return;
         }
         // A leader that stops must not report as a follower: the files with which it starts again are a leader's.
+        let tenure = coordinator.tenure();
         let follows =
             tenure.lease().is_none() && !tenure.is_stopping() && self.transport.views.borrow().leader.is_some();
-        let turn = self.reporting.clone().try_lock_owned();
-        if follows && !self.is_witness && (is_due || turn.is_ok()) {
-            let compare = self.clone().compare(
-                roster,
-                self.reports.fetch_add(1, Ordering::Relaxed),
-                None,
-                ReloadReport::default(),
-            );
+        if leads && !coordinator.runs_own_files() {
+            let compare = self.clone().compare_as_leader(roster);
+            tokio::spawn(async move { (compare.await, turn) });
+        } else if follows {
+            let number = self.reports.fetch_add(1, Ordering::Relaxed);
+            let compare = self.clone().compare_as_follower(roster, number, None, ReloadReport::default());
             tokio::spawn(async move { (compare.await, turn) });
         }
     }
 
+    /// Reads the leader's modules, shows which differ, and lets the coordinator find those that need a reload.
+    async fn compare_as_leader(self, mut roster: Roster) {
+        let copies = self.copies.read(roster.to_read(), false).await;
+        roster.set_copies(copies.clone());
+        self.publish(&roster.compare_files(self.transport.me.as_str()));
+        // The loop may have ended.
+        drop(self.finder.send(Found::Modules(copies)));
+    }
+
+    /// Puts the differing modules into the health report of this agent.
+    fn publish(&self, comparison: &Comparison) {
+        self.survey.send_modify(|it| it.differing = comparison.modules.iter().map(ToString::to_string).collect());
+    }
+
     /// Offers the files to a leader that takes offers. Returns what has counted, and what waits.
-    async fn report(&self, roster: &mut Roster, number: u64) -> Option<Difference> {
+    async fn send_report(&self, report: Report, number: u64) -> Option<Difference> {
         let view = self.transport.views.borrow().clone();
         let leader = view.members.iter().find(|it| it.leader && it.id != view.observer)?;
         if leader.version? < Feature::WholeRevisions.since()
@@ -177,9 +215,8 @@ impl Files {
         {
             return None;
         }
-        roster.set_copies(self.copies.read(roster.to_read(), false).await);
-        let (agent, (instance, generation)) = (view.observer.to_string(), own_process(&view));
-        let report = Report { agent, instance, sequence: (generation, number), tasks: roster.report() };
+        let (instance, generation) = own_process(&view);
+        let report = Report { instance, sequence: (generation, number), ..report };
         let call = Call::Files { report: serde_json::to_vec(&report).ok()? };
         for _ in 0..REPORT_ATTEMPTS {
             match self.transport.send(&leader.id, &call, REPORT_TIMEOUT).await? {
@@ -191,7 +228,7 @@ impl Files {
     }
 
     /// Compares this agent's files with those of the leader. Tells the leader, and the caller that asked for a reload.
-    async fn compare(self, roster: Roster, number: u64, reply: ReloadReply, report: ReloadReport) {
+    async fn compare_as_follower(self, roster: Roster, number: u64, reply: ReloadReply, report: ReloadReport) {
         let stored = match stored_tasks(&self.replica).await {
             Ok(stored) => stored,
             Err(why) => {
@@ -202,14 +239,22 @@ impl Files {
         };
         let mut roster = stored.roster(&roster);
         self.copies.note(roster.clone());
-        let difference = self.report(&mut roster, number).await.unwrap_or_default();
+        roster.set_copies(self.copies.read(roster.to_read(), false).await);
+        let comparison = stored.compare_files(&roster, self.transport.me.as_str());
+        self.publish(&comparison);
+        let difference = self.send_report(comparison.report, number).await.unwrap_or_default();
         if stored.is_empty() && reply.is_none() {
             return;
         }
-        let mut differs = stored.differences(&roster);
+        let mut differs = comparison.definitions;
         differs.retain(|task, _| !difference.revisions.contains_key(task) && !difference.removed.contains(task));
-        let body = serde_json::to_vec(&differs).unwrap_or_default();
-        send(reply, Ok(ReloadReport { difference, differs, ..report }));
+        send(reply, Ok(ReloadReport { difference, differs: differs.clone(), ..report }));
+        self.send_differences(&differs).await;
+    }
+
+    /// Tells the leader which tasks this agent defines differently, in the request that leaders of all releases know.
+    async fn send_differences(&self, differs: &BTreeMap<TaskName, Differs>) {
+        let body = serde_json::to_vec(differs).unwrap_or_default();
         let view = self.transport.views.borrow().clone();
         let me = &view.observer;
         let Some(leader) = view.members.iter().find(|member| member.leader && member.id != *me) else { return };

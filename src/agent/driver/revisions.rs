@@ -10,7 +10,7 @@ use crate::coordinator::{Coordinator, RunReads, Time};
 use crate::delegation::calls::{Call, ExecutorProcess, Reply};
 use crate::peer::replica::Replica;
 use crate::revision::{Content, ModuleSnapshot};
-use crate::roster::{ModuleCopy, TaskRevision};
+use crate::roster::{ModuleCopies, ModuleCopy, TaskRevision};
 use crate::run::revisions::{Contents, StateWriters, Survey};
 use crate::run::runner::Runner;
 use crate::task::{RunId, TaskName};
@@ -21,19 +21,21 @@ use crate::terraform::Binary;
 pub(super) enum Found {
     /// What a task last ran with, before the cluster stored modules.
     LastUsed(TaskName, Box<(ModuleSnapshot, Content)>),
+    /// All local modules of the leader.
+    Modules(ModuleCopies),
     /// The leader's module, for a run that waits for its revision.
     Copy { from: ExecutorProcess, run: RunId, copy: Option<ModuleCopy>, reply: oneshot::Sender<Reply> },
 }
 
-/// See the module.
+/// Answers the runs that ask for their revision, with the files that this needs.
 pub(super) struct Revisions {
     pub(super) contents: Arc<Contents>,
     replica: Replica,
-    survey: watch::Sender<Survey>,
+    pub(super) survey: watch::Sender<Survey>,
     /// Held during a survey.
     surveying: Arc<Mutex<StateWriters>>,
     runner: Arc<Runner>,
-    finder: mpsc::UnboundedSender<Found>,
+    pub(super) finder: mpsc::UnboundedSender<Found>,
     pub(super) found: mpsc::UnboundedReceiver<Found>,
 }
 
@@ -80,6 +82,7 @@ impl Revisions {
     /// Gives the coordinator what was read, and a run its revision.
     pub(super) fn handle_found(&self, found: Found, coordinator: &mut Coordinator, time: Time) {
         match found {
+            Found::Modules(copies) => coordinator.handle_modules_read(&copies, time),
             Found::LastUsed(task, used) => coordinator.handle_last_used(&task, used.0, used.1, time),
             Found::Copy { from, run, copy, reply } => match coordinator.order(&from, run, copy, time) {
                 Ok((order, revision)) if order.draft.is_some() => {
@@ -101,8 +104,8 @@ impl Revisions {
         });
     }
 
-    /// Compares this agent's copies with the revisions. The leader also looks for the modules that tasks lack. `is_due`:
-    /// the leadership or the files are new, so this does not wait for the next call.
+    /// Looks for states that this agent's Terraform is too old for, and on the leader for the modules that tasks lack.
+    /// `is_due`: the leadership or the files are new, so this does not wait for the next call.
     pub(super) fn survey(&self, coordinator: &Coordinator, is_due: bool) {
         if coordinator.runs_own_files() || !is_due && self.surveying.try_lock().is_err() {
             return;
@@ -111,9 +114,7 @@ impl Revisions {
         let (surveying, binary) = (self.surveying.clone(), self.runner.terraform.found());
         let (survey, missing) = (self.survey.clone(), coordinator.missing_modules());
         tokio::spawn(async move {
-            let (mut writers, copies) = (surveying.lock().await, contents.copies.clone());
-            let differing = tokio::task::spawn_blocking(move || copies.differing()).await.unwrap_or_default();
-            survey.send_modify(|survey| survey.differing = differing);
+            let mut writers = surveying.lock().await;
             for (spec, agent) in missing {
                 let task = spec.name.clone();
                 if let Ok(Some(found)) = contents.last_used(spec, &agent).await {

@@ -91,6 +91,9 @@ pub struct ListedRevision {
     pub number: u64,
     /// `current`, `candidate` (it is not validated yet), `rejected` or `replaced`.
     pub status: String,
+    /// `succeeded` (it was applied at least once), `failed`, `not-run`, or `unknown` for one of an earlier release.
+    #[serde(default)]
+    pub outcome: String,
     /// The caller that submitted it, or the agent whose files it has.
     pub by: String,
     /// When, RFC 3339 in UTC.

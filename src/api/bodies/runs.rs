@@ -78,6 +78,9 @@ pub struct RunBody {
     /// The id of the revision that it used; null: it has not ended, or had none.
     #[serde(default)]
     pub revision: Option<String>,
+    /// The number of its revision in the history of the task; null: it has not ended, or that is unknown.
+    #[serde(default)]
+    pub revision_number: Option<u64>,
     /// Inputs that have changed since the run before; null: unknown.
     #[serde(default)]
     #[cfg_attr(test, schemars(with = "ChangedInputsBody"))]
@@ -120,6 +123,7 @@ impl RunBody {
             agent: None,
             exit_code: None,
             revision: None,
+            revision_number: None,
             changed: None,
             changes: None,
             log: None,

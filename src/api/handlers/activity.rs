@@ -90,6 +90,7 @@ pub(super) fn now_body(task: &TaskReport, tasks: &TasksSnapshot) -> ClusterTaskB
             .revisions
             .get(&task.name)
             .and_then(|it| Some(it.wanted()?.number).filter(|number| *number != it.record.current)),
+        files_rolled_back: tasks.revisions.get(&task.name).is_some_and(|task| task.files_are_rolled_back()),
         revision: tasks.revisions.get(&task.name).and_then(|task| upgrade::shown(task.current()?)),
         plan: plan.map(|plan| approve::shown(plan)),
         agent: task.agent.as_ref().map(ToString::to_string),
@@ -140,6 +141,7 @@ fn run_body(event: &RunEvent) -> ActiveRunBody {
         agent: event.agent.as_ref().map(ToString::to_string),
         exit_code: event.exit_code,
         revision: event.revision.map(String::from),
+        revision_number: event.revision_number,
     }
 }
 

@@ -11,7 +11,7 @@ use super::call::{AtLeader, Call};
 use super::error::{ApiError, ApiResult, json};
 use super::time::rfc3339;
 use crate::api::bodies::{DefinitionChange, ListedRevision, TaskHistory};
-use crate::roster::TaskRevision;
+use crate::roster::{RevisionOutcome, TaskRevision};
 
 /// A value is shown up to so many bytes.
 const VALUE_MAX: usize = 200;
@@ -22,8 +22,9 @@ const SHOWN_OTHERWISE: [&str; 5] = ["retry", "park", "retry_later", "lost_apply"
 
 pub(crate) fn list(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
     let name = call.task()?;
-    let known = at.tasks.revisions.get(&name).and_then(|task| Some((&task.revisions, task.current()?.number)));
-    let (all, current) = known.ok_or_else(|| ApiError::unknown_task(&name))?;
+    let known = at.tasks.revisions.get(&name).and_then(|task| Some((task, task.current()?.number)));
+    let (task, current) = known.ok_or_else(|| ApiError::unknown_task(&name))?;
+    let all = &task.revisions;
     let listed = all.iter().enumerate().rev().map(|(place, revision)| {
         let before = all[..place].iter().rfind(|before| before.rejection.is_none());
         let status = match revision.number.cmp(&current) {
@@ -35,6 +36,7 @@ pub(crate) fn list(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
         ListedRevision {
             number: revision.number,
             status: status.to_owned(),
+            outcome: task.outcome(revision.number).map_or("unknown", RevisionOutcome::as_str).to_owned(),
             by: revision.by.clone(),
             at: rfc3339(DateTime::from_timestamp(revision.at, 0).unwrap_or_default()),
             cause: revision.cause.as_str().to_owned(),

@@ -301,6 +301,7 @@ pub(crate) fn of_event(task: &str, event: &RunEvent, roles: &ScopedRoles) -> Run
         agent: event.agent.as_ref().map(ToString::to_string),
         exit_code: event.exit_code,
         revision: event.revision.map(String::from),
+        revision_number: event.revision_number,
         skipped: event.is_skipped,
         ..with_reasons(event.id, task, &event.tickets, event.changed.as_deref(), roles)
     }

@@ -63,7 +63,7 @@ pub(in super::super) struct RollbackArgs {
     /// Name of the task
     #[arg(value_name = "TASK NAME")]
     name: Option<String>,
-    /// Number of the revision, as `task history` lists it; default: the last valid one before the newest
+    /// Number of the revision, as `task history` lists it; default: the last one before the newest that succeeded
     #[arg(value_name = "NUMBER")]
     number: Option<u64>,
 }

@@ -41,10 +41,12 @@ pub(super) fn history(args: &HistoryArgs) -> Result<(), Failure> {
     if args.json {
         return print_stdout(&pretty(&value));
     }
-    let (mut table, now) = (Table::new(&["REVISION", "STATUS", "WHEN", "CAUSE", "BY"]), clock::wall().fixed_offset());
+    let (mut table, now) =
+        (Table::new(&["REVISION", "STATUS", "OUTCOME", "WHEN", "CAUSE", "BY"]), clock::wall().fixed_offset());
     for revision in client.typed::<TaskHistory>(&value)?.revisions {
         let when = time::parse(&revision.at, &now).map_or(revision.at, |at| time::moment(at, now));
-        table.row([revision.number.to_string(), revision.status, when, revision.cause, revision.by].map(plain).into());
+        let row = [revision.number.to_string(), revision.status, revision.outcome, when, revision.cause, revision.by];
+        table.row(row.map(plain).into());
         let more = revision.changes.len().saturating_sub(CHANGES_MAX);
         let more = (more > 0).then(|| format!("and {more} more, which -json lists"));
         for line in revision.changes.iter().take(CHANGES_MAX).map(change_line).chain(more).chain(revision.error) {

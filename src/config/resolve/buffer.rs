@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::config::diagnostic::{Diagnostic, Problems};
 use crate::config::raw::RawBuffer;
 use crate::config::read::Spanned;
-use crate::task::spec::{Buffer, Condition};
+use crate::task::spec::{Buffer, Condition, GlobalDefault};
 
 /// CTS's buffer period.
 const BUFFER: Buffer = Buffer { min: Duration::from_secs(5), max: Duration::from_secs(20) };
@@ -49,6 +49,15 @@ pub(super) fn task(
     let min = bounds.min.as_ref().map_or(global.unwrap_or(BUFFER).min, |it| it.value);
     let max = bounds.max.as_ref().map_or(min.saturating_mul(4), |it| it.value);
     Some(raised(bounds, min, max, problems))
+}
+
+/// What [`task`] takes from the global buffer period.
+pub(super) fn inherited(raw: Option<&Spanned<RawBuffer>>) -> Option<GlobalDefault> {
+    match raw.map(|raw| &raw.value) {
+        Some(own) if own.min.is_some() || own.enabled.as_ref().is_some_and(|it| !it.value) => None,
+        Some(own) if own.max.is_some() => Some(GlobalDefault::BufferMin),
+        _ => Some(GlobalDefault::BufferPeriod),
+    }
 }
 
 /// The buffer period as the API defines it: missing values are zero, and `max` is never below `min`.

@@ -3,7 +3,7 @@
 use super::query::{self, QueryUse};
 use super::schedule::schedule;
 use crate::config::diagnostic::{Diagnostic, Problems};
-use crate::config::raw::task::{RawMembers, RawTask};
+use crate::config::raw::task::{RawMembers, RawSchedule, RawTask};
 use crate::config::read::{Labelled, Many, Read, Spanned, known, nearest, object};
 use crate::config::span::Span;
 use crate::config::tree::Entry;
@@ -11,6 +11,13 @@ use crate::task::spec::{Condition, ModuleInput};
 
 const CONDITIONS: [&str; 5] = ["services", "catalog-services", "consul-kv", "schedule", "members"];
 const INPUTS: [&str; 4] = ["services", "consul-kv", "members", "outputs"];
+
+/// Whether the task has a schedule that names its time zone. [`condition`] reports the mistakes in it.
+pub(super) fn has_own_timezone(task: &RawTask) -> bool {
+    let schedules = entries(task.condition.as_ref()).into_iter().filter(|entry| entry.key == "schedule");
+    let mut schedules = schedules.filter_map(|entry| RawSchedule::read(&entry.value, "", &mut Problems::default()));
+    schedules.any(|schedule| super::given(schedule.timezone.as_ref()).is_some())
+}
 
 /// The condition, with the place of its label. `default_zone`: the `timezone` of the top level.
 pub(super) fn condition(

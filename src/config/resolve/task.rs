@@ -10,7 +10,7 @@ use crate::config::raw::RawRoot;
 use crate::config::raw::task::RawTask;
 use crate::config::read::Spanned;
 use crate::config::span::Span;
-use crate::task::spec::{Condition, ModuleInput, RunOptions, TaskSpec, Work};
+use crate::task::spec::{Condition, GlobalDefault, Inherited, ModuleInput, RunOptions, TaskSpec, Work};
 use crate::terraform::template::looks_like_template;
 
 /// Longest task name: it names a directory and a Terraform workspace.
@@ -104,10 +104,19 @@ pub(in crate::config) fn one(
         run: RunOptions {
             retry_later,
             warn_behind: policy::warn_behind(task.warn_behind.as_ref().or(raw.warn_behind.as_ref()), problems),
+            inherited: inherited(task),
             ..run_options::task(task, &work, problems)
         },
         work,
     }
+}
+
+/// The global defaults for which this block has no value of its own.
+fn inherited(task: &RawTask) -> Inherited {
+    let buffer = buffer::inherited(task.buffer_period.as_ref());
+    let timezone = (!condition::has_own_timezone(task)).then_some(GlobalDefault::Timezone);
+    let warn_behind = task.warn_behind.is_none().then_some(GlobalDefault::WarnBehind);
+    Inherited([buffer, timezone, warn_behind].into_iter().flatten().collect())
 }
 
 /// The grace and the timeout of a task that sets none.

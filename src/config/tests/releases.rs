@@ -61,10 +61,10 @@ fn equal_files_are_equal_under_a_leader_of_the_first_release_and_after_it() {
         let keeps = |name, first| matches!(&roster.entry(name).record.origin, roster::Origin::Files { hash, .. } if hash == first);
         FIRST.into_iter().filter(|(name, first)| !keeps(*name, *first)).count()
     };
-    assert_eq!(stored.differences(&roster(&files)), BTreeMap::new());
+    assert_eq!(stored.compare_files(&roster(&files), "a2").definitions, BTreeMap::new());
     assert_eq!(rewritten(roster(&files)), 0, "followers of the first release know only their own hashes");
     files[0].description.push('!');
-    assert_eq!(stored.differences(&roster(&files)).into_keys().collect::<Vec<_>>(), ["services"]);
+    assert_eq!(stored.compare_files(&roster(&files), "a2").definitions.into_keys().collect::<Vec<_>>(), ["services"]);
     assert_eq!(rewritten(roster(&files)), 1);
 }
 

@@ -91,6 +91,8 @@ impl<'a> Context<'a> {
         definitions::store(&task, self.state);
         if self.state.tasks.is_provisional(&task) {
             self.state.tasks.confirm(&task);
+            super::revisions::note_outcomes_in_history(&task, self.state);
+            definitions::store(&task, self.state);
             self.state.record_history(&task);
         } else {
             self.state.tasks.add(spec, at);

@@ -10,13 +10,16 @@ use quorate_proto::MemberId;
 use tracing::warn;
 
 use super::definitions::{self, leader};
+use super::runs::Attempt;
 use super::state::State;
 use super::{callers, deployments};
+use crate::delegation::calls::Reply;
 use crate::records::REVISION_CONTENT;
 use crate::revision::{Deploying, ModuleSnapshot, Order, RevisionId};
-use crate::roster::{ModuleCopy, Standing, TaskId, TaskRevision, ToRead};
+use crate::roster::{Leader, ModuleCopy, RevisionOutcome, Roster, Standing, TaskId, TaskRevision, ToRead, UntilReload};
 use crate::rules::Rule;
-use crate::task::{Outcome, RunId, RunKind, Start, TaskName, TaskSpec};
+use crate::task::report::{RunEvent, RunResult};
+use crate::task::{Outcome, RunId, RunKind, Start, TaskName, TaskSpec, Trigger};
 
 /// A candidate gets so many retries at most, because the current revision does not serve meanwhile.
 const CANDIDATE_RETRIES: u32 = 2;
@@ -40,7 +43,7 @@ struct Used {
     deploying: Option<Deploying>,
 }
 
-/// See the module.
+/// The revision of each attempt that is under way.
 #[derive(Debug, Default)]
 pub(super) struct Revisions {
     used: BTreeMap<RunId, Used>,
@@ -72,6 +75,7 @@ pub(super) fn begin(start: &Start, state: &mut State) {
     let Some(revision) = revision.cloned() else { return };
     callers::answer_overtaken(&start.tickets, revision.number, state);
     let deploying = deployments::part_of(start, &revision, state);
+    state.tasks.note_revision_number(start.run, Some(revision.number));
     state.leading.revisions.used.insert(start.run, Used { revision, of, attempt: start.attempt, deploying });
 }
 
@@ -82,7 +86,8 @@ pub(super) fn adopt_run(task: &TaskName, run: RunId, number: Option<u64>, state:
         state.tasks.handle_reload([task], state.time.moment());
     }
     if let Some(revision) = number.map_or_else(|| stored.wanted(), |number| stored.numbered(number)).cloned() {
-        state.tasks.note_revision(run, revision.id().filter(|_| !revision.is_draft()));
+        state.tasks.note_revision(run, if revision.is_draft() { None } else { revision.id() });
+        state.tasks.note_revision_number(run, Some(revision.number));
         state
             .leading
             .revisions
@@ -108,8 +113,8 @@ pub(super) fn reads(task: &TaskName, run: RunId, takes_edits: bool, state: &Stat
     RunReads { module, last_used: last_used(task, state) }
 }
 
-/// The leader has read its module for a run. An edit counts now; an inspection only shows it. Returns whether the run has
-/// the revision that the task wants.
+/// Takes the module that the leader has read for a run. An edit in it makes a revision, which the run then uses. An
+/// inspection uses the edit without storing it. Returns whether the run has the revision that the task wants.
 pub(super) fn take_copy(
     task: &TaskName,
     run: RunId,
@@ -118,9 +123,10 @@ pub(super) fn take_copy(
     state: &mut State,
 ) -> bool {
     let leader = leader(state);
-    let Some(used) = state.leading.revisions.used.get_mut(&run).filter(|_| leader.stores_modules) else {
+    let Some(used) = state.leading.revisions.used.get_mut(&run) else { return false };
+    if !leader.stores_modules {
         return false;
-    };
+    }
     // An edit since the plan of a deployment waits for the next run.
     if matches!(used.deploying, Some(Deploying::Check | Deploying::Apply(_))) {
         return false;
@@ -133,28 +139,57 @@ pub(super) fn take_copy(
     if used.of != state.roster.id(task) {
         return false;
     }
-    let only_shows =
-        kind == RunKind::Inspect || kind == RunKind::Terraform && !state.settings.rules.keep(Rule::StoreBeforeWrite);
-    let (stored, mut preview) = (state.roster.revision(task).cloned(), only_shows.then(|| state.roster.clone()));
-    let roster = preview.as_mut().unwrap_or(&mut state.roster);
-    let was_edited = copy.is_some_and(|copy| roster.set_copy(task, copy));
-    roster.capture(task, &leader);
-    if was_edited || !roster.entry(task).record.offers.is_settled() {
-        roster.note_own(task, Standing::Leader, &leader);
+    if let Some(copy) = &copy {
+        state.roster.note_need_of_reload(task, copy);
     }
-    if let Some(name) = roster.outdated(task).filter(|_| was_edited) {
+    let is_preview =
+        kind == RunKind::Inspect || kind == RunKind::Terraform && !state.settings.rules.keep(Rule::StoreBeforeWrite);
+    let stored = state.roster.revision(task).cloned();
+    let mut preview = is_preview.then(|| state.roster.clone());
+    let roster = preview.as_mut().unwrap_or(&mut state.roster);
+    adopt_module_edit(task, copy, roster, &leader);
+    let Some(wanted) = roster.revision(task) else { return false };
+    // The run has got its inputs for one definition, so only its module can still change.
+    if wanted.number != used.revision.number && roster.spec_of(wanted) != roster.spec_of(&used.revision) {
+        return false;
+    }
+    used.revision = wanted.clone();
+    if is_preview && stored.as_ref() != Some(wanted) {
+        used.of = None;
+    }
+    true
+}
+
+/// Gives the roster the leader's module of a task, and makes a revision of it if it is edited and may count.
+fn adopt_module_edit(task: &TaskName, copy: Option<ModuleCopy>, roster: &mut Roster, leader: &Leader) {
+    let is_edited = copy.is_some_and(|copy| roster.set_copy(task, copy));
+    if roster.until_reload(task).is_some() {
+        return;
+    }
+    roster.add_missing_module(task, leader);
+    if is_edited || !roster.entry(task).record.offers.is_settled() {
+        roster.note_own(task, Standing::Leader, leader);
+    }
+    if is_edited && let Some(name) = roster.outdated(task) {
         warn!(
             task = task.as_str(),
             "an edit is not used, because this agent's {name:?} is older than the revision: bring it up to date, or take \
              the files as they are with `quorate task deploy {task}`"
         );
     }
-    let fits = |it: &&Arc<TaskRevision>| {
-        it.number == used.revision.number || roster.spec_of(it) == roster.spec_of(&used.revision)
+}
+
+/// Stops a run that needs the module on the leader's disk, while that belongs to a configuration that is not loaded.
+pub(super) fn check_files_are_loaded(task: &TaskName, run: RunId, state: &mut State) -> Result<(), Reply> {
+    let needs_reload = match state.leading.callers.submission(run) {
+        Some(submission) => submission.needs_reload(),
+        None => state.roster.until_reload(task) == Some(UntilReload::Waits),
     };
-    let Some(wanted) = roster.revision(task).filter(fits) else { return false };
-    (used.revision, used.of) = (wanted.clone(), used.of.filter(|_| !only_shows || stored.as_ref() == Some(wanted)));
-    true
+    if !needs_reload {
+        return Ok(());
+    }
+    let text = format!("{}: run `quorate reload` there", definitions::unloaded_files_text(state));
+    Err(if state.leading.callers.trial(run).is_some() { Reply::Refused(text) } else { Reply::Postponed(text) })
 }
 
 /// What a run is told about its module. `None`: it uses the files of its agent.
@@ -163,6 +198,7 @@ pub(super) fn order(task: &TaskName, run: RunId, state: &mut State) -> Option<(O
     let module = ModuleSnapshot::clone(revision.module.as_ref()?);
     let is_kept = of.is_some() || state.leading.callers.submission(run).is_some();
     state.tasks.note_revision(run, module.is_validated.then(|| module.id()));
+    state.tasks.note_revision_number(run, is_kept.then_some(revision.number));
     let current = state.roster.entry(task).current().and_then(|current| current.module.as_deref().cloned());
     let (stored, draft) =
         if module.is_validated { (Some(module), None) } else { (current.filter(|it| it.is_validated), Some(module)) };
@@ -213,6 +249,49 @@ pub(super) fn keep(
         state.roster.keep_uncreated(&used.revision);
     }
     Ok(id)
+}
+
+/// Records for the revision of an attempt how its apply has ended. Call it before [`end`].
+pub(super) fn note_outcome(run: RunId, attempt: &Attempt, outcome: &Outcome, state: &mut State) {
+    let task = &attempt.task;
+    let Some(used) = state.leading.revisions.used.get(&run) else { return };
+    if !attempt.kind.applies() || used.of != state.roster.id(task) {
+        return;
+    }
+    // A run is also skipped if the same plan waits for approval, or was rejected.
+    let last_event = state.tasks.kept(task).and_then(|history| history.events.front());
+    let was_applied = last_event.is_some_and(|event| event.result == RunResult::Success);
+    let outcome = match outcome {
+        Outcome::Success => RevisionOutcome::Succeeded,
+        Outcome::Unchanged if was_applied => RevisionOutcome::Succeeded,
+        Outcome::Failure(_) | Outcome::TimedOut(_) => RevisionOutcome::Failed,
+        Outcome::Cancelled(_) | Outcome::Interrupted(_) if attempt.is_entered => RevisionOutcome::Failed,
+        _ => return,
+    };
+    state.roster.note_outcome(task, used.revision.number, outcome, state.time.wall.timestamp());
+}
+
+/// Takes the outcomes of a task's revisions from its events. That covers the runs which [`note_outcome`] has not seen:
+/// those under an earlier release, and the one that has created the task.
+pub(super) fn note_outcomes_in_history(name: &TaskName, state: &mut State) {
+    let task = state.roster.entry(name);
+    // Earlier releases did not note the number. A run takes edits after its start, so only a module's name can tell.
+    let revision_of = |event: &RunEvent| {
+        let time = if event.revision.is_some() { event.end_time } else { event.start_time };
+        let is_it = |it: &&Arc<TaskRevision>| it.at <= time.timestamp() && it.id() == event.revision;
+        event.revision_number.or_else(|| Some(task.revisions.iter().rfind(is_it)?.number))
+    };
+    for event in state.tasks.kept(name).into_iter().flat_map(|history| &history.events) {
+        let outcome = match event.result {
+            _ if event.has_trigger(Trigger::Destroy) => continue,
+            RunResult::Success => RevisionOutcome::Succeeded,
+            RunResult::Planned => RevisionOutcome::NotRun,
+            _ => RevisionOutcome::Failed,
+        };
+        if let Some(number) = revision_of(event) {
+            state.roster.note_outcome(name, number, outcome, state.time.wall.timestamp());
+        }
+    }
 }
 
 /// An attempt is over. If it has failed with a candidate that it could not validate, the current revision serves again.

@@ -338,6 +338,7 @@ impl Runs {
         if is_ours && state.tasks.pending_trigger(&attempt.task) == Some(Trigger::Reload) {
             state.end_cancellation(&attempt.task);
         }
+        revisions::note_outcome(run, &attempt, &outcome, state);
         revisions::end(&attempt.task, run, &outcome, state);
         let is_open = state.tasks.is_open(run);
         let exists = state.roster.has(&attempt.task);

@@ -190,4 +190,7 @@ pub enum Reply {
     Revision(Option<Vec<u8>>, Option<Vec<u8>>),
     /// This other task owns the URL that [`Call::KeepWorkspace`] claims. Agents that do not know this reply claim none.
     UrlOwnedBy(String),
+    /// To [`Call::Revision`]: the task must wait, for this reason, so the run ends without having failed. An executor of
+    /// release 0.3 cannot read this, and keeps asking.
+    Postponed(String),
 }

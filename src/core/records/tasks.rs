@@ -6,10 +6,10 @@ use std::sync::Arc;
 use quorate_proto::message::Entry;
 
 use super::legacy;
-pub use super::legacy::tasks::PartialTask;
+pub use super::legacy::tasks::{DefinitionMatch, PartialTask};
 use super::{REPORTERS, REVISION_CONTENT, Register, TASK, TASK_REVISION, Undecodable, Values, joined};
 use crate::revision::Digest;
-use crate::roster::{Differs, Offers, Record, Reporters, Roster, Task, TaskRevision, TasksByName};
+use crate::roster::{Comparison, Offers, Record, Reporters, Roster, Task, TaskRevision, TasksByName};
 use crate::task::TaskName;
 
 /// What [`StoredTasks::read`] needs.
@@ -80,12 +80,16 @@ impl StoredTasks {
         of.with_tasks(completed.chain(self.whole.clone()).collect())
     }
 
-    /// [`Roster::differences`] of a follower's [`Self::roster`].
-    pub fn differences(&self, roster: &Roster) -> BTreeMap<TaskName, Differs> {
-        let whole = roster.differences().into_iter().filter(|(name, _)| !self.partial.contains_key(name));
-        let partial =
-            self.partial.iter().filter_map(|(name, it)| Some((name.clone(), it.differs(roster.own().spec(name))?)));
-        whole.chain(partial).collect()
+    /// [`Roster::compare_files`] for a follower's [`Self::roster`]. That has completed the partial tasks with the follower's
+    /// own files, so these are compared with their stored hashes.
+    pub fn compare_files(&self, roster: &Roster, me: &str) -> Comparison {
+        let mut comparison = roster.compare_files(me);
+        for (name, task) in &self.partial {
+            comparison.definitions.remove(name);
+            comparison.definitions.extend(task.differs(roster.own().spec(name)).map(|how| (name.clone(), how)));
+            comparison.report.definitions.extend(task.matching_definition(name, roster.own()));
+        }
+        comparison
     }
 }
 

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::edits::CountedCode;
 use crate::extensible::{UnknownFields, is_default};
 use crate::revision::Digest;
 
@@ -57,15 +58,20 @@ struct Offer {
     down: BTreeSet<String>,
 }
 
-/// See the module.
+/// What each agent has in its files for one task, and which changes of them wait to take effect.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Offers {
+    /// The files that last took effect.
     counted: Files,
+    #[serde(skip_serializing_if = "is_default")]
+    counted_code: CountedCode,
+    /// The files that all live agents last had in common.
     agreed: Files,
     /// The files of the agents that have others than the agreed ones.
     #[serde(skip_serializing_if = "is_default")]
     differing: BTreeMap<String, Files>,
+    /// The offers that wait, by agent.
     #[serde(skip_serializing_if = "is_default")]
     open: BTreeMap<String, Offer>,
     #[serde(flatten)]
@@ -162,13 +168,30 @@ impl Offers {
         (!lacking.is_empty()).then_some((agent, lacking))
     }
 
-    /// These files have counted.
-    pub(super) fn count(&mut self, files: Files) {
+    /// Records that these files have taken effect, and closes all offers.
+    pub(super) fn set_counted(&mut self, files: Files) {
         self.counted = files;
+        self.counted_code.retain(&self.counted);
         self.end();
     }
 
-    /// The leader has had these files since before the newest revision, so they make no other one.
+    pub(super) fn counted_code(&self) -> &CountedCode {
+        &self.counted_code
+    }
+
+    /// Records the hashes of the code in the files that last counted.
+    pub(super) fn record_code(&mut self, code: &Files) {
+        self.counted_code.record(&self.counted, code);
+    }
+
+    /// Forgets all reports and offers, and assumes that each agent has these files.
+    pub(super) fn assume_all_have(&mut self, files: Files) {
+        self.agreed = files;
+        self.differing.clear();
+        self.end();
+    }
+
+    /// Records the leader's files as older than the newest revision, so that they make no other one.
     pub(super) fn supersede(&mut self, files: Files, agents: &Agents) {
         self.note(&agents.leader, files.clone(), Standing::Leader, false, agents);
         if self.is_due(agents) {
@@ -178,7 +201,7 @@ impl Offers {
         self.settle(agents);
     }
 
-    /// The task has a new revision.
+    /// Closes all offers, as each new revision does.
     pub(super) fn end(&mut self) {
         self.open.clear();
     }
@@ -198,7 +221,7 @@ impl Offers {
         }
     }
 
-    /// A run has found that the files which last counted have these parts too, such as a nested module.
+    /// Adds parts that a run has discovered, such as a nested module, to the files that last counted.
     pub(super) fn add_parts(&mut self, parts: BTreeMap<String, Digest>) {
         let before = self.counted.clone();
         self.counted.parts = parts.into_iter().chain(before.parts.clone()).collect();
@@ -207,12 +230,14 @@ impl Offers {
         }
     }
 
-    /// A request has given the task these parts, or has deleted it. What agents had for its former parts says nothing.
+    /// Assumes that all agents have these parts, and closes all offers. That is needed when a request has replaced or
+    /// deleted the module, because reports about the former one say nothing.
     pub(super) fn reset_parts(&mut self, parts: &BTreeMap<String, Digest>) {
         for files in self.differing.values_mut().chain([&mut self.agreed, &mut self.counted]) {
             files.parts.clone_from(parts);
         }
         self.differing.retain(|_, files| *files != self.agreed);
+        self.counted_code.retain(&self.counted);
         self.end();
     }
 }

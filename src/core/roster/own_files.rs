@@ -3,87 +3,44 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::module_copy::{LoadedConfig, ModuleCopies, ModuleCopy, ToRead};
 use super::supplied::{Machine, module_directory, portable};
 use super::task_revision::PROVIDERS_PART;
 use super::{Files, Origin, Task};
-use crate::revision::{Digest, Package, Packed};
+use crate::revision::Digest;
 use crate::task::{TaskName, TaskSpec};
 
-/// The local packages of one task, which the driver shall read.
-#[derive(Debug, Clone)]
-pub struct ToRead {
-    /// The definition that names them.
-    pub spec: TaskSpec,
-    /// The directory of each, by key.
-    pub paths: BTreeMap<String, String>,
-    /// The task as it is stored.
-    pub task: Arc<Task>,
-    /// What was read last.
-    pub last: ModuleCopy,
-}
-
-impl ToRead {
-    /// The packages of the task's module, and the nested ones that its runs have found. `None`: there are none.
-    pub fn new(spec: &TaskSpec, task: Arc<Task>) -> Option<Self> {
-        spec.module()?;
-        let modules = task.wanted().into_iter().filter_map(|wanted| wanted.module.as_ref());
-        let nested = modules.flat_map(|module| &module.packages).filter(|(key, _)| spec.name != **key);
-        let mut paths: BTreeMap<_, _> = nested.filter_map(|(key, it)| Some((key.clone(), it.path.clone()?))).collect();
-        paths.extend(module_directory(spec).map(|path| (spec.name.to_string(), path)));
-        (!paths.is_empty()).then(|| Self { spec: spec.clone(), paths, task, last: ModuleCopy::default() })
-    }
-
-    /// The stored packages with this key, newest first.
-    pub fn stored(&self, key: &str) -> impl Iterator<Item = &Package> {
-        self.task.revisions.iter().rev().filter_map(move |revision| revision.module.as_ref()?.packages.get(key))
-    }
-}
-
-/// The local packages of one task on this agent.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct ModuleCopy {
-    /// The directories that were read, by key.
-    pub paths: BTreeMap<String, String>,
-    /// The hash of each package that is there.
-    pub digests: BTreeMap<String, Digest>,
-    /// Their files. A leader reads them if [`Self::differs_from`] says so.
-    pub packed: Option<Arc<Packed>>,
-}
-
-impl ModuleCopy {
-    /// Whether it has a package that the task's next run would not use.
-    pub fn differs_from(&self, task: &Task) -> bool {
-        let module = task.wanted().and_then(|wanted| wanted.module.as_ref());
-        let stored = |key| module?.packages.get(key).filter(|it| it.path.is_some()).map(|it| it.digest);
-        self.digests.iter().any(|(key, digest)| stored(key) != Some(*digest))
-    }
-}
-
-/// The answers to some [`ToRead`], by task.
-pub type ModuleCopies = BTreeMap<TaskName, ModuleCopy>;
-
-/// See the module.
+/// The loaded configuration and the local modules of this agent. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub struct OwnFiles {
     machine: Arc<Machine>,
     specs: Arc<[TaskSpec]>,
-    /// The place of each name in `specs`, and its [`Files::definition`].
-    index: Arc<BTreeMap<TaskName, (usize, Digest)>>,
+    /// The position of each task in `specs`, and its hashes.
+    index: Arc<BTreeMap<TaskName, (usize, LoadedConfig)>>,
+    /// The last reading of each module that belongs to the loaded configuration.
     copies: Arc<ModuleCopies>,
+    /// The newer readings that belong to a configuration which is only on the disk.
+    unloaded: Arc<ModuleCopies>,
 }
 
 impl OwnFiles {
-    /// The tasks of a configuration.
+    /// The files of an agent whose configuration has these tasks. No module is read yet.
     pub fn new(specs: Vec<TaskSpec>, machine: Machine) -> Self {
         let mut own = Self { machine: machine.into(), ..Self::default() };
         own.set_specs(specs);
         own
     }
 
+    /// Replaces the configuration, and forgets the modules that were read for the one before.
     pub(super) fn set_specs(&mut self, specs: Vec<TaskSpec>) {
-        let entry = |(place, spec): (usize, &TaskSpec)| (spec.name.clone(), (place, Digest::of(&portable(spec))));
+        let entry = |(place, spec): (usize, &TaskSpec)| {
+            let config = LoadedConfig { definition: Digest::of(&portable(spec)), block: spec.block_digest() };
+            (spec.name.clone(), (place, config))
+        };
         self.index = Arc::new(specs.iter().enumerate().rev().map(entry).collect());
-        (self.specs, self.copies) = (specs.into(), Arc::default());
+        self.specs = specs.into();
+        self.copies = Arc::default();
+        self.unloaded = Arc::default();
     }
 
     /// The settings of this agent.
@@ -96,48 +53,94 @@ impl OwnFiles {
         &self.specs
     }
 
-    /// One of them.
+    /// The task with this name in its configuration.
     pub fn spec(&self, name: &str) -> Option<&TaskSpec> {
         self.place(name).map(|place| &self.specs[place])
     }
 
+    /// The position of a task in the configuration.
     pub(super) fn place(&self, name: &str) -> Option<usize> {
         self.index.get(name).map(|(place, _)| *place)
     }
 
-    /// The hash of a task's definition in the configuration.
-    pub fn digest(&self, name: &str) -> Option<Digest> {
-        self.index.get(name).map(|(_, digest)| *digest)
+    pub(super) fn config(&self, name: &str) -> Option<LoadedConfig> {
+        self.index.get(name).map(|(_, config)| *config)
     }
 
-    /// Whether the configuration has this task, and otherwise than the files that last counted.
+    /// The hash of a task's definition in the configuration, without paths and secrets.
+    pub fn digest(&self, name: &str) -> Option<Digest> {
+        self.config(name).map(|config| config.definition)
+    }
+
+    /// Whether the configuration has this task, with another definition than the files that last counted.
     pub(super) fn redefines(&self, name: &str, task: &Task) -> bool {
         self.digest(name).is_some_and(|own| Some(own) != task.record.offers.counted().definition)
     }
 
-    /// The definition whose module and providers belong to this agent's files of a task. A task of the API has such files
-    /// too. A deleted task has none, so the edit of a module that it shares does not bring it back.
-    fn user_of_parts<'a>(&'a self, name: &str, task: &'a Task) -> Option<&'a TaskSpec> {
+    /// Whether a revision of this agent's files would take the definition from the configuration. Otherwise the task
+    /// is one of the API, and takes only its module and providers from the files.
+    pub(super) fn defines(&self, name: &str, task: &Task) -> bool {
+        task.is_of_files() || self.redefines(name, task)
+    }
+
+    /// The definition that names this agent's module and providers of a task. A deleted task has none, so that the edit
+    /// of a module that it shares does not bring it back.
+    fn module_user<'a>(&'a self, name: &str, task: &'a Task) -> Option<&'a TaskSpec> {
+        if self.redefines(name, task) {
+            return self.spec(name);
+        }
         match &task.record.origin {
-            _ if self.redefines(name, task) => self.spec(name),
-            Origin::Files { .. } => self.spec(name).filter(|_| !task.record.deleted),
+            Origin::Files { .. } if task.record.deleted => None,
+            Origin::Files { .. } => self.spec(name),
             Origin::Api { .. } => task.newest().filter(|it| !it.has_sent_module()).map(|it| &it.spec),
         }
     }
 
     /// What the driver must read to know this agent's files of a task.
     pub fn to_read(&self, name: &str, task: &Arc<Task>) -> Option<ToRead> {
-        let last = self.copies.get(name).cloned().unwrap_or_default();
-        Some(ToRead { last, ..ToRead::new(self.user_of_parts(name, task)?, task.clone())? })
+        let mut wanted = ToRead::new(self.module_user(name, task)?, task.clone())?;
+        wanted.last = self.copies.get(name).cloned().unwrap_or_default();
+        if self.defines(name, task) {
+            wanted.config = self.config(name);
+        }
+        Some(wanted)
     }
 
-    /// What was last read for this definition.
+    /// The last usable reading of the module that this definition names.
     pub(super) fn copy(&self, spec: &TaskSpec) -> Option<&ModuleCopy> {
         self.copies.get(&spec.name).filter(|copy| copy.paths.get(spec.name.as_str()) == module_directory(spec).as_ref())
     }
 
-    /// Returns whether the files are others than those that were read before.
+    /// The module on the disk, if it cannot be used before a reload.
+    pub(super) fn unloaded(&self, name: &str, task: &Task) -> Option<&ModuleCopy> {
+        let copy = self.unloaded.get(name)?;
+        (self.defines(name, task) && self.module_user(name, task).is_some()).then_some(copy)
+    }
+
+    /// Whether a reload has changed the task since this reading began.
+    fn is_stale(&self, name: &str, copy: &ModuleCopy) -> bool {
+        copy.config.is_some() && copy.config != self.config(name)
+    }
+
+    /// Notes only whether a reading needs a reload. Returns whether that has changed.
+    pub(super) fn note_need_of_reload(&mut self, name: &TaskName, copy: &ModuleCopy) -> bool {
+        let unloaded = copy.needs_reload.then(|| ModuleCopy { packed: None, ..copy.clone() });
+        if self.is_stale(name, copy) || self.unloaded.get(name) == unloaded.as_ref() {
+            return false;
+        }
+        match unloaded {
+            Some(copy) => Arc::make_mut(&mut self.unloaded).insert(name.clone(), copy),
+            None => Arc::make_mut(&mut self.unloaded).remove(name),
+        };
+        true
+    }
+
+    /// Keeps a reading if it belongs to the loaded configuration. Returns whether it is kept and shows an edit.
     pub(super) fn set_copy(&mut self, name: &TaskName, copy: ModuleCopy) -> bool {
+        self.note_need_of_reload(name, &copy);
+        if copy.needs_reload || self.is_stale(name, &copy) {
+            return false;
+        }
         let is_edited = self.copies.get(name).is_none_or(|last| last.digests != copy.digests);
         if self.copies.get(name) != Some(&copy) {
             Arc::make_mut(&mut self.copies).insert(name.clone(), copy);
@@ -148,10 +151,24 @@ impl OwnFiles {
     /// The hashes of what this agent has for a task.
     pub fn files(&self, name: &str, task: &Task) -> Files {
         let mut parts = BTreeMap::new();
-        if let Some(spec) = self.user_of_parts(name, task).filter(|spec| spec.module().is_some()) {
-            parts = self.copy(spec).map(|copy| copy.digests.clone()).unwrap_or_default();
+        if let Some(spec) = self.module_user(name, task).filter(|spec| spec.module().is_some()) {
+            if let Some(copy) = self.copy(spec) {
+                parts.clone_from(&copy.digests);
+            } else if self.unloaded(name, task).is_some() {
+                // The module that came with the loaded configuration is gone from the disk, so it shows no change.
+                parts.clone_from(&task.record.offers.counted().parts);
+            }
             parts.insert(PROVIDERS_PART.to_owned(), Digest::of(&self.machine.providers.of(spec)));
         }
         Files { definition: self.digest(name), parts }
+    }
+
+    /// Like [`Self::files`], with hashes that only an edit of the task's block, variables or module code changes.
+    pub(super) fn code(&self, name: &str, task: &Task) -> Files {
+        let copy = self.module_user(name, task).and_then(|spec| self.copy(spec));
+        Files {
+            definition: self.spec(name).map(|spec| portable(spec).block_digest()),
+            parts: copy.map(|copy| copy.code_digests.clone()).unwrap_or_default(),
+        }
     }
 }

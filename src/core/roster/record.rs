@@ -1,12 +1,13 @@
 //! The stored record of one task.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Offers, Secrets};
+use super::{Offers, RevisionOutcome, Secrets};
 use crate::extensible::{UnknownFields, is_default};
 use crate::task::TaskSpec;
 use crate::task::spec::{Condition, Work};
@@ -54,6 +55,9 @@ pub struct Record {
     /// The number of its current revision. 0: the cluster stores none.
     #[serde(default, skip_serializing_if = "is_default")]
     pub current: u64,
+    /// The outcome of each revision, by its number.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub outcomes: BTreeMap<u64, RevisionOutcome>,
     /// What the agents have in their files.
     #[serde(default, skip_serializing_if = "is_default")]
     pub offers: Offers,
@@ -78,6 +82,7 @@ impl Default for Record {
             module: None,
             id: TaskId::default(),
             current: 0,
+            outcomes: BTreeMap::new(),
             offers: Offers::default(),
             secrets: Secrets::default(),
             unknown: UnknownFields::default(),
@@ -153,10 +158,14 @@ impl Record {
         self.enabled_at.max(self.schedule.as_ref().map(|schedule| schedule.since))
     }
 
-    /// This definition of the files counts. A flag that was set at run time ends if the files have another one than before.
+    /// Records that the task has this definition of the files. If their `enabled` has changed, it replaces the flag that
+    /// was set at run time.
     pub(crate) fn follow_files(&mut self, spec: &TaskSpec) {
         if !matches!(&self.origin, Origin::Files { enabled, .. } if *enabled == spec.enabled) {
-            (self.enabled, self.enabled_at, self.schedule, self.changed) = (None, None, None, None);
+            self.enabled = None;
+            self.enabled_at = None;
+            self.schedule = None;
+            self.changed = None;
         }
         // Agents of the release that wrote this hash know no other one.
         if !matches!(&self.origin, Origin::Files { hash, .. } if is_hash_of(hash, spec)) {
@@ -165,7 +174,7 @@ impl Record {
         self.module = Some(spec.module().unwrap_or_default().to_owned());
     }
 
-    /// The task has the schedule of this definition from now on, unless it has it already.
+    /// Records the schedule of this definition with `at` as its start, unless the task has that schedule already.
     pub(super) fn follow_schedule(&mut self, spec: &TaskSpec, at: i64) {
         let since = self.schedule.as_ref().map_or(at, |schedule| schedule.since);
         if Schedule::of(spec, since) != self.schedule {
@@ -173,6 +182,15 @@ impl Record {
         }
     }
 
+    /// The hash of its definition, if that comes from the files.
+    pub(crate) fn files_hash(&self) -> Option<&Hash> {
+        match &self.origin {
+            Origin::Files { hash, .. } => Some(hash),
+            Origin::Api { .. } => None,
+        }
+    }
+
+    /// Its position among the tasks that the API has created.
     pub(super) fn order(&self) -> Option<u64> {
         match &self.origin {
             Origin::Api { order, .. } => Some(*order),

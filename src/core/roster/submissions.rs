@@ -6,10 +6,10 @@ use quorate_proto::message::VALUE_MAX;
 
 use super::supplied::program_of;
 use super::{
-    Changed, Files, Leader, ModuleCopy, Offers, Origin, Record, Rejection, Roster, RosterError, Secrets, Standing,
-    Task, TaskId, TaskRevision, ToRead, hash,
+    Changed, Files, Leader, ModuleCopy, Origin, Record, Rejection, Roster, RosterError, Secrets, Standing, Task,
+    TaskId, TaskRevision, ToRead, hash,
 };
-use crate::revision::{Cause, Content, Digest, ModuleSnapshot, Packed};
+use crate::revision::{Cause, Digest, Packed};
 use crate::rules::Rule;
 use crate::task::{Fingerprint, TaskName, TaskSpec};
 
@@ -30,7 +30,7 @@ pub enum Source {
     },
     /// The files of the leader.
     Files,
-    /// The earlier revision with this number, or the one before the newest.
+    /// The earlier revision with this number, or [`Task::rollback_target`].
     Earlier(Option<u64>),
     /// The newest modules and providers that the constraints allow, and those files of the leader that no revision had.
     Upgrade,
@@ -69,26 +69,49 @@ impl Submission {
 
     /// The local module that the leader must read: to take it, or to tell earlier edits from later ones.
     pub fn to_read(&self, roster: &Roster) -> Option<ToRead> {
+        let name = &self.spec.name;
         let task = self.base.clone();
-        match &self.source {
+        let mut wanted = match &self.source {
             _ if self.files.is_some() => ToRead::new(&self.spec, task),
             Source::Sent { spec, module: None } => ToRead::new(spec, task),
-            _ if task.is_of_files() => roster.own.to_read(&self.spec.name, &task),
-            _ => ToRead::new(&self.spec, task).filter(|_| !self.revision.has_sent_module()),
+            _ if task.is_of_files() => roster.own.to_read(name, &task),
+            _ if self.revision.has_sent_module() => None,
+            _ => ToRead::new(&self.spec, task),
+        }?;
+        if self.base.is_of_files() || matches!(self.source, Source::Files) {
+            wanted.config = roster.own.config(name);
+        }
+        Some(wanted)
+    }
+
+    /// Whether it would join the leader's loaded definition with a module that belongs to another one.
+    pub fn needs_reload(&self) -> bool {
+        self.files.is_some() && self.copy.as_ref().is_some_and(|copy| copy.needs_reload)
+    }
+
+    /// Keeps the module that the leader has read, and puts it into the revision if that is made of the leader's files.
+    /// An upgrade ignores a module that the task has left behind.
+    pub fn take_copy(&mut self, copy: &ModuleCopy) {
+        if matches!(self.source, Source::Upgrade) && self.is_former_module(copy) {
+            self.copy = None;
+            return;
+        }
+        self.copy = Some(copy.clone());
+        if self.takes_own_module()
+            && self.revision.module.is_some()
+            && let Some(packed) = &copy.packed
+        {
+            self.revision = TaskRevision::clone(&self.revision).with_module(Some(&self.revision), Some(packed)).into();
         }
     }
 
-    /// Takes what the leader has read.
-    pub fn take_copy(&mut self, copy: &ModuleCopy) {
+    /// Whether a revision of the task has had this module, or a roll-back has undone it.
+    fn is_former_module(&self, copy: &ModuleCopy) -> bool {
         let task = &self.base;
-        let had = |it: &Arc<TaskRevision>| copy.digests.iter().all(|(key, own)| it.files().parts.get(key) == Some(own));
-        let is_replaced = copy.digests.values().any(|own| task.has_replaced(*own));
-        let is_outdated = matches!(self.source, Source::Upgrade) && (is_replaced || task.revisions.iter().any(had));
-        self.copy = (!is_outdated).then(|| copy.clone());
-        let is_taken = self.takes_own_module() && !is_outdated && self.revision.module.is_some();
-        if let Some(packed) = copy.packed.as_deref().filter(|_| is_taken) {
-            self.revision = TaskRevision::clone(&self.revision).with_module(Some(&self.revision), Some(packed)).into();
-        }
+        let is_in = |files: &Files| copy.digests.iter().all(|(key, own)| files.parts.get(key) == Some(own));
+        copy.digests.values().any(|own| task.has_replaced(*own))
+            || task.revisions.iter().any(|revision| is_in(&revision.files()))
+            || task.files_are_rolled_back() && is_in(task.record.offers.counted())
     }
 }
 
@@ -177,7 +200,7 @@ impl Roster {
             }
             Source::Earlier(number) => {
                 task.wanted().ok_or_else(unknown)?;
-                let earlier = number.map_or_else(|| task.previous(), |number| task.numbered(number));
+                let earlier = number.map_or_else(|| task.rollback_target(), |number| task.numbered(number));
                 let earlier =
                     earlier.filter(|it| it.rejection.is_none()).ok_or(RosterError::NoRevision(name.clone()))?;
                 (TaskRevision::clone(earlier), Cause::Rollback)
@@ -273,7 +296,7 @@ impl Roster {
         let (task, at) = (self.entry(name), leader.origin.at);
         if let Some(files) = files.as_ref().filter(|_| !moves_only_pins) {
             self.set_copies(submission.copy.iter().map(|copy| (name.clone(), copy.clone())).collect());
-            self.follow_files(name, files.clone(), task.is_of_files() || matches!(source, Source::Files), leader);
+            self.mark_files_adopted(name, files.clone(), task.is_of_files() || matches!(source, Source::Files), leader);
             if self.entry(name).record.offers.is_counted(&self.own.files(name, &self.entry(name))) {
                 self.note_own(name, Standing::Leader, leader);
             }
@@ -345,22 +368,6 @@ impl Roster {
         {
             self.retry(name, leader);
         }
-    }
-
-    /// A task has run before the cluster stored modules. It gets the module and the variables that it last ran with.
-    pub fn adopt(&mut self, name: &TaskName, module: ModuleSnapshot, content: Content, leader: &Leader) {
-        let Some(wanted) = self.revision(name).filter(|wanted| wanted.module.is_none()) else { return };
-        let revision = TaskRevision::clone(wanted).with_source_of(&module, Some(&content.variables));
-        let revision = revision.completed(module, content);
-        self.edit(name, leader.origin.at, |task| {
-            let mut files = revision.files();
-            if !task.is_of_files() {
-                files.definition = task.record.offers.counted().definition;
-            }
-            task.record.offers = Offers::new(files.clone(), files);
-            task.replace(revision);
-        });
-        self.note_own(name, Standing::NewMachine, leader);
     }
 
     /// The state of a task is deleted, or moved to the name `to`, which then gets its pins.

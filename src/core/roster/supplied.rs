@@ -112,7 +112,7 @@ pub fn pin(spec: &TaskSpec, module: &ModuleSnapshot, content: Option<&Content>) 
 }
 
 /// Replaces the source of the module, and the variables that are not sensitive.
-pub(super) fn set_source(spec: &mut TaskSpec, source: &Definition, variables: Option<&BTreeMap<String, String>>) {
+pub(crate) fn set_source(spec: &mut TaskSpec, source: &Definition, variables: Option<&BTreeMap<String, String>>) {
     let Work::Terraform(work) = &mut spec.work else { return };
     (work.module, work.version) = (source.module.clone(), source.version.clone());
     if let Some(variables) = variables {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::RevisionOutcome;
 use super::record::{Origin, Record};
 use super::supplied::plain_variables;
 use super::task_revision::TaskRevision;
@@ -10,7 +11,9 @@ use crate::revision::{Cause, Digest};
 /// The number of revisions that a task keeps.
 pub const REVISIONS_MAX: usize = 10;
 
-/// See the module. A name also has one while its task is deleted or only offered, as long as there is something to remember.
+/// The record and the revisions of one task.
+///
+/// A name also has one while its task is deleted or only offered, as long as there is something to remember.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Task {
     /// Its record.
@@ -27,7 +30,7 @@ impl Task {
 
     /// The revision that was submitted last.
     pub fn newest(&self) -> Option<&Arc<TaskRevision>> {
-        self.revisions.last().filter(|_| self.record.current > 0)
+        if self.record.current > 0 { self.revisions.last() } else { None }
     }
 
     /// The revision of the next run: the candidate unless it is rejected, otherwise the current one.
@@ -38,12 +41,6 @@ impl Task {
     /// The revision with this number.
     pub fn numbered(&self, number: u64) -> Option<&Arc<TaskRevision>> {
         self.revisions.iter().find(|revision| revision.number == number && !self.record.deleted)
-    }
-
-    /// The newest valid revision before the one that was submitted last.
-    pub fn previous(&self) -> Option<&Arc<TaskRevision>> {
-        let newest = self.newest()?.number;
-        self.revisions.iter().rfind(|it| it.number < newest && !it.is_draft() && it.rejection.is_none())
     }
 
     /// The newest revision that is neither a sent deployment nor a roll-back.
@@ -63,22 +60,23 @@ impl Task {
         matches!(self.record.origin, Origin::Files { .. })
     }
 
-    /// Whether a change from `before` settles the choice between the files of the leader and the revision.
-    pub fn decides_after(&self, before: &Self, leader: &str) -> bool {
-        let [was, is] = [before, self].map(|it| it.record.offers.is_counted(it.record.offers.files_of(leader)));
+    /// Whether the change from `before` ends a conflict between the leader's files and the revision: the task has got a
+    /// new revision, or the leader has got the files that last counted.
+    pub fn ends_conflict_with_files(&self, before: &Self, leader: &str) -> bool {
+        let leader_is_current = |task: &Self| task.record.offers.is_counted(task.record.offers.files_of(leader));
         let is_newer = self.newest().map(|it| it.number) > before.newest().map(|it| it.number);
-        !before.is_empty() && (is && !was || is_newer)
+        !before.is_empty() && (is_newer || leader_is_current(self) && !leader_is_current(before))
     }
 
     /// Adds the next revision. It is a candidate if it needs validation and the current one works.
     pub(super) fn push(&mut self, revision: TaskRevision) {
-        let is_valid = |it: &TaskRevision| !it.is_draft() && it.rejection.is_none();
         if self.record.current == 0 {
             self.revisions.clear();
         }
-        if is_valid(&revision) || !self.current().is_some_and(|current| is_valid(current)) {
+        if revision.is_valid() || !self.current().is_some_and(|current| current.is_valid()) {
             self.record.current = revision.number;
         }
+        self.record.outcomes.insert(revision.number, RevisionOutcome::NotRun);
         self.revisions.push(revision.into());
         self.record.offers.end();
         self.prune();
@@ -87,31 +85,39 @@ impl Task {
     /// Replaces the revision with the same number. A valid candidate becomes the current revision.
     pub(super) fn replace(&mut self, revision: TaskRevision) {
         let Some(place) = self.revisions.iter_mut().find(|it| it.number == revision.number) else { return };
-        if !revision.is_draft() && revision.rejection.is_none() {
+        if revision.is_valid() {
             self.record.current = self.record.current.max(revision.number);
         }
         *place = revision.into();
         self.prune();
     }
 
-    /// Drops the oldest revisions, and those with the value of a variable that is sensitive now.
+    /// Drops the revisions with the value of a variable that is sensitive now, and the oldest ones above the limit. The
+    /// limit spares the current revision, and those to which a roll-back would go now or after the next edit.
     fn prune(&mut self) {
         let Some(current) = self.current().cloned() else { return };
-        let (sensitive, mut excess) = (&current.spec.run.sensitive, self.revisions.len().saturating_sub(REVISIONS_MAX));
-        self.revisions.retain(|it| {
-            let reveals = || plain_variables(&it.spec).keys().any(|name| sensitive.contains(name));
-            let goes = it.number != current.number && excess > 0 || it.number < current.number && reveals();
-            excess = excess.saturating_sub(goes.into());
-            !goes
-        });
+        let sensitive = &current.spec.run.sensitive;
+        let reveals_secret = |it: &TaskRevision| plain_variables(&it.spec).keys().any(|name| sensitive.contains(name));
+        self.revisions.retain(|it| it.number >= current.number || !reveals_secret(it));
+        while self.revisions.len() > REVISIONS_MAX {
+            let spared = [Some(&current), self.rollback_target(), self.last_working(&self.revisions)];
+            let is_spared = |number| spared.iter().flatten().any(|it| it.number == number);
+            let Some(oldest) = self.revisions.iter().position(|it| !is_spared(it.number)) else { break };
+            self.revisions.remove(oldest);
+        }
+        self.record.outcomes.retain(|number, _| self.revisions.iter().any(|it| it.number == *number));
     }
 
     /// Deletes the task. The last revision of a module stays with its state: a renamed task is recognised by it, and gets
     /// its pins. If a person has replaced the revision of the files, that one stays too, because renamed files still have it.
     pub(super) fn delete(&mut self) {
-        let last = self.current().filter(|current| current.spec.module().is_some()).cloned();
-        let of_files = self.last_of_files().filter(|it| self.is_of_files() && it.number < self.record.current);
-        let revisions = of_files.filter(|_| last.is_some()).cloned().into_iter().chain(last).collect();
+        let mut revisions = Vec::new();
+        if let Some(current) = self.current().filter(|current| current.spec.module().is_some()) {
+            if self.is_of_files() {
+                revisions.extend(self.last_of_files().filter(|it| it.number < current.number).cloned());
+            }
+            revisions.push(current.clone());
+        }
         let Record { id, offers, .. } = std::mem::take(&mut self.record);
         *self = Self { record: Record { id, offers, ..Record::default() }, revisions };
         self.record.offers.reset_parts(&[].into());

@@ -32,7 +32,7 @@ const RENAMED: [(&str, &str); 6] = [
 /// The hash of each key, variable and file in which one revision differs from another. `None`: it has none, or none is known.
 pub(super) type Differences = BTreeMap<String, Option<Digest>>;
 
-/// See the module. Only its first run changes it, by adding what `terraform init` has fetched.
+/// The whole definition of a task at one time. Only its first run changes it, by adding what `terraform init` has fetched.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TaskRevision {
     /// 1 for the first revision of its task.
@@ -198,6 +198,26 @@ impl TaskRevision {
     /// Whether a run must still fetch and validate its module.
     pub fn is_draft(&self) -> bool {
         self.module.as_ref().is_some_and(|module| !module.is_validated)
+    }
+
+    /// Whether it can run as it is: it needs no validation, and has failed none.
+    pub(super) fn is_valid(&self) -> bool {
+        !self.is_draft() && self.rejection.is_none()
+    }
+
+    /// Whether nothing but files that appeared in its module during a run has made this revision.
+    pub(super) fn differs_only_in_run_files(&self, before: &Self) -> bool {
+        self.cause == Cause::Edit
+            && self.id() != before.id()
+            && self.digest_without_run_files() == before.digest_without_run_files()
+    }
+
+    fn digest_without_run_files(&self) -> Digest {
+        let mut revision = self.clone();
+        for package in revision.module.iter_mut().flat_map(|module| Arc::make_mut(module).packages.values_mut()) {
+            package.digest = package.without_run_files.unwrap_or(package.digest);
+        }
+        revision.digest()
     }
 
     /// Whether its local module came with a request, so that the files of no agent belong to it.

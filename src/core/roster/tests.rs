@@ -1,5 +1,7 @@
 //! The simulator has the ways in which files count (`tests/sim/agent/stories.rs`).
 
+mod rollback;
+
 use super::*;
 use crate::records::Values;
 use crate::records::tasks::{self, StoredTasks};
@@ -32,7 +34,7 @@ impl Cluster {
         let mut cluster = Self { roster: Roster::default(), leader, values: Values::new() };
         cluster.take_over("a1", files);
         for spec in files {
-            cluster.roster.note_first(&spec.name, &cluster.leader);
+            cluster.roster.create_from_first_files(&spec.name, &cluster.leader);
         }
         cluster
     }
@@ -81,6 +83,11 @@ impl Cluster {
             .validate(revision.completed(module, Content { lock: Some(version.clone()), ..Content::default() }), 0);
         self.store();
         version
+    }
+
+    fn end_apply(&mut self, name: &str, outcome: RevisionOutcome) {
+        let number = self.roster.revision(name).unwrap().number;
+        self.roster.note_outcome(&name.into(), number, outcome, 0);
     }
 
     fn names(&self) -> Vec<String> {
@@ -202,6 +209,7 @@ fn a_deployment_changes_the_directory_of_a_program() {
         assert_eq!((cluster.roster.tasks(), task.revisions.len()), (new.to_vec(), 2));
         assert_eq!(task.revisions[1].changes_from(&task.revisions[0]), ["command"]);
         for expected in [&old, &new] {
+            cluster.end_apply("a", RevisionOutcome::Succeeded);
             cluster.submit("a", Source::Earlier(None)).unwrap();
             assert_eq!(cluster.roster.tasks(), expected);
         }

@@ -63,6 +63,9 @@ pub struct RunEvent {
     /// The revision that it used, if it had one.
     #[serde(default, skip_serializing_if = "is_default")]
     pub revision: Option<RevisionId>,
+    /// The number of that revision in the history of the task. A command has one too.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub revision_number: Option<u64>,
     /// The fields of a later release.
     #[serde(flatten)]
     pub unknown: UnknownFields,
@@ -88,6 +91,7 @@ impl RunEvent {
             agent: None,
             exit_code: None,
             revision: None,
+            revision_number: None,
             unknown: UnknownFields::default(),
         }
     }

@@ -6,6 +6,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::drift::Drift;
+use super::inherited::Inherited;
 use super::retry_later::RetryLater;
 use super::review::Review;
 use super::run_on::RunOn;
@@ -57,6 +58,9 @@ pub struct RunOptions {
     /// For how long it may be behind before a notice says so; `None`: [`WARN_BEHIND`](super::sync::WARN_BEHIND).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub warn_behind: Option<std::time::Duration>,
+    /// The global defaults that its block leaves in force. Known only for a task of this agent's configuration.
+    #[serde(skip)]
+    pub inherited: Inherited,
     /// Each trigger of its condition applies, also with unchanged inputs, as in CTS.
     #[serde(skip_serializing_if = "is_false")]
     pub applies_unchanged: bool,

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::consul_query::{CatalogQuery, KvQuery, RegexpQuery, ServiceQuery};
 pub use super::drift::Drift;
+pub use super::inherited::{GlobalDefault, Inherited};
 pub use super::retry_later::RetryLater;
 pub use super::review::{Approval, Review};
 pub use super::run_on::{Executor, Executors, RunOn};

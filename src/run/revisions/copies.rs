@@ -1,5 +1,6 @@
-//! What this agent has for each task, and how that differs from the stored revisions.
+//! Reads this agent's copies of local modules.
 
+use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -14,7 +15,7 @@ use crate::delegation::calls::{Call, Reply};
 use crate::revision::{Cause, Content, Digest, ModuleSnapshot, Origin, Package, Packed};
 use crate::roster::{ModuleCopies, ModuleCopy, Providers, Roster, ToRead, plain_variables};
 use crate::task::spec::{TaskSpec, Work};
-use crate::terraform::revision::{Installation, Program, Sources};
+use crate::terraform::revision::{Installation, PackageDigests, Program, Sources};
 use crate::terraform::{self, fingerprint};
 
 /// What an agent reports about its copies.
@@ -29,10 +30,17 @@ pub struct Survey {
     pub too_old_for: Vec<String>,
 }
 
-/// See the module. Methods that take a task block on the disk.
+/// Reads the configuration without loading it. Implemented where files are read.
+pub trait ConfigOnDisk: std::fmt::Debug + Send + Sync {
+    /// The tasks that the files define now. `None`: the files are gone. Blocks on the disk.
+    fn tasks(&self) -> Option<Vec<TaskSpec>>;
+}
+
+/// Hashes and packs the local modules of tasks. Methods that take a task block on the disk.
 #[derive(Debug)]
 pub(crate) struct Copies {
     pub(crate) sources: Arc<Sources>,
+    config: Option<Arc<dyn ConfigOnDisk>>,
     providers: Providers,
     /// The tasks as this agent last saw them. `None` just after the start, when a missing task means nothing.
     known: Mutex<Option<Roster>>,
@@ -41,7 +49,7 @@ pub(crate) struct Copies {
 /// What one pass has read, by directory. Many tasks may share a module.
 #[derive(Default)]
 struct Seen {
-    digests: BTreeMap<String, Option<Digest>>,
+    digests: BTreeMap<String, Option<PackageDigests>>,
     /// The modules without nested local packages.
     packed: BTreeMap<String, Packed>,
 }
@@ -56,8 +64,8 @@ pub(crate) fn providers(settings: &terraform::Settings) -> Providers {
 }
 
 impl Copies {
-    pub(crate) fn new(sources: Sources, settings: &terraform::Settings) -> Self {
-        Self { sources: sources.into(), providers: providers(settings), known: Mutex::default() }
+    pub(crate) fn new(sources: Sources, config: Option<Arc<dyn ConfigOnDisk>>, settings: &terraform::Settings) -> Self {
+        Self { sources: sources.into(), config, providers: providers(settings), known: Mutex::default() }
     }
 
     /// Reads local modules on another thread. `packs`: also the files of those that may make a revision.
@@ -68,30 +76,40 @@ impl Copies {
         let this = self.clone();
         let read = move || {
             let mut seen = Seen::default();
-            wanted.iter().map(|it| (it.spec.name.clone(), this.copy(it, packs, &mut seen))).collect()
+            let mut copies: Vec<_> = wanted.iter().map(|it| this.copy(it, packs, &mut seen)).collect();
+            // The configuration is read last, so that it is at least as new as each module.
+            let on_disk = OnceCell::new();
+            for (wanted, copy) in wanted.iter().zip(&mut copies) {
+                wanted.check_config(copy, || on_disk.get_or_init(|| this.config.as_ref()?.tasks()).as_deref());
+            }
+            wanted.into_iter().map(|it| it.spec.name).zip(copies).collect()
         };
         tokio::task::spawn_blocking(read).await.unwrap_or_default()
     }
 
     fn copy(&self, wanted: &ToRead, packs: bool, seen: &mut Seen) -> ModuleCopy {
-        let digest = |(key, path): (&String, &String)| {
-            let own = (*seen.digests.entry(path.clone()).or_insert_with(|| self.sources.digest(path)))?;
-            // Release 0.2 has given the same files another hash.
-            let counted = wanted.task.record.offers.counted().parts.get(key).copied();
-            let mut known = counted.into_iter().chain(wanted.stored(key).map(|package| package.digest));
-            let is_old = |known| !wanted.stored(key).any(|package| package.has_modes && package.digest == known);
-            Some((
-                key.clone(),
-                known.find(|known| *known == own || is_old(*known) && self.has(path, *known)).unwrap_or(own),
-            ))
-        };
-        let digests = wanted.paths.iter().filter_map(digest).collect();
-        let mut copy = ModuleCopy { paths: wanted.paths.clone(), digests, packed: None };
+        let mut copy = ModuleCopy { paths: wanted.paths.clone(), ..ModuleCopy::default() };
+        for (key, path) in &wanted.paths {
+            if let Some(own) = *seen.digests.entry(path.clone()).or_insert_with(|| self.sources.digests(path)) {
+                copy.digests.insert(key.clone(), self.known_digest(wanted, key, own.whole));
+                copy.code_digests.insert(key.clone(), own.code);
+            }
+        }
         if packs && copy.differs_from(&wanted.task) {
-            let last = wanted.last.packed.clone().filter(|_| wanted.last.digests == copy.digests);
-            copy.packed = last.or_else(|| Some(self.pack_once(&wanted.spec, &mut copy, seen).into()));
+            copy.packed = match &wanted.last.packed {
+                Some(last) if wanted.last.digests == copy.digests => Some(last.clone()),
+                _ => Some(self.pack_once(&wanted.spec, &mut copy, seen).into()),
+            };
         }
         copy
+    }
+
+    /// The hash by which the cluster knows the files of a package. That is `own`, unless release 0.2 has hashed them.
+    fn known_digest(&self, wanted: &ToRead, key: &str, own: Digest) -> Digest {
+        let counted = wanted.task.record.offers.counted().parts.get(key).copied();
+        let mut known = counted.into_iter().chain(wanted.stored(key).map(|package| package.digest));
+        let is_old = |known| !wanted.stored(key).any(|package| package.has_modes && package.digest == known);
+        known.find(|known| *known == own || is_old(*known) && self.has(&wanted.paths[key], *known)).unwrap_or(own)
     }
 
     fn has(&self, path: &str, digest: Digest) -> bool {
@@ -167,28 +185,12 @@ impl Copies {
         self.known.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// See [`Survey::differing`].
-    pub(crate) fn differing(&self) -> Vec<String> {
-        let (roster, mut seen) = (self.roster().unwrap_or_default(), Seen::default());
-        let mut differs = |name: &str| {
-            let (task, spec) = (roster.entry(name), own_spec(&roster, name)?);
-            let module = task.wanted()?.module.as_ref()?;
-            let copy = roster.own().to_read(name, &task).map(|it| self.copy(&it, false, &mut seen)).unwrap_or_default();
-            let is_other = |(key, it): (&String, &Package)| {
-                copy.digests.get(key).map_or(it.path.is_some() && !it.is_stored, |own| *own != it.digest)
-            };
-            let own = (self.providers.definition(&spec)?.digest(), Digest::of(&plain_variables(&spec)));
-            Some(own != (module.definition.digest(), module.variables) || module.packages.iter().any(is_other))
-        };
-        roster.stored().keys().filter(|name| differs(name) == Some(true)).map(ToString::to_string).collect()
-    }
-
     /// The answer to a leader that asks what a task last ran with, or to one of release 0.2 that asks for this agent's copy.
     pub(crate) fn answer(&self, call: &Call, view: &View) -> Reply {
         let (Some(roster), Call::OwnCopy { task } | Call::LastUsed { task }) = (self.roster(), call) else {
             return Reply::Refused("it has not read its tasks yet".to_owned());
         };
-        let Some(spec) = own_spec(&roster, task) else { return Reply::Revision(None, None) };
+        let Some(spec) = roster.local_spec(task) else { return Reply::Revision(None, None) };
         if let Call::OwnCopy { .. } = call {
             let copy = ToRead::new(&spec, roster.entry(task)).map(|it| self.copy(&it, false, &mut Seen::default()));
             let (files, variables) = (copy.unwrap_or_default().digests, Digest::of(&plain_variables(&spec)));
@@ -201,11 +203,6 @@ impl Copies {
             content.and_then(|it| codec::encode(&it).ok()),
         )
     }
-}
-
-/// The task in this agent's files, or the task of the API.
-fn own_spec(roster: &Roster, task: &str) -> Option<TaskSpec> {
-    if roster.entry(task).is_of_files() { roster.own().spec(task).cloned() } else { roster.task(task) }
 }
 
 fn module_hash(spec: &TaskSpec) -> Option<(Digest, Digest)> {

@@ -336,6 +336,7 @@ fn answer(reply: Option<Reply>) -> Result<Parts, Stopped> {
         Some(Reply::Revision(description, content)) => Ok((description, content)),
         Some(Reply::Done) => Ok((None, None)),
         Some(Reply::Refused(why)) => Err(Stopped::Failed(why)),
+        Some(Reply::Postponed(why)) => Err(Stopped::Interrupted(why)),
         _ => Err(Stopped::Interrupted("no leader has answered about the revision of the task".to_owned())),
     }
 }

@@ -87,6 +87,7 @@ impl Capture<'_> {
         let read = dirs.iter().flat_map(|dir| files.uses.of_module(dir)).filter(|it| it.access == Access::Read);
         needs.extend(read.filter(|it| it.is_outside()).map(|it| it.fixed_part().to_owned()));
         package.needs = needs.into_iter().filter(|need| Path::new(path).join(need).exists()).collect();
+        package.needs_own_directory = super::placement::outside(self.installation.dir, self.list, key).is_some();
         Ok(package)
     }
 

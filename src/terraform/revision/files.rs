@@ -40,6 +40,15 @@ pub enum PackError {
     Io(#[from] io::Error),
 }
 
+/// The hashes of a local package.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PackageDigests {
+    /// Of all files that are compared. A change of it makes a revision.
+    pub whole: Digest,
+    /// Without the documents that the module does not read, and the files that appeared during a run.
+    pub code: Digest,
+}
+
 /// The hash of a file's content, and its mode.
 pub(super) type Version = ([u8; 32], u32);
 
@@ -62,11 +71,13 @@ impl File {
     }
 }
 
-/// See the module.
+/// The entries of a package, and what its modules do with them.
 #[derive(Debug, Clone)]
 pub(super) struct Files {
     pub(super) all: Vec<File>,
     pub(super) uses: Uses,
+    /// The compared files that appeared during a run. A person may have added them, but probably the run has.
+    pub(super) run_files: BTreeSet<String>,
 }
 
 impl Files {
@@ -86,7 +97,7 @@ impl Files {
             let version = (counts && entry.kind != Kind::Directory).then(|| (hash(tree, &entry), mode));
             File { entry, role, version }
         };
-        Self { all: entries.into_iter().zip(roles).map(file).collect(), uses }
+        Self { all: entries.into_iter().zip(roles).map(file).collect(), uses, run_files: BTreeSet::new() }
     }
 
     /// The files that are compared.
@@ -96,6 +107,18 @@ impl Files {
 
     pub(super) fn digest(&self) -> Digest {
         digest(self.versions())
+    }
+
+    /// The hash that it would have without its [`Self::run_files`]. `None`: it has none.
+    pub(super) fn digest_without_run_files(&self) -> Option<Digest> {
+        let others = self.versions().filter(|(entry, _)| !self.run_files.contains(&*entry.name()));
+        (!self.run_files.is_empty()).then(|| digest(others))
+    }
+
+    /// Computes [`PackageDigests::code`].
+    pub(super) fn code_digest(&self) -> Digest {
+        let is_code = |path: &str| !self.run_files.contains(path) && !self.uses.is_unread_document(path);
+        digest(self.versions().filter(|(entry, _)| is_code(&entry.name())))
     }
 
     pub(super) fn listing(&self) -> Listing {

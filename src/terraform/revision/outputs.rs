@@ -3,6 +3,8 @@
 //! The system does not say who has written a file. A change during a run is the run's, unless the module uses that file
 //! as an input, or its configuration has changed too. Until somebody changes the file between two runs, the package is
 //! compared as if the run had not written it.
+//!
+//! A new file that the module reads may be a person's, so it is an edit. It is only noted, for roll-backs to pass over.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -20,6 +22,8 @@ use crate::terraform::initialised::is_configuration;
 #[serde(default)]
 pub(super) struct Outputs {
     written: BTreeMap<String, Output>,
+    /// The files that appeared during a run and count as edits, each as the last run has left it.
+    appeared: BTreeMap<String, Version>,
     /// The files before the runs that are under way.
     before: Option<BTreeMap<String, Version>>,
     /// The number of these runs.
@@ -72,6 +76,13 @@ impl Outputs {
                 self.written.insert(path.clone(), Output { stamp, original, is_named: uses.names(&path) });
             }
         }
+        let is_run_file = |path: &String, now: &Version| match self.appeared.get(path) {
+            Some(then) => then == now || self.before.is_some(),
+            None => before.is_some_and(|before| !before.contains_key(path)),
+        };
+        let versions = files.versions().map(|(entry, version)| (entry.name().into_owned(), version));
+        self.appeared = versions.filter(|(path, now)| is_run_file(path, now)).collect();
+        files.run_files = self.appeared.keys().cloned().collect();
         if self.runs == 0 {
             self.before = None;
         }

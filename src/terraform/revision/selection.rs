@@ -54,6 +54,19 @@ impl Uses {
         self.0.iter().any(|(dir, uses)| uses.iter().any(|it| names(dir, it)))
     }
 
+    /// Whether this file is a text for people, such as a README, that no module reads or names.
+    pub(super) fn is_unread_document(&self, path: &str) -> bool {
+        const NAMES: [&str; 8] =
+            ["readme", "changelog", "changes", "license", "notice", "authors", "contributing", "codeowners"];
+        let name = split(path).1.to_ascii_lowercase();
+        let is_document = match name.rsplit_once('.') {
+            Some((_, "md" | "markdown" | "rst" | "adoc")) => true,
+            Some((stem, "txt")) => NAMES.contains(&stem),
+            _ => NAMES.contains(&name.as_str()),
+        };
+        is_document && !self.reads(path) && !self.names(path)
+    }
+
     /// Whether the text of a module says that runs write this file.
     fn writes(&self, path: &str) -> bool {
         let writes = |dir: &str, it: &PathUse| {

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tracing::{info, warn};
 
-use super::files::{self, Files, PackError};
+use super::files::{self, Files, PackError, PackageDigests};
 use super::outputs::Outputs;
 use super::tree::{Inode, Tree};
 use crate::clock;
@@ -81,6 +81,11 @@ impl Sources {
         self.files(path).map(|files| files.digest())
     }
 
+    /// Like [`Self::digest`], together with the hash of its code.
+    pub fn digests(&self, path: &str) -> Option<PackageDigests> {
+        self.files(path).map(|files| PackageDigests { whole: files.digest(), code: files.code_digest() })
+    }
+
     /// Whether the directory has the files of this package, also if an earlier release has hashed them.
     pub fn has(&self, path: &str, package: &Package) -> bool {
         let former = || {
@@ -101,7 +106,8 @@ impl Sources {
     /// Reads a package, and puts its files into `content` under this key if they can be stored.
     pub fn pack(&self, key: &str, path: &str, content: &mut Content) -> io::Result<Package> {
         let (tree, files) = self.read(path)?;
-        Ok(Package { path: Some(path.to_owned()), ..store(key, &tree, &files, content).0 })
+        let without_run_files = files.digest_without_run_files();
+        Ok(Package { path: Some(path.to_owned()), without_run_files, ..store(key, &tree, &files, content).0 })
     }
 
     /// What an operator should know before this package is stored. It writes nothing.

@@ -38,6 +38,31 @@ fn a_local_package_is_a_link_while_the_files_are_the_same_and_else_a_copy() {
 }
 
 #[test]
+fn unread_documents_and_files_that_appear_during_a_run_are_edits_but_no_code() {
+    let site = Site::new();
+    let sources = Arc::new(Sources::default());
+    let path = site.module.to_str().unwrap();
+    let write = |name: &str, text: &str| {
+        fs::write(site.module.join(name), text).unwrap();
+        sources.digests(path).unwrap()
+    };
+    let without_run_files = || sources.pack("edge", path, &mut Content::default()).unwrap().without_run_files;
+    let first = write("main.tf", r#"locals { a = [file("${path.module}/motd.md"), file("${path.module}/answer")] }"#);
+    let documented = write("README.md", "text");
+    assert!(documented.whole != first.whole && documented.code == first.code);
+    let edited = write("motd.md", "text");
+    assert_ne!(edited.code, first.code, "the module reads this document");
+
+    let run = sources.begin_writing(path);
+    let answered = write("answer", "of a run");
+    drop(run);
+    assert!(answered.whole != edited.whole && answered.code == edited.code);
+    assert_eq!(without_run_files(), Some(edited.whole));
+    assert_ne!(write("answer", "of a person").code, edited.code);
+    assert_eq!(without_run_files(), None);
+}
+
+#[test]
 fn above_the_limit_only_the_same_files_are_used() {
     let site = Site::new();
     let mut noise = vec![0; FILES_SIZE_MAX + 1024];

@@ -10,6 +10,7 @@ use quorate_core::records::tasks::{self, StoredTasks};
 use quorate_core::records::{REVISION_CONTENT, Register, Values};
 use quorate_core::revision::{Content, Digest, Layer, Order, Package, Packed};
 use quorate_core::roster::{self, ModuleCopies, ModuleCopy, Report, TaskRevision, ToRead};
+use quorate_core::rules::Rule;
 use quorate_core::task::{Outcome, RunId, Start};
 
 use super::runs::Setup;
@@ -46,13 +47,16 @@ fn number_in(content: &Content, key: &str) -> Option<u64> {
 impl World {
     /// As `Copies::read`.
     pub(super) fn read_modules(&self, host: usize, wanted: Vec<ToRead>) -> ModuleCopies {
-        let copy = |ToRead { spec, paths, task, .. }| {
+        let on_disk = scenario::files(&self.scenario, self.module, &self.hosts[host]);
+        let copy = |wanted: ToRead| { let ToRead { spec, paths, task, .. } = &wanted;
             let module = if spec.name == scenario::SITE { self.hosts[host].site.module } else { 0 };
             let mut packed = pack(&spec.name, paths.get(spec.name.as_str()).cloned(), module);
             packed.module_hash.take_if(|_| self.setup == Setup::ReadsOutside && spec.name == scenario::REVIEWED);
-            let copy =
-                ModuleCopy { paths, digests: [(spec.name.to_string(), Digest::of(&module))].into(), packed: None };
-            (spec.name, ModuleCopy { packed: copy.differs_from(&task).then(|| packed.into()), ..copy })
+let mut copy = ModuleCopy { paths: paths.clone(), ..ModuleCopy::default() };
+    copy.digests.insert(spec.name.to_string(), Digest::of(&module));
+    copy.packed = copy.differs_from(task).then(|| packed.into());
+    wanted.check_config(&mut copy, || self.rules.keep(Rule::FilesAreReadTogether).then_some(&on_disk[..]));
+    (wanted.spec.name, copy)
         };
         wanted.into_iter().map(copy).collect()
     }
@@ -88,11 +92,21 @@ impl World {
     }
 
     pub(super) fn keep_reporting(&mut self, life: Life) {
-        self.report_files(life);
+        self.report_files(life); self.check_leader_modules(life);
         self.later(life, 900 * MS, move |world| world.keep_reporting(life));
     }
 
-    /// As `agent::driver::files`.
+    /// As `Files::compare_as_leader`.
+    fn check_leader_modules(&mut self, life: Life) {
+        let coordinator = &self.process(life).unwrap().coordinator;
+        if coordinator.snapshot().is_some() {
+            let wanted = coordinator.roster().to_read();
+            let copies = self.read_modules(life.host, wanted);
+            self.with_coordinator(life, |coordinator, time| coordinator.handle_modules_read(&copies, time));
+        }
+    }
+
+    /// As `Files::compare_as_follower`.
     fn report_files(&mut self, life: Life) {
         let leader = self.known_leader(life).filter(|leader| *leader != life);
         if leader.is_none()
@@ -104,7 +118,7 @@ impl World {
         let (mut roster, agent) = (self.stored_roster(life), self.hosts[life.host].id.to_string());
         roster.set_copies(self.read_modules(life.host, roster.to_read()));
         let (instance, generation) = own_process(self.process(life).unwrap().cluster.view());
-        let report = Report { agent, instance, sequence: (generation, self.number()), tasks: roster.report() };
+        let report = Report { instance, sequence: (generation, self.number()), ..roster.compare_files(&agent).report };
         self.call_leader(
             life,
             leader,
@@ -126,7 +140,7 @@ impl World {
         self.with_coordinator(leader, |coordinator, time| ordered = coordinator.order(&from, run, copy, time));
         let (order, revision) = match ordered {
             Ok(ordered) => ordered,
-            Err(Reply::Done) => return Ok(()),
+            Err(Reply::Done) => return Ok(()), Err(Reply::Postponed(why)) => return Err(Outcome::Interrupted(why)),
             Err(other) => return Err(Outcome::Failure(format!("{other:?}"))),
         };
         let (attempt, pinned) =

@@ -42,7 +42,7 @@ impl SiteFiles {
 
 #[derive(Debug, Default)]
 pub(super) struct Site {
-    /// All that an agent has had, or a person has sent.
+    /// All that was on a disk together, or that a person has sent.
     submitted: BTreeSet<SiteFiles>,
     /// The changes of files that have not made a revision.
     changes: Vec<SiteFiles>,
@@ -85,14 +85,12 @@ fn is_of(revision: &TaskRevision, files: SiteFiles) -> bool {
 }
 
 impl World {
-    /// Puts files on a machine. Its agent sees the module at once, and the configuration when it reads that.
+    /// Puts files on the disk of a machine. Its agent has the former configuration until it reloads or restarts.
     pub(super) fn give_files(&mut self, host: usize, files: SiteFiles) {
         self.trace(|| format!("n{} gets {files:?}", host + 1));
         self.hosts[host].site = files;
-        let loaded = self.hosts[host].process.as_ref().and_then(|it| it.coordinator.roster().own().spec(SITE));
-        let seen = loaded.map(|spec| SiteFiles { edition: spec.description.parse().unwrap(), ..files });
-        self.site.changes.extend(seen.filter(|seen| *seen != files).into_iter().chain([files]));
-        self.site.submitted.extend(seen.into_iter().chain([files]));
+        self.site.changes.push(files);
+        self.site.submitted.insert(files);
     }
 
     pub(super) fn operate_site(&mut self) {
@@ -103,7 +101,7 @@ impl World {
         let Some(life) = self.leader() else { return };
         let (by, task, any) = (self.caller(life), SITE.into(), self.rng.index(self.hosts.len()));
         let files = SiteFiles::of([0, 1, 2, 2, 3, 3, 4, 9][self.rng.index(8)]);
-        match self.rng.index(14) {
+        match self.rng.index(16) {
             n @ 0..=3 => {
                 let host = if n < 2 { life.host } else { any };
                 self.give_files(host, files);
@@ -135,7 +133,17 @@ impl World {
             }
             10 => self.submit(life, Source::Earlier(None)),
             11 => self.submit(life, Source::Files),
-            12 => self.send_request(life, Request::Delete { by, task }),
+            // A commit reaches all disks, and the agents load it much later, or only when they are told to.
+    13..=14 => {
+        for host in 0..self.hosts.len() {
+            self.give_files(host, files);
+            if self.rng.percent(70) {
+                self.soon(4_000 * MS, move |world| world.reload(host));
+            }
+        }
+        self.send_request(life, Request::Run { by, task });
+    }
+    12 => self.send_request(life, Request::Delete { by, task }),
             _ => self.send_request(life, Request::Run { by, task }),
         }
     }

@@ -116,7 +116,8 @@ impl World {
         let words: Vec<&str> = behind.reason.command().unwrap_or_default().split(' ').collect();
         let request = match words[1..] {
             _ if task == SITE && self.correct_site(life, &words.join(" ")) => return,
-            ["task", "delete", SITE] => Request::Delete { by, task },
+            ["reload"] => return self.reload(life.host),
+["task", "delete", SITE] => Request::Delete { by, task },
             ["task", "run", name] => Request::Run { by, task: name.into() },
             ["task", "enable", name] => {
                 if [LAB, SITE].contains(&name) {

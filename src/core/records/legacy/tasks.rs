@@ -36,6 +36,17 @@ fn watched_by(spec: &TaskSpec) -> RevisionId {
     Digest::of(&(condition, &spec.inputs)).short()
 }
 
+/// How an agent's definition of a task compares with that of the last leader, of which only a hash is stored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DefinitionMatch {
+    /// It has that hash, or there is nothing to compare.
+    Same,
+    /// It has another hash, for which the agent's own paths, arguments or secrets may be the reason.
+    Unknown,
+    /// It differs in something that all agents should share.
+    Different,
+}
+
 /// The registers of one task in this form.
 #[derive(Debug, Clone, Default)]
 pub struct PartialTask {
@@ -50,7 +61,17 @@ impl PartialTask {
     /// A task whose module is not stored.
     pub(in crate::records) fn new(record: &roster::Record) -> Self {
         let (id, offers, secrets) = (TaskId::default(), Offers::default(), Secrets::default());
-        Self { record: Some(roster::Record { id, current: 0, offers, secrets, ..record.clone() }), ..Self::default() }
+        Self {
+            record: Some(roster::Record {
+                id,
+                current: 0,
+                outcomes: BTreeMap::new(),
+                offers,
+                secrets,
+                ..record.clone()
+            }),
+            ..Self::default()
+        }
     }
 
     /// The tasks with these records.
@@ -135,7 +156,7 @@ impl PartialTask {
     }
 
     /// Whether [`Self::complete`] may join a condition and a module that nobody wrote together. `instance`: this agent's.
-    pub fn is_doubtful(&self, name: &str, own: &OwnFiles, instance: &str) -> bool {
+    pub fn has_other_condition(&self, name: &str, own: &OwnFiles, instance: &str) -> bool {
         let spec = self.spec(name, own).filter(|spec| spec.module().is_some());
         let Some((spec, watched)) = spec.zip(self.watched.as_ref()) else { return false };
         let source = own.machine().providers.definition(spec).map(|definition| definition.digest());
@@ -144,6 +165,55 @@ impl PartialTask {
         };
         let is_replaced = watched.replaced.contains(&watched_by(spec)) && watched.instance != instance;
         watched.current != watched_by(spec) && (is_replaced || self.module.as_ref().is_some_and(is_other))
+    }
+
+    /// The stored record.
+    pub fn record(&self) -> Option<&roster::Record> {
+        self.record.as_ref()
+    }
+
+    /// Compares this agent's definition with the stored hash.
+    pub fn match_definition(&self, name: &str, own: &OwnFiles) -> DefinitionMatch {
+        let Some((record, spec)) = self.record.as_ref().zip(self.spec(name, own)) else { return DefinitionMatch::Same };
+        let Origin::Files { hash, enabled } = &record.origin else { return DefinitionMatch::Same };
+        if roster::is_hash_of(hash, spec) || roster::is_hash_of(hash, &self.with_stored_module(spec, record)) {
+            return DefinitionMatch::Same;
+        }
+        let has_own_values = self.module.is_none()
+            || Secrets::split(spec).1 != Secrets::default()
+            || !spec.working_dir.ends_with(name)
+            || !spec.run.review.policy.is_empty();
+        let watches_other = self.watched.as_ref().is_some_and(|watched| watched.current != watched_by(spec));
+        if has_own_values && !watches_other && *enabled == spec.enabled {
+            DefinitionMatch::Unknown
+        } else {
+            DefinitionMatch::Different
+        }
+    }
+
+    /// This definition with the last leader's path of a local module, and with the source and the variables that are stored.
+    fn with_stored_module(&self, spec: &TaskSpec, record: &roster::Record) -> TaskSpec {
+        let mut spec = spec.clone();
+        if let Some(module) = &self.module {
+            roster::set_source(&mut spec, &module.definition, self.variables.as_ref());
+        }
+        if roster::module_directory(&spec).is_some()
+            && let (Work::Terraform(work), Some(path)) = (&mut spec.work, &record.module)
+        {
+            work.module.clone_from(path);
+        }
+        spec
+    }
+
+    /// The stored hash and this agent's definition without its secrets, if the two belong together.
+    pub(in crate::records) fn matching_definition(
+        &self,
+        name: &str,
+        own: &OwnFiles,
+    ) -> Option<(roster::Hash, TaskSpec)> {
+        let hash = self.record.as_ref()?.files_hash()?;
+        let spec = self.spec(name, own)?;
+        (self.match_definition(name, own) == DefinitionMatch::Same).then(|| (hash.clone(), Secrets::split(spec).0))
     }
 
     /// Whether this agent has a module or variables that a later revision has replaced.

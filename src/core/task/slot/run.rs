@@ -76,6 +76,7 @@ pub(in crate::task) struct Attempt {
     /// The exit code of its last process.
     pub(in crate::task) exit_code: Option<i32>,
     pub(in crate::task) revision: Option<crate::revision::RevisionId>,
+    pub(in crate::task) revision_number: Option<u64>,
 }
 
 /// The requests for a run. It is empty if there are none.
@@ -121,6 +122,7 @@ impl Run {
             agent: self.attempt.executor.clone(),
             exit_code: self.attempt.exit_code,
             revision: self.attempt.revision,
+            revision_number: self.attempt.revision_number,
             ..RunEvent::new(self.id, result, self.trigger.as_str(), self.epoch.0, self.began)
         }
     }

@@ -41,6 +41,13 @@ impl Tasks {
         }
     }
 
+    /// Records the number of the revision that the present attempt of a run uses, for the event of that run.
+    pub fn note_revision_number(&mut self, run: RunId, number: Option<u64>) {
+        if let Some(here) = self.slots.of_run(run).and_then(|id| self.slots[id].run.as_mut()) {
+            here.attempt.revision_number = number;
+        }
+    }
+
     /// The present attempt of a run uses this revision. `None`: it has a draft.
     pub fn note_revision(&mut self, run: RunId, revision: Option<RevisionId>) {
         let Some(slot) = self.slots.of_run(run).map(|id| &mut self.slots[id]) else { return };

@@ -1,0 +1,181 @@
+//! Finds the definition with which a task last ran below cluster version 7.
+//!
+//! Such a cluster stores only the hash of the leader's definition. If the files of a new leader have another hash, the task
+//! is *unconfirmed*, and keeps its old form and that hash until one of these happens:
+//!
+//! - A follower reports the definition that has the hash. It becomes the revision.
+//! - All agents report the leader's definition, so somebody has changed it everywhere.
+//! - A person changes or deploys the task.
+//!
+//! Meanwhile the task waits. But the hash also covers each agent's own secrets and paths, and old agents do not report.
+//! So below version 7 a task that may differ only in those runs from the leader's files, as it does under an old leader.
+
+use super::leader;
+use super::obstacles::hold_for_decision;
+use crate::coordinator::state::State;
+use crate::hold::{self, Reason};
+use crate::records::REVISION_CONTENT;
+use crate::records::tasks::DefinitionMatch;
+use crate::roster::{Hash, Report, Roster, Standing};
+use crate::task::{Obstacle, ObstacleKind, TaskName};
+
+/// A task that the former leader may have defined differently than this one.
+#[derive(Debug, Clone)]
+pub(super) struct Unconfirmed {
+    /// The hash of the former leader's definition.
+    hash: Hash,
+    /// The number of the revision that this leader has completed with its own files.
+    revision: u64,
+    own_files: DefinitionMatch,
+}
+
+/// Marks the tasks as unreadable whose variables are neither in this agent's files nor in a readable register.
+pub(super) fn mark_missing_variables(state: &mut State) {
+    let partial = state.leading.definitions.partial.iter();
+    let lacking = partial.filter(|(name, task)| task.lacks_variables(name, state.roster.own()));
+    let names: Vec<TaskName> = lacking.map(|(name, _)| name.clone()).collect();
+    for name in names {
+        state.leading.entry(&name).undecodable = Some(REVISION_CONTENT.register.key(&name));
+    }
+}
+
+/// Whether this agent has a module or variables that a later revision has replaced.
+pub(super) fn has_outdated_files(name: &TaskName, stored: &Roster, state: &State) -> bool {
+    let files = stored.own().files(name, &stored.entry(name));
+    state.leading.definitions.partial.get(name).is_some_and(|task| task.is_outdated(name, stored.own(), &files))
+}
+
+/// Marks a task as unconfirmed if this leader's definition does not have the stored hash.
+pub(super) fn check_definition(name: &TaskName, state: &mut State) {
+    let leader = leader(state);
+    let definitions = &mut state.leading.definitions;
+    let Some(partial) = definitions.partial.get(name) else { return };
+    let own_files = partial.match_definition(name, state.roster.own());
+    if own_files != DefinitionMatch::Same
+        && let Some(record) = partial.record()
+        && let Some(hash) = record.files_hash()
+    {
+        state.roster.keep_former_origin(name, record, &leader);
+        let revision = state.roster.entry(name).record.current;
+        definitions.unconfirmed.insert(name.clone(), Unconfirmed { hash: hash.clone(), revision, own_files });
+    }
+}
+
+/// Holds a task whose stored module was written for another condition than this leader's files have, and releases one
+/// whose condition fits. `stored`: the tasks before the take-over.
+pub(super) fn check_condition(name: &TaskName, stored: &Roster, state: &mut State) {
+    if !state.leading.definitions.partial.contains_key(name) || unconfirmed(name, state).is_some() {
+        return;
+    }
+    if has_other_condition(name, state) {
+        if state.roster.revision(name) == stored.revision(name) {
+            hold_for_decision(name, "have another `condition` or `module_input` than its last runs", state);
+        }
+    } else if state.roster.has(name) {
+        state.change_holds(name, &hold::Change::Release(Reason::OutdatedFiles));
+    }
+}
+
+fn has_other_condition(name: &TaskName, state: &State) -> bool {
+    let partial = state.leading.definitions.partial.get(name);
+    partial.is_some_and(|task| task.has_other_condition(name, state.roster.own(), &leader(state).origin.instance))
+}
+
+/// Whether a task must keep the form of the earlier release, because this leader does not know its whole definition.
+pub(super) fn is_incomplete(name: &TaskName, state: &State) -> bool {
+    let lacks_definition = state.roster.is_known(name) && !state.roster.has(name);
+    let is_held = state.leading.holds.of(name).iter().any(|hold| hold.reason == Reason::OutdatedFiles);
+    lacks_definition || unconfirmed(name, state).is_some() || is_held && has_other_condition(name, state)
+}
+
+/// The doubt about a task's definition, unless a person has changed or deleted the task since the take-over.
+fn unconfirmed<'a>(name: &TaskName, state: &'a State) -> Option<&'a Unconfirmed> {
+    let doubt = state.leading.definitions.unconfirmed.get(name)?;
+    let task = state.roster.entry(name);
+    (task.newest()?.number == doubt.revision && task.record.files_hash() == Some(&doubt.hash)).then_some(doubt)
+}
+
+/// Whether an unconfirmed task waits. Otherwise it runs from the leader's files.
+fn must_wait(doubt: &Unconfirmed, state: &State) -> bool {
+    state.leading.definitions.is_whole || doubt.own_files == DefinitionMatch::Different
+}
+
+/// Confirms each task whose definition follows from the reports of the followers.
+pub(super) fn confirm_from_reports(state: &mut State) {
+    for (name, doubt) in state.leading.definitions.unconfirmed.clone() {
+        if unconfirmed(&name, state).is_none() || try_confirm(&name, &doubt, state) {
+            state.leading.definitions.unconfirmed.remove(&name);
+        }
+        // Its obstacle depends on who has reported.
+        state.roster.touch(&name);
+    }
+}
+
+/// Gives a task the definition that has the stored hash, or the one on which all agents agree. Returns whether it did.
+fn try_confirm(name: &TaskName, doubt: &Unconfirmed, state: &mut State) -> bool {
+    let leader = leader(state);
+    let reports = &state.leading.definitions.reports;
+    let former = reports.values().filter_map(|it| it.definitions.get(&doubt.hash)).find(|spec| spec.name == *name);
+    if let Some(former) = former {
+        if !must_wait(doubt, state) {
+            return false;
+        }
+        state.roster.adopt_last_definition(former, &leader);
+        for report in reports.values() {
+            state.roster.note_reported_task(name, report, Standing::NewMachine, &leader);
+        }
+        return true;
+    }
+    let own = state.roster.own();
+    let agrees = |report: &Report| report.tasks.get(name).and_then(|files| files.definition) == own.digest(name);
+    // Agents may have their own arguments for a command, so they may never agree.
+    let is_command = own.spec(name).is_some_and(|spec| spec.module().is_none());
+    let is_agreed = silent_followers(state).next().is_none() && (is_command || reports.values().all(agrees));
+    if is_agreed {
+        state.roster.confirm_own_definition(name, &leader);
+    }
+    is_agreed
+}
+
+/// The followers that have not reported to this leader.
+fn silent_followers(state: &State) -> impl Iterator<Item = &String> {
+    let definitions = &state.leading.definitions;
+    let followers = definitions.agents.all.iter().filter(|agent| **agent != definitions.agents.leader);
+    followers.filter(|agent| !definitions.reports.contains_key(*agent))
+}
+
+/// Confirms the leader's definitions after its reload below cluster version 7, which has no `task deploy` to do that.
+pub(super) fn confirm_by_reload(state: &mut State) {
+    if state.leading.definitions.is_whole {
+        return;
+    }
+    let names: Vec<TaskName> = state.leading.definitions.unconfirmed.keys().cloned().collect();
+    for name in names {
+        if unconfirmed(&name, state).is_some() {
+            state.roster.confirm_own_definition(&name, &leader(state));
+            state.roster.touch(&name);
+        }
+    }
+    state.leading.definitions.unconfirmed.clear();
+}
+
+/// The obstacle of a task that waits because it is unconfirmed.
+pub(super) fn obstacle(name: &TaskName, state: &State) -> Option<Obstacle> {
+    if !must_wait(unconfirmed(name, state)?, state) {
+        return None;
+    }
+    let definitions = &state.leading.definitions;
+    let kind = ObstacleKind::RevisionUnusable;
+    let text = format!(
+        "the leader, {}, does not have the definition with which the task last ran. The task goes on when the agent that \
+         has it runs this release",
+        state.settings.me
+    );
+    let expects_report = silent_followers(state).any(|agent| !definitions.agents.down.contains(agent));
+    if definitions.is_whole && expects_report {
+        return Some(kind.by_itself(text));
+    }
+    let command =
+        if definitions.is_whole { format!("quorate task deploy {name}") } else { "quorate reload".to_owned() };
+    Some(kind.by_person(command, format!("{text}. Otherwise check the leader's files, and take them there")))
+}

@@ -1,0 +1,132 @@
+//! The obstacles and holds that come from a task's revisions and from the files of the agents.
+
+use chrono::DateTime;
+
+use super::migration;
+use crate::coordinator::desired;
+use crate::coordinator::state::State;
+use crate::hold::{self, Hold, Reason, dismiss_command};
+use crate::roster::{Task, UntilReload};
+use crate::task::{Obstacle, ObstacleKind, TaskName};
+
+const RELOAD: &str = "quorate reload";
+
+/// Tells the scheduler which revision and which of these obstacles a task has, and whether a roll-back could help it.
+pub(super) fn show_obstacles(name: &TaskName, state: &mut State) {
+    desired::update(name, state);
+    let task = state.roster.entry(name);
+    let can_go_back_from = |number| task.rollback_target().is_some_and(|target| target.number < number);
+    let revised = task.newest().filter(|newest| newest.rejection.is_none() && can_go_back_from(newest.number));
+    state.tasks.set_revised(name, revised.map(|newest| (newest.number, newest.at)));
+    for (kind, obstacle) in [
+        (ObstacleKind::RevisionUnusable, unusable_revision(name, &task, state)),
+        (ObstacleKind::RevisionRejected, rejected_candidate(name, &task)),
+        (ObstacleKind::FilesWait, waiting_files(name, &task, state)),
+    ] {
+        match obstacle {
+            Some(obstacle) => state.tasks.place_obstacle(name, obstacle),
+            None => state.tasks.lift_obstacle(name, kind),
+        }
+    }
+}
+
+/// Says why the leader does not use the module on its disk.
+pub(in crate::coordinator) fn unloaded_files_text(state: &State) -> String {
+    format!(
+        "the module has changed on the disk of the leader, {}, together with the task's block or variable files, which \
+         that agent has not loaded yet",
+        state.settings.me
+    )
+}
+
+/// The obstacle of a task that has no revision which this leader can run.
+fn unusable_revision(name: &TaskName, task: &Task, state: &State) -> Option<Obstacle> {
+    let text = if let Some(newest) = task.newest()
+        && let Some(rejection) = &newest.rejection
+        && newest.number == task.record.current
+    {
+        format!("revision {} cannot run: {}", newest.number, rejection.why)
+    } else if let Some(missing) = state.roster.lacks(name) {
+        format!("its revision needs {missing}, which the files of the leader, {}, do not have", state.settings.me)
+    } else if state.roster.until_reload(name) == Some(UntilReload::Waits) {
+        format!("{}. The revision cannot run from a stored copy", unloaded_files_text(state))
+    } else {
+        return migration::obstacle(name, state);
+    };
+    Some(ObstacleKind::RevisionUnusable.by_person(RELOAD, text))
+}
+
+/// The obstacle of a task whose newest revision has failed its validation, while an earlier one serves.
+fn rejected_candidate(name: &TaskName, task: &Task) -> Option<Obstacle> {
+    let candidate = task.newest().filter(|newest| newest.number != task.record.current)?;
+    let rejection = candidate.rejection.as_ref()?;
+    let retry = match rejection.retry_at.and_then(|at| DateTime::from_timestamp(at, 0)) {
+        Some(at) => format!("At {at}, and at a reload, the leader tries"),
+        None => "A reload tries".to_owned(),
+    };
+    let text = format!(
+        "revision {} has failed its validation, so runs use revision {}. {}. {retry} it again; correct it, or go back",
+        candidate.number, task.record.current, rejection.why,
+    );
+    Some(ObstacleKind::RevisionRejected.by_person(format!("quorate task rollback {name}"), text))
+}
+
+/// The obstacle of a task whose changed files wait for a reload of the leader, or for other agents.
+fn waiting_files(name: &TaskName, task: &Task, state: &State) -> Option<Obstacle> {
+    let kind = ObstacleKind::FilesWait;
+    let number = task.wanted()?.number;
+    match state.roster.until_reload(name) {
+        Some(UntilReload::KeepsRevision) => {
+            return Some(
+                kind.by_person(RELOAD, format!("{}. Runs keep revision {number}", unloaded_files_text(state))),
+            );
+        }
+        Some(UntilReload::Waits) => return None,
+        None => {}
+    }
+    let (agent, lacking) = task.record.offers.waiting(&state.leading.definitions.agents)?;
+    let text = format!("the changed files of {agent} do not count yet: they are missing on {}", lacking.join(", "));
+    // A command can take only the files of the leader.
+    let verb = match state.roster.own().spec(name) {
+        _ if agent != state.settings.me.as_str() => None,
+        None if task.is_of_files() => Some("delete"),
+        None if task.newest().is_some_and(|newest| newest.has_sent_module()) => None,
+        _ => Some("deploy"),
+    };
+    Some(match verb {
+        Some(verb) => kind.by_person(format!("quorate task {verb} {name}"), text),
+        None => kind.by_itself(format!("{text}. Put them there, and run `quorate reload` on each")),
+    })
+}
+
+/// Holds a task until a person chooses between its revision and the leader's files. `why` continues "the files ...".
+pub(super) fn hold_for_decision(task: &TaskName, why: &str, state: &mut State) {
+    let command = decision_command(task, state);
+    let text = format!(
+        "the files of the leader, {}, {why}. `{}` runs the task as `quorate task show {task}` shows it. Otherwise make sure \
+         that these files are the current ones",
+        state.settings.me,
+        dismiss_command(task),
+    );
+    let hold = Hold { command, ..Hold::new(task, Reason::OutdatedFiles, text) };
+    state.change_holds(task, &hold::Change::Place(hold));
+}
+
+/// Updates the command in such a hold, because another leader, or this one after a reload, may need another.
+pub(super) fn renew_decision(task: &TaskName, state: &mut State) {
+    let has_other_command =
+        |hold: &Hold| hold.reason == Reason::OutdatedFiles && hold.command != decision_command(task, state);
+    if state.roster.has(task) && state.leading.holds.of(task).iter().any(has_other_command) {
+        hold_for_decision(task, "differ from the revision, and either may be the newer one", state);
+    }
+}
+
+/// The command with which a held task goes on as the files of this leader say.
+fn decision_command(task: &TaskName, state: &State) -> String {
+    match state.roster.own().spec(task) {
+        Some(_) if state.roster.until_reload(task).is_some() => RELOAD.to_owned(),
+        Some(_) => format!("quorate task deploy {task}"),
+        None if state.roster.entry(task).is_of_files() => format!("quorate task delete {task}"),
+        None => dismiss_command(task),
+    }
+}

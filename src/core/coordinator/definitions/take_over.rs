@@ -1,0 +1,166 @@
+//! A new leader compares its files with the stored tasks.
+//!
+//! | case | what the leader knows | what its files do |
+//! |---|---|---|
+//! | ordinary | the revision, and the files that each agent had | they count if they have changed |
+//! | restore | the revision, but not whether the files are newer | if they differ, a person decides |
+//! | migration | the parts that an earlier release has stored | they complete the revision ([`migration`]) |
+
+use tracing::{error, warn};
+
+use super::obstacles::{hold_for_decision, renew_decision, show_obstacles};
+use super::{
+    Definitions, agents, allows_whole, apply_roster_changes, leader, migration, own_process, runs_own_files,
+    store_reporters,
+};
+use crate::coordinator::recovery::Recovery;
+use crate::coordinator::revisions;
+use crate::coordinator::runs::Runs;
+use crate::coordinator::state::State;
+use crate::records::tasks::StoredTasks;
+use crate::roster::{Leader, ModuleCopies, Reporters, Roster, Standing};
+use crate::rules::Rule;
+use crate::task::TaskName;
+
+/// What is the same for all tasks in one take-over.
+struct TakeOver {
+    leader: Leader,
+    /// The tasks as they are stored, before the leader's files change any.
+    stored: Roster,
+    /// No leader has compared its files with the tasks yet: the cluster is new, or below version 7.
+    is_first: bool,
+}
+
+/// Builds the roster of a new leader from the stored tasks and its own files, and gives the tasks to the scheduler.
+pub(in crate::coordinator) fn take_over(mut stored: StoredTasks, copies: ModuleCopies, state: &mut State) {
+    if runs_own_files(state) {
+        stored.forget_revisions();
+    }
+    let former_roster = state.roster.clone();
+    state.roster = stored.roster(&former_roster);
+    state.roster.set_copies(copies);
+
+    let is_first = stored.reporters.is_empty();
+    // Earlier releases did not note their restores. Each restore pauses the cluster.
+    let is_restored =
+        stored.reporters.restored != state.view.restored.0 && (!is_first || state.leading.pause.current().is_some());
+    let mut reporters = if is_restored { Reporters::default() } else { stored.reporters };
+    reporters.restored = state.view.restored.0;
+    let agents = agents(&state.view);
+    let (instance, generation) = own_process(&state.view);
+    let standing = reporters.note(&agents.leader, &instance, generation, &agents);
+    let is_whole = !is_first || allows_whole(state);
+    state.leading.definitions =
+        Definitions { agents, reporters, is_whole, partial: stored.partial, ..Definitions::default() };
+    migration::mark_missing_variables(state);
+
+    let take_over = TakeOver { leader: leader(state), stored: state.roster.clone(), is_first };
+    for name in take_over.stored.names() {
+        if is_restored {
+            take_over.restored(&name, state);
+        } else if state.leading.definitions.partial.contains_key(&name) {
+            take_over.migrated(&name, state);
+        } else {
+            take_over.ordinary(&name, standing, state);
+        }
+    }
+    for (_, key) in state.leading.undecodable() {
+        warn!(key, "a record of a task cannot be read; a newer version may have written it");
+    }
+    take_over.fill_scheduler(&former_roster, state);
+}
+
+/// Stores and shows what the take-over has changed. Call it when the scheduler has the histories, and no lease yet.
+pub(in crate::coordinator) fn end_take_over(runs: &mut Runs, recovery: &Recovery, state: &mut State) {
+    for name in state.roster.names() {
+        revisions::note_outcomes_in_history(&name, state);
+    }
+    apply_roster_changes(None, runs, recovery, state);
+    store_reporters(state);
+    for name in state.roster.names() {
+        show_obstacles(&name, state);
+        renew_decision(&name, state);
+    }
+}
+
+impl TakeOver {
+    /// Takes over a task whose whole revision is stored. `standing`: the role in which this agent got its files.
+    fn ordinary(&self, name: &TaskName, standing: Standing, state: &mut State) {
+        self.create_if_unknown(name, state);
+        self.offer_own_files(name, standing, state);
+    }
+
+    /// Takes over a task after a restore. It is held if the leader's files and the snapshot disagree about it.
+    fn restored(&self, name: &TaskName, state: &mut State) {
+        let is_in_snapshot = !self.stored.entry(name).is_empty();
+        if is_in_snapshot {
+            self.create_if_unknown(name, state);
+        } else {
+            state.roster.create_from_first_files(name, &self.leader);
+        }
+        let files_differ = state.roster.has(name) && !state.roster.has_current_files(name);
+        state.roster.assume_all_have_own_files(name, &self.leader);
+        self.offer_own_files(name, Standing::NewMachine, state);
+
+        let has_module = self.stored.own().spec(name).is_some_and(|spec| spec.module().is_some());
+        if files_differ && state.settings.rules.keep(Rule::RestoreComparesFiles) {
+            hold_for_decision(name, "differ from the restored revision, and either may be the newer one", state);
+        } else if !is_in_snapshot && has_module && state.settings.keeps_states {
+            let why = "have this task and the snapshot does not, so a run may create its resources a second time";
+            hold_for_decision(name, why, state);
+        } else {
+            migration::check_condition(name, &self.stored, state);
+        }
+        if state.leading.definitions.partial.contains_key(name) {
+            state.roster.touch(name);
+        }
+    }
+
+    /// Takes over a task that is stored as before cluster version 7, and keeps what it last ran with.
+    fn migrated(&self, name: &TaskName, state: &mut State) {
+        self.create_if_unknown(name, state);
+        // The files of a single agent can only differ because somebody has changed them.
+        let has_peers = self.leader.agents.all.len() > 1;
+        if has_peers && migration::has_outdated_files(name, &self.stored, state) {
+            state.roster.assume_all_have_own_files(name, &self.leader);
+        }
+        self.offer_own_files(name, Standing::NewMachine, state);
+        if has_peers && !runs_own_files(state) {
+            migration::check_definition(name, state);
+        }
+        migration::check_condition(name, &self.stored, state);
+        state.roster.touch(name);
+    }
+
+    /// Creates a task from the leader's files if the cluster knows no files yet, or its record cannot be read.
+    fn create_if_unknown(&self, name: &TaskName, state: &mut State) {
+        if self.is_first || state.leading.is_undecodable(name) {
+            state.roster.create_from_first_files(name, &self.leader);
+        }
+    }
+
+    fn offer_own_files(&self, name: &TaskName, standing: Standing, state: &mut State) {
+        if !state.leading.is_undecodable(name) {
+            state.roster.note_own(name, standing, &self.leader);
+        }
+    }
+
+    /// Gives the scheduler all tasks. It also gets those that the leader's files have just removed, because their removal
+    /// needs their history. `former_roster`: the tasks that it had before.
+    fn fill_scheduler(&self, former_roster: &Roster, state: &mut State) {
+        let mut specs = state.roster.tasks();
+        // The tasks of the API come last, and had the provider first.
+        if let Some(conflict) = state.shared_provider(specs.iter().rev()) {
+            error!("the files of this agent conflict with a task of the API: {conflict}");
+        }
+        let removed = self.stored.stored().keys().filter(|name| !state.roster.has(name));
+        specs.extend(removed.filter_map(|name| self.stored.task(name)));
+        for name in former_roster.stored().keys() {
+            let is_other_task = state.leading.definitions.is_whole && former_roster.id(name) != state.roster.id(name);
+            if is_other_task {
+                state.tasks.remove(name, state.time.moment());
+            }
+        }
+        state.tasks.replace(specs, state.time.moment());
+    }
+}

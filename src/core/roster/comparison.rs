@@ -1,0 +1,100 @@
+//! Compares this agent's files with the stored tasks. All that the agent says about its files comes from this comparison.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::{Files, Report, Roster, Task, plain_variables};
+use crate::revision::{Digest, Package};
+use crate::task::{TaskName, TaskSpec};
+
+/// How a task of an agent's configuration differs from the files that last counted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Differs {
+    /// Defined differently.
+    Changed,
+    /// Only in this agent's files.
+    OnlyHere,
+    /// Not in this agent's files.
+    MissingHere,
+}
+
+impl Differs {
+    /// A text for people.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Changed => "defined differently",
+            Self::OnlyHere => "only in this agent's files",
+            Self::MissingHere => "not in this agent's files",
+        }
+    }
+}
+
+/// The result of comparing one agent's files with all stored tasks.
+#[derive(Debug, Clone, Default)]
+pub struct Comparison {
+    /// What a follower tells the leader. The sender adds its data directory and the sequence number.
+    pub report: Report,
+    /// The tasks that the configuration defines differently.
+    pub definitions: BTreeMap<TaskName, Differs>,
+    /// The tasks whose module, variables or version constraints differ from their revision.
+    pub modules: BTreeSet<TaskName>,
+}
+
+impl Roster {
+    /// Compares the loaded configuration and the last readings of the modules with the stored tasks. `me`: this agent.
+    pub fn compare_files(&self, me: &str) -> Comparison {
+        let mut report = Report { agent: me.to_owned(), ..Report::default() };
+        let mut modules = BTreeSet::new();
+        for name in self.names() {
+            let task = self.entry(&name);
+            let mut files = self.own.files(&name, &task);
+            let unloaded = self.own.unloaded(&name, &task);
+            if self.module_differs(&name, &task, unloaded.map_or(&files.parts, |copy| &copy.digests)) {
+                modules.insert(name.clone());
+            }
+            if unloaded.is_some() {
+                report.unloaded.insert(name.clone());
+                // A leader of release 0.3 does not know that list, so it hears the last report again.
+                files.clone_from(task.record.offers.files_of(me));
+            }
+            if files != Files::default() {
+                report.tasks.insert(name, files);
+            }
+        }
+        Comparison { report, definitions: self.differences(), modules }
+    }
+
+    /// Only [`Comparison::definitions`], which needs no reading of modules.
+    pub fn differences(&self) -> BTreeMap<TaskName, Differs> {
+        let differs =
+            |name: &TaskName| match (self.own.digest(name), self.entry(name).record.offers.counted().definition) {
+                (own, counted) if own == counted => None,
+                (None, _) => Some(Differs::MissingHere),
+                (_, None) if !self.has(name) => Some(Differs::OnlyHere),
+                _ => Some(Differs::Changed),
+            };
+        self.names().into_iter().filter_map(|name| differs(&name).map(|how| (name, how))).collect()
+    }
+
+    /// The definition of a task in this agent's configuration. For a task of the API it is that of the revision.
+    pub fn local_spec(&self, name: &str) -> Option<TaskSpec> {
+        if self.entry(name).is_of_files() { self.own.spec(name).cloned() } else { self.task(name) }
+    }
+
+    /// Whether this agent has another module, other variables or other version constraints than the task's revision.
+    /// A missing package differs only if the cluster has no copy of it.
+    fn module_differs(&self, name: &str, task: &Task, on_disk: &BTreeMap<String, Digest>) -> bool {
+        let Some(module) = task.wanted().and_then(|wanted| wanted.module.as_ref()) else { return false };
+        let Some(spec) = self.local_spec(name) else { return false };
+        let Some(source) = self.own.machine().providers.definition(&spec) else { return false };
+        let package_differs = |(key, package): (&String, &Package)| match on_disk.get(key) {
+            Some(digest) => *digest != package.digest,
+            None => package.path.is_some() && !package.is_stored,
+        };
+        source.digest() != module.definition.digest()
+            || Digest::of(&plain_variables(&spec)) != module.variables
+            || module.packages.iter().any(package_differs)
+    }
+}

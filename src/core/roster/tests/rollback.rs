@@ -1,0 +1,122 @@
+//! Which revision a roll-back takes, and which changes of the files end it.
+
+use std::time::Duration;
+
+use super::*;
+use crate::revision::{Package, Packed};
+use crate::task::spec::GlobalDefault;
+
+use RevisionOutcome::{Failed, NotRun, Succeeded};
+
+#[test]
+fn a_roll_back_passes_over_any_number_of_failed_revisions() {
+    let mut cluster = Cluster::new(&[command("a", "good")]);
+    cluster.end_apply("a", Succeeded);
+    cluster.end_apply("a", Failed);
+    for attempt in 0..2 * REVISIONS_MAX {
+        cluster.send(&command("a", &attempt.to_string())).unwrap();
+        cluster.end_apply("a", [Failed, NotRun][attempt % 2]);
+    }
+    cluster.take_over("a2", &[]);
+    let task = cluster.roster.entry("a");
+    assert_eq!([task.revisions.len(), task.record.outcomes.len()], [REVISIONS_MAX; 2]);
+    assert_eq!([1, 20, 21].map(|number| task.outcome(number)), [Succeeded, Failed, NotRun].map(Some));
+    for _ in 0..2 {
+        assert_eq!(cluster.roll_back("a"), command("a", "good"));
+        cluster.end_apply("a", Succeeded);
+    }
+}
+
+#[test]
+fn a_roll_back_means_the_same_revision_until_it_is_applied() {
+    let mut cluster = Cluster::new(&[command("a", "good")]);
+    cluster.reload(&[command("a", "bad")]);
+    cluster.end_apply("a", Succeeded);
+    for outcome in [NotRun, Failed, Succeeded] {
+        assert_eq!(cluster.roll_back("a"), command("a", "good"));
+        cluster.end_apply("a", outcome);
+    }
+    assert_eq!(cluster.roster.entry("a").rolled_back().map(|it| it.number).collect::<Vec<_>>(), [2]);
+    assert_eq!(cluster.roll_back("a"), command("a", "bad"), "the next one undoes it");
+}
+
+#[test]
+fn a_global_default_undoes_no_roll_back_deployment_or_deletion() {
+    let inheriting = |argument, seconds| {
+        let mut spec = command("a", argument);
+        spec.run.warn_behind = Some(Duration::from_secs(seconds));
+        spec.run.inherited.0.insert(GlobalDefault::WarnBehind);
+        [spec]
+    };
+    let overrides: [fn(&mut Cluster); 3] = [
+        |cluster| drop(cluster.roll_back("a")),
+        |cluster| cluster.send(&command("a", "sent")).unwrap(),
+        |cluster| cluster.roster.delete(&"a".into(), String::new(), 0).unwrap(),
+    ];
+    for override_files in overrides {
+        let mut cluster = Cluster::new(&inheriting("good", 1));
+        cluster.reload(&inheriting("bad", 1));
+        override_files(&mut cluster);
+        let overridden = cluster.roster.tasks();
+        for seconds in [2, 3] {
+            cluster.reload(&inheriting("bad", seconds));
+            assert_eq!(cluster.roster.tasks(), overridden);
+        }
+        let mut edited = inheriting("bad", 4);
+        edited[0].run.inherited.0.clear();
+        cluster.reload(&edited);
+        assert_eq!(cluster.roster.tasks(), edited, "the same key in the task's block is an edit");
+    }
+}
+
+#[test]
+fn the_files_are_rolled_back_until_they_are_corrected_or_reverted() {
+    for correction in ["good", "better"] {
+        let mut cluster = Cluster::new(&[command("a", "good")]);
+        cluster.reload(&[command("a", "bad")]);
+        cluster.roll_back("a");
+        assert!(cluster.roster.entry("a").files_are_rolled_back());
+        cluster.reload(&[command("a", correction)]);
+        assert!(!cluster.roster.entry("a").files_are_rolled_back());
+    }
+}
+
+#[test]
+fn files_that_appear_during_runs_neither_hide_an_edit_nor_bring_it_back() {
+    let mut cluster = Cluster::new(&[]);
+    let good = cluster.apply_module("good", 0);
+    for run_files in 0..2 * REVISIONS_MAX {
+        cluster.apply_module("bad", run_files);
+    }
+    cluster.roll_back("m");
+    assert_eq!(cluster.apply_module("bad", 99), good);
+    assert_ne!(cluster.apply_module("better", 99), good);
+}
+
+impl Cluster {
+    fn roll_back(&mut self, name: &str) -> TaskSpec {
+        self.submit(name, Source::Earlier(None)).unwrap();
+        self.roster.task(name).unwrap()
+    }
+
+    /// Reloads a local module with so many files of runs, and applies the task. Returns the hash of the applied package.
+    fn apply_module(&mut self, code: &str, run_files: usize) -> Digest {
+        let mut spec = module(&[]);
+        let Work::Terraform(work) = &mut spec.work else { unreachable!() };
+        work.module = "/m".to_owned();
+        let digest = Digest::of(&(code, run_files));
+        let code = Digest::of(&(code, 0));
+        let package = Package { digest, path: Some("/m".to_owned()), without_run_files: Some(code), ..Package::default() };
+        let copy = ModuleCopy {
+            paths: [("m".to_owned(), "/m".to_owned())].into(),
+            digests: [("m".to_owned(), digest)].into(),
+            code_digests: [("m".to_owned(), code)].into(),
+            packed: Some(Packed { packages: [("m".to_owned(), package)].into(), ..Packed::default() }.into()),
+            ..ModuleCopy::default()
+        };
+        self.roster.reload(vec![spec], [("m".into(), copy)].into(), &self.leader);
+        self.run("1");
+        self.end_apply("m", Succeeded);
+        self.roster.revision("m").unwrap().files().parts["m"]
+    }
+}
