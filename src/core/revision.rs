@@ -54,6 +54,11 @@ impl Definition {
         self.local_path().is_some()
     }
 
+    /// Whether both name the same module, so that its pins apply to both. The path of a local one may differ.
+    pub fn has_same_source(&self, other: &Self) -> bool {
+        self.is_local() && other.is_local() || self.module == other.module && self.version == other.version
+    }
+
     /// The source of a local module without its scheme.
     pub fn local_path(&self) -> Option<&str> {
         Some(self.module.strip_prefix("file://").unwrap_or(&self.module)).filter(|path| path.starts_with('/'))

@@ -10,6 +10,7 @@
 //!
 //! The registers (`records::tasks`), their replication (`coordinator`), running tasks (`task`).
 
+mod candidates;
 mod comparison;
 mod counting;
 mod edits;

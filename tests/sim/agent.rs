@@ -180,7 +180,7 @@ fn removing_any_rule_of_the_agent_breaks_a_promise() {
         (Rule::LateSuccess, &Scenario::ONE_FAULT_SINGLE, &["tick"]),
         (Rule::CancelOutlivesLeader, &Scenario::OPERATED_DELEGATED, &["cancel"]),
         (Rule::FilesAreReadTogether, &Scenario::REVISIONS, &["whole revision", "new revision"]),
-(Rule::WholeRevision, &Scenario::REVISIONS, &["whole revision"]),
+        (Rule::WholeRevision, &Scenario::REVISIONS, &["whole revision"]),
         (Rule::FilesCountByChanging, &Scenario::REVISIONS, &["new revision"]),
         (Rule::CandidateIsStored, &Scenario::REVISIONS, &["lost revision"]),
         (Rule::StoreBeforeWrite, &Scenario::REVISIONS, &["stored revision"]),

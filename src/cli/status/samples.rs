@@ -75,10 +75,12 @@ pub(in crate::cli) fn sample_tasks() -> ClusterTasksBody {
         agent: None,
         changes: None,
         exit_code: None,
-        revision: None, revision_number: None,
+        revision: None,
+        revision_number: None,
     };
     let task = |name: &str, status: &str, enabled, state: &str, events| ClusterTaskBody {
-        candidate: None, files_rolled_back: false,
+        candidate: None,
+        files_rolled_back: false,
         sync: None,
         obstacles: Vec::new(),
         name: name.to_owned(),

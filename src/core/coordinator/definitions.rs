@@ -184,7 +184,8 @@ pub(super) fn reload(
     Ok(difference)
 }
 
-/// Carries the changes of the roster out. Added and changed tasks run, except `served`, for which the caller has a run.
+/// Writes the queued changes of the roster, gives them to the scheduler, and returns which tasks they concern. Added and
+/// changed tasks get a run, except `served`, for which the caller has one.
 pub(super) fn apply_roster_changes(
     served: Option<&TaskName>,
     runs: &mut Runs,
@@ -217,17 +218,8 @@ pub(super) fn apply_roster_changes(
     for change @ Change { name, before } in &changes {
         show_obstacles(name, state);
         let now = state.roster.entry(name);
-        let [was, is] = [before, &now].map(|task| task.wanted().map(|_| task.record.is_enabled()));
-        if was != is {
-            state.leading.callers.outdate(name);
-        }
-        match (was, is) {
-            (Some(_), None) => forget(name, runs, recovery, state),
-            (None, Some(_)) => wait_for_former_run(name, recovery, state),
-            (Some(false), Some(true)) => state.expect_edited_state(name),
-            _ => {}
-        }
-        if was.is_some() && difference.revisions.contains_key(name) {
+        follow_presence(change, runs, recovery, state);
+        if before.wanted().is_some() && difference.revisions.contains_key(name) {
             plans::handle_reload(name, state);
         }
         if now.ends_conflict_with_files(before, &state.leading.definitions.agents.leader) {
@@ -251,7 +243,42 @@ pub(super) fn apply_roster_changes(
     difference
 }
 
-/// What these changes mean for the scheduler. A path or a secret of this agent changes a task without a new revision.
+/// Whether a task exists, and whether it runs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Presence {
+    Absent,
+    Disabled,
+    Enabled,
+}
+
+impl Presence {
+    fn of(task: &Task) -> Self {
+        match task.wanted() {
+            None => Self::Absent,
+            Some(_) if task.record.is_enabled() => Self::Enabled,
+            Some(_) => Self::Disabled,
+        }
+    }
+}
+
+/// Updates the leader's memory of a task that this change has created, removed, enabled or disabled.
+fn follow_presence(Change { name, before }: &Change, runs: &mut Runs, recovery: &Recovery, state: &mut State) {
+    let was = Presence::of(before);
+    let is = Presence::of(&state.roster.entry(name));
+    if was == is {
+        return;
+    }
+    state.leading.callers.outdate(name);
+    match (was, is) {
+        (_, Presence::Absent) => forget(name, runs, recovery, state),
+        (Presence::Absent, _) => wait_for_former_run(name, recovery, state),
+        (_, Presence::Enabled) => state.expect_edited_state(name),
+        (_, Presence::Disabled) => {}
+    }
+}
+
+/// Sorts the changed tasks into added, changed and removed ones, and leaves out those that run as before. A path or a
+/// secret of this agent changes a task without a new revision.
 fn compare(changes: &[Change], state: &State) -> Difference {
     let mut difference = Difference::default();
     for Change { name, before } in changes {

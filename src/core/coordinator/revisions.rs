@@ -38,7 +38,7 @@ pub struct RunReads {
 struct Used {
     revision: Arc<TaskRevision>,
     /// The task that has this revision. `None`: it is not stored.
-    of: Option<TaskId>,
+    owner: Option<TaskId>,
     attempt: u32,
     deploying: Option<Deploying>,
 }
@@ -61,25 +61,31 @@ impl Revisions {
     }
 }
 
-/// An attempt starts. Its task may have got another revision since the scheduler took the definition.
+/// Chooses the revision of an attempt that starts: the one that a person tries, or the stored one with the definition
+/// of the attempt. That need not be the newest, because the scheduler has taken the definition earlier.
 pub(super) fn begin(start: &Start, state: &mut State) {
-    let (task, roster) = (state.roster.entry(&start.task), &state.roster);
-    let is_it = |it: &&Arc<TaskRevision>| TaskSpec { enabled: start.spec.enabled, ..roster.spec_of(it) } == *start.spec;
-    let (revision, of) = match state.leading.callers.submission(start.run) {
+    let roster = &state.roster;
+    let task = roster.entry(&start.task);
+    let has_definition =
+        |it: &&Arc<TaskRevision>| TaskSpec { enabled: start.spec.enabled, ..roster.spec_of(it) } == *start.spec;
+    let (revision, owner) = match state.leading.callers.submission(start.run) {
         Some(submission) => {
             submission.inputs = Some(start.inputs.data_hash(&start.spec));
             (Some(&submission.revision), None)
         }
-        None => (task.wanted().into_iter().chain(task.revisions.iter().rev()).find(is_it), roster.id(&start.task)),
+        None => {
+            (task.wanted().into_iter().chain(task.revisions.iter().rev()).find(has_definition), roster.id(&start.task))
+        }
     };
     let Some(revision) = revision.cloned() else { return };
     callers::answer_overtaken(&start.tickets, revision.number, state);
     let deploying = deployments::part_of(start, &revision, state);
     state.tasks.note_revision_number(start.run, Some(revision.number));
-    state.leading.revisions.used.insert(start.run, Used { revision, of, attempt: start.attempt, deploying });
+    state.leading.revisions.used.insert(start.run, Used { revision, owner, attempt: start.attempt, deploying });
 }
 
-/// A run of a former leader goes on. `number`: that of its revision, if the journal has it.
+/// Records the revision of a run that goes on from a former leader, and asks for another run if the task has a newer
+/// one. `number`: that of the run's revision, if the journal has it.
 pub(super) fn adopt_run(task: &TaskName, run: RunId, number: Option<u64>, state: &mut State) {
     let stored = state.roster.entry(task);
     if number.zip(stored.wanted()).is_some_and(|(number, wanted)| number != wanted.number) {
@@ -92,23 +98,25 @@ pub(super) fn adopt_run(task: &TaskName, run: RunId, number: Option<u64>, state:
             .leading
             .revisions
             .used
-            .insert(run, Used { revision, of: state.roster.id(task), attempt: 0, deploying: None });
+            .insert(run, Used { revision, owner: state.roster.id(task), attempt: 0, deploying: None });
     }
 }
 
 /// The task and its last agent, if it has run before the cluster stored modules.
 pub(super) fn last_used(task: &TaskName, state: &State) -> Option<(TaskSpec, MemberId)> {
     let revision = state.roster.revision(task).filter(|it| it.module.is_none() && it.spec.module().is_some())?;
-    let agent = state.leading.get(task)?.last_agent.as_ref().filter(|_| leader(state).stores_modules)?;
-    Some((state.roster.spec_of(revision), agent.clone()))
+    let agent = state.leading.get(task)?.last_agent.as_ref()?;
+    leader(state).stores_modules.then(|| (state.roster.spec_of(revision), agent.clone()))
 }
 
+/// Lists what the driver must read before this run gets its revision. `takes_edits`: the run uses an edited module.
 pub(super) fn reads(task: &TaskName, run: RunId, takes_edits: bool, state: &State) -> RunReads {
     let lacks_module = state.leading.revisions.of_run(run).is_some_and(|revision| revision.module.is_none());
     let module = match state.leading.callers.trial(run).and_then(|trial| trial.submission.as_ref()) {
         _ if !leader(state).stores_modules => None,
         Some(submission) => submission.to_read(&state.roster),
-        None => state.roster.own().to_read(task, &state.roster.entry(task)).filter(|_| takes_edits || lacks_module),
+        None if takes_edits || lacks_module => state.roster.own().to_read(task, &state.roster.entry(task)),
+        None => None,
     };
     RunReads { module, last_used: last_used(task, state) }
 }
@@ -136,7 +144,7 @@ pub(super) fn take_copy(
         used.revision = submission.revision.clone();
         return false;
     }
-    if used.of != state.roster.id(task) {
+    if used.owner != state.roster.id(task) {
         return false;
     }
     if let Some(copy) = &copy {
@@ -155,7 +163,7 @@ pub(super) fn take_copy(
     }
     used.revision = wanted.clone();
     if is_preview && stored.as_ref() != Some(wanted) {
-        used.of = None;
+        used.owner = None;
     }
     true
 }
@@ -194,9 +202,9 @@ pub(super) fn check_files_are_loaded(task: &TaskName, run: RunId, state: &mut St
 
 /// What a run is told about its module. `None`: it uses the files of its agent.
 pub(super) fn order(task: &TaskName, run: RunId, state: &mut State) -> Option<(Order, Arc<TaskRevision>)> {
-    let Used { revision, of, deploying, .. } = state.leading.revisions.used.get(&run)?;
+    let Used { revision, owner, deploying, .. } = state.leading.revisions.used.get(&run)?;
     let module = ModuleSnapshot::clone(revision.module.as_ref()?);
-    let is_kept = of.is_some() || state.leading.callers.submission(run).is_some();
+    let is_kept = owner.is_some() || state.leading.callers.submission(run).is_some();
     state.tasks.note_revision(run, module.is_validated.then(|| module.id()));
     state.tasks.note_revision_number(run, is_kept.then_some(revision.number));
     let current = state.roster.entry(task).current().and_then(|current| current.module.as_deref().cloned());
@@ -216,7 +224,7 @@ pub(super) enum NotKept {
     Changed,
 }
 
-/// A run has validated its draft. Returns the name of the module.
+/// Stores the module that a run has fetched and validated in the revision of that run. Returns the name of the module.
 pub(super) fn keep(
     task: &TaskName,
     run: RunId,
@@ -229,7 +237,8 @@ pub(super) fn keep(
     if !content.fits() {
         return Err(NotKept::TooLarge);
     }
-    let (id, used) = (module.id(), state.leading.revisions.used.get_mut(&run).ok_or(NotKept::Changed)?);
+    let id = module.id();
+    let used = state.leading.revisions.used.get_mut(&run).ok_or(NotKept::Changed)?;
     match &used.revision.module {
         // Only the answer was lost.
         Some(known) if known.is_validated && known.id() == id => return Ok(id),
@@ -242,9 +251,9 @@ pub(super) fn keep(
             state.roster.keep_uncreated(&used.revision);
             definitions::store(task, state);
         }
-    } else if used.of == state.roster.id(task) {
+    } else if used.owner == state.roster.id(task) {
         state.roster.validate(TaskRevision::clone(&used.revision), state.time.wall.timestamp());
-    } else if used.of == Some(state.roster.entry(task).record.id) && kind.applies() {
+    } else if used.owner == Some(state.roster.entry(task).record.id) && kind.applies() {
         // The task was removed during this run. Its pins stay with the state that the run writes.
         state.roster.keep_uncreated(&used.revision);
     }
@@ -255,7 +264,7 @@ pub(super) fn keep(
 pub(super) fn note_outcome(run: RunId, attempt: &Attempt, outcome: &Outcome, state: &mut State) {
     let task = &attempt.task;
     let Some(used) = state.leading.revisions.used.get(&run) else { return };
-    if !attempt.kind.applies() || used.of != state.roster.id(task) {
+    if !attempt.kind.applies() || used.owner != state.roster.id(task) {
         return;
     }
     // A run is also skipped if the same plan waits for approval, or was rejected.
@@ -294,11 +303,12 @@ pub(super) fn note_outcomes_in_history(name: &TaskName, state: &mut State) {
     }
 }
 
-/// An attempt is over. If it has failed with a candidate that it could not validate, the current revision serves again.
+/// Forgets the revision of an attempt that is over. Rejects that revision if it is a candidate and this was the last
+/// failed attempt to validate it, so that the current revision serves again.
 pub(super) fn end(task: &TaskName, run: RunId, outcome: &Outcome, state: &mut State) {
-    if let Some(Used { revision, of, attempt, .. }) = state.leading.revisions.used.remove(&run)
+    if let Some(Used { revision, owner, attempt, .. }) = state.leading.revisions.used.remove(&run)
         && matches!(outcome, Outcome::Failure(_) | Outcome::TimedOut(_))
-        && of.is_some_and(|id| state.roster.id(task) == Some(id))
+        && owner.is_some_and(|id| state.roster.id(task) == Some(id))
         && (!state.tasks.is_open(run) || attempt >= CANDIDATE_RETRIES)
     {
         state.roster.reject(

@@ -50,6 +50,7 @@ pub enum Standing {
     NewMachine,
 }
 
+/// Changed files of one agent that wait to take effect.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Offer {
     by: Standing,
@@ -104,14 +105,15 @@ impl Offers {
         self.differing.is_empty() && self.open.is_empty()
     }
 
-    /// A part that an agent lacks is no change: it stands for the part that last counted.
+    /// Whether two agents have the same files. A part that one lacks stands for the part that last counted.
     fn are_equal(&self, one: &Files, other: &Files) -> bool {
         let part = |files: &Files, key: &str| files.parts.get(key).or(self.counted.parts.get(key)).copied();
         let is_equal = |key: &String| part(one, key).zip(part(other, key)).is_none_or(|(one, other)| one == other);
         one.definition == other.definition && one.parts.keys().chain(other.parts.keys()).all(is_equal)
     }
 
-    /// An agent has these files now. `has_caught_up`: it was behind, and has changed everything in which it was.
+    /// Records the files that an agent has now, and opens an offer if it was up to date and they have changed.
+    /// `has_caught_up`: it was behind, and has edited everything in which it was.
     pub(super) fn note(&mut self, agent: &str, files: Files, standing: Standing, has_caught_up: bool, agents: &Agents) {
         if standing == Standing::NewMachine {
             self.differing.remove(agent);
@@ -137,6 +139,7 @@ impl Offers {
         self.set_files(agent, files);
     }
 
+    /// Stores the files of an agent, unless they are the agreed ones.
     fn set_files(&mut self, agent: &str, files: Files) {
         if files == self.agreed {
             self.differing.remove(agent);
@@ -154,7 +157,7 @@ impl Offers {
         agents.all.iter().filter(is_asked).filter(|other| !self.are_equal(self.files_of(other), self.files_of(agent)))
     }
 
-    /// Whether the files of the leader count now.
+    /// Whether some offer waits for no agent any more. The leader then has the offered files, and adopts them.
     pub(super) fn is_due(&self, agents: &Agents) -> bool {
         let mut open = self.open.iter().filter(|(agent, _)| agents.all.contains(*agent));
         open.any(|(agent, offer)| self.lacking(agent, offer, agents).next().is_none())

@@ -1,4 +1,4 @@
-//! What people and runs do to the roster: they submit, validate and reject revisions, and switch and delete tasks.
+//! What people do to the roster: they plan and submit revisions, and enable, disable and delete tasks.
 
 use std::sync::Arc;
 
@@ -15,8 +15,6 @@ use crate::task::{Fingerprint, TaskName, TaskSpec};
 
 /// The most bytes of a stored revision. The rest of a register is for what its first run adds.
 const REVISION_SIZE_MAX: usize = VALUE_MAX - (1 << 20);
-/// A download may have failed. So a rejected candidate is tried again when it has each of these ages, in seconds.
-const RETRY_AGES: [i64; 3] = [120, 900, 3600];
 
 /// Where the revision comes from that a person submits.
 #[derive(Debug, Clone)]
@@ -116,19 +114,23 @@ impl Submission {
 }
 
 impl Roster {
-    /// The next revision of a task with this definition and these local packages. It keeps the pins that still apply.
+    /// Builds the next revision of a task from a definition and its `local` packages. It keeps the pins that still apply.
     pub(super) fn draft(&self, spec: &TaskSpec, local: Option<&Packed>, leader: &Leader) -> TaskRevision {
-        let (task, revision) = (self.entry(&spec.name), TaskRevision::new(spec, &self.own.machine().providers));
-        let left = task.revisions.last().filter(|_| task.record.deleted);
-        match left {
-            _ if !leader.stores_modules => revision,
-            Some(former) if former.spec.name != spec.name => {
-                let revision = revision.with_module(None, local);
-                revision.with_pins_of(former).unwrap_or(revision)
-            }
+        let task = self.entry(&spec.name);
+        let revision = TaskRevision::new(spec, &self.own.machine().providers);
+        if !leader.stores_modules {
+            return revision;
+        }
+        if !task.record.deleted {
+            let base = task.wanted().or(task.revisions.last());
+            return revision.with_module(base.map(AsRef::as_ref), local);
+        }
+        let first = revision.with_module(None, local);
+        match task.revisions.last() {
+            // `state move` has left the pins of another task under this name.
+            Some(former) if former.spec.name != spec.name => first.with_pins_of(former).unwrap_or(first),
             Some(former) if !self.rules.keep(Rule::NewTaskIsNew) => TaskRevision::clone(former),
-            _ => revision
-                .with_module(task.wanted().or(task.revisions.last().filter(|_| left.is_none())).map(|it| &**it), local),
+            _ => first,
         }
     }
 
@@ -142,7 +144,8 @@ impl Roster {
         revision.set_origin(&leader.origin);
     }
 
-    /// Every new revision comes through here. It creates its task if there is none.
+    /// Appends a revision to its task, and creates the task if there is none. One that equals the newest is left out, and
+    /// one that is too large is kept as rejected, without its variables.
     pub(super) fn add(&mut self, mut revision: TaskRevision, leader: &Leader) {
         self.stamp(&mut revision, leader);
         if !serde_json::to_vec(&revision).is_ok_and(|bytes| bytes.len() <= REVISION_SIZE_MAX) {
@@ -150,7 +153,8 @@ impl Roster {
                 work.variables.clear();
             }
             let why = format!("its variables have more than {} MiB, the limit of a revision", REVISION_SIZE_MAX >> 20);
-            (revision.module, revision.rejection) = (None, Some(Rejection { why, retry_at: None }));
+            revision.module = None;
+            revision.rejection = Some(Rejection { why, retry_at: None });
         }
         let id = TaskId(leader.origin.epoch, self.version);
         self.edit(&revision.spec.name.clone(), leader.origin.at, |task| {
@@ -180,8 +184,10 @@ impl Roster {
         by: String,
         leader: &Leader,
     ) -> Result<Submission, RosterError> {
-        let (task, unknown) = (self.entry(name), || RosterError::Unknown(name.clone()));
-        let (mut record, mut files) = (task.record.clone(), None);
+        let task = self.entry(name);
+        let unknown = || RosterError::Unknown(name.clone());
+        let mut record = task.record.clone();
+        let mut files = None;
         let own = Files { definition: self.own.digest(name), ..Files::default() };
         let (mut revision, cause) = match &source {
             Source::Sent { spec, module } => {
@@ -207,21 +213,7 @@ impl Roster {
             }
             Source::Upgrade => {
                 let wanted = task.wanted().ok_or_else(unknown)?;
-                let had = |it: &Arc<TaskRevision>| it.files().definition == own.definition;
-                let is_new = self.own.redefines(name, &task) && !task.revisions.iter().any(had);
-                let spec = if task.is_of_files() {
-                    self.own.spec(name).filter(|_| is_new || had(wanted))
-                } else {
-                    Some(&wanted.spec)
-                };
-                let is_outdated = |spec: &TaskSpec| {
-                    let providers = self.own.machine().providers.of(spec);
-                    let source = providers.definition(spec).map(|definition| definition.digest());
-                    let mut parts = source.into_iter().chain([Digest::of(&super::plain_variables(spec))]);
-                    parts.any(|part| task.has_replaced(part))
-                        || providers != wanted.providers && task.revisions.iter().any(|it| it.providers == providers)
-                };
-                let spec = spec.filter(|spec| !wanted.has_sent_module() && !is_outdated(spec));
+                let spec = self.spec_for_upgrade(&task, wanted);
                 let mut revision = spec.map_or_else(|| TaskRevision::clone(wanted), |it| self.draft(it, None, leader));
                 revision.reopen_pins();
                 files = spec.map(|_| own);
@@ -231,10 +223,13 @@ impl Roster {
         if cause == Cause::Deploy || cause == Cause::Edit && self.own.spec(name).is_none() {
             revision.sent_program = self.sent_program(&revision.spec);
         }
-        if let Some(wanted) = task.wanted().filter(|_| files.is_none()) {
+        if files.is_none()
+            && let Some(wanted) = task.wanted()
+        {
             keep_confinement(&mut revision.spec, &wanted.spec);
         }
-        (revision.by, revision.cause) = (by, cause);
+        revision.by = by;
+        revision.cause = cause;
         self.stamp(&mut revision, leader);
         match self.supply(&revision, &record) {
             (_, Some(missing)) => Err(RosterError::Lacks(name.clone(), missing)),
@@ -251,11 +246,31 @@ impl Roster {
         }
     }
 
+    /// The definition with which an upgrade takes the leader's files. `None`: they are older than the `wanted` revision,
+    /// or its module was sent, so the upgrade only moves pins.
+    fn spec_for_upgrade<'a>(&'a self, task: &Task, wanted: &'a TaskRevision) -> Option<&'a TaskSpec> {
+        let name = &wanted.spec.name;
+        let has_own_definition = |it: &TaskRevision| it.files().definition == self.own.digest(name);
+        let is_new = self.own.redefines(name, task) && !task.revisions.iter().any(|it| has_own_definition(it));
+        let spec = if !task.is_of_files() {
+            &wanted.spec
+        } else if is_new || has_own_definition(wanted) {
+            self.own.spec(name)?
+        } else {
+            return None;
+        };
+        let providers = self.own.machine().providers.of(spec);
+        let is_outdated = providers.definition(spec).is_some_and(|source| task.has_replaced(source.digest()))
+            || task.has_replaced(Digest::of(&super::plain_variables(spec)))
+            || providers != wanted.providers && task.revisions.iter().any(|it| it.providers == providers);
+        (!is_outdated && !wanted.has_sent_module()).then_some(spec)
+    }
+
     /// The program of a definition that came with a request, if this or an earlier deployment has changed it.
     fn sent_program(&self, sent: &TaskSpec) -> Option<String> {
         let wanted = self.revision(&sent.name)?;
         let is_changed = wanted.sent_program.is_some() || program_of(&self.spec_of(wanted)) != program_of(sent);
-        program_of(sent).filter(|_| is_changed).cloned()
+        if is_changed { program_of(sent).cloned() } else { None }
     }
 
     /// Notes the secrets of a definition that a request has, and that the API has created a new task.
@@ -265,7 +280,8 @@ impl Roster {
             let order = self.tasks.values().filter_map(|it| it.record.order()).max().map_or(0, |newest| newest + 1);
             record.origin =
                 Origin::Api { order, spec: sent.clone().into(), shadow: self.own.spec(&sent.name).map(hash) };
-            (record.enabled, record.enabled_at) = (None, None);
+            record.enabled = None;
+            record.enabled_at = None;
         } else if let Origin::Api { spec, .. } = &mut record.origin {
             **spec = TaskSpec { enabled: spec.enabled, ..sent.clone() };
         }
@@ -282,7 +298,8 @@ impl Roster {
 
     /// Stores a planned revision, unless its task has got another one since.
     pub fn submit(&mut self, submission: &Submission, leader: &Leader) -> Result<(), RosterError> {
-        let (Submission { revision, source, files, .. }, name) = (submission, &submission.spec.name);
+        let Submission { revision, source, files, .. } = submission;
+        let name = &submission.spec.name;
         let is_new = submission.planned_on().is_none();
         self.check_base(submission)?;
         if is_new {
@@ -290,11 +307,15 @@ impl Roster {
         }
         let moves_only_pins =
             matches!(source, Source::Upgrade) && self.revision(name).is_some_and(|it| it.files() == revision.files());
-        let directory = |it: &TaskRevision| super::module_directory(&it.spec).filter(|_| !it.has_sent_module());
-        let is_moved = self.entry(name).newest().is_none_or(|newest| directory(newest) != directory(revision));
+        let directory = |it: &TaskRevision| if it.has_sent_module() { None } else { super::module_directory(&it.spec) };
+        let has_other_directory =
+            self.entry(name).newest().is_none_or(|newest| directory(newest) != directory(revision));
         self.add(TaskRevision::clone(revision), leader);
-        let (task, at) = (self.entry(name), leader.origin.at);
-        if let Some(files) = files.as_ref().filter(|_| !moves_only_pins) {
+        let task = self.entry(name);
+        let at = leader.origin.at;
+        if let Some(files) = files
+            && !moves_only_pins
+        {
             self.set_copies(submission.copy.iter().map(|copy| (name.clone(), copy.clone())).collect());
             self.mark_files_adopted(name, files.clone(), task.is_of_files() || matches!(source, Source::Files), leader);
             if self.entry(name).record.offers.is_counted(&self.own.files(name, &self.entry(name))) {
@@ -306,7 +327,8 @@ impl Roster {
         if let Source::Sent { spec, .. } = source {
             self.note_sent(spec, is_new, &mut record);
         }
-        if matches!(record.origin, Origin::Api { .. }) && (is_moved || matches!(source, Source::Sent { .. })) {
+        if matches!(record.origin, Origin::Api { .. }) && (has_other_directory || matches!(source, Source::Sent { .. }))
+        {
             record.offers.reset_parts(&revision.files().parts);
         }
         if is_new {
@@ -314,13 +336,15 @@ impl Roster {
         }
         self.edit(name, at, |task| task.record = record);
         if !is_new && !moves_only_pins && self.rules.keep(Rule::RevisionEndsOffers) {
-            let copy = submission.copy.as_ref().filter(|_| submission.own == self.own.digest(name));
+            let is_reloaded = submission.own != self.own.digest(name);
+            let copy = if is_reloaded { None } else { submission.copy.as_ref() };
             self.supersede_own(name, copy, leader);
         }
         Ok(())
     }
 
-    /// The run of a task that is not created yet, or removed, is about to write a state. Its revision stays with that state.
+    /// Keeps the revision of a run whose task is not created yet, or removed, so that its pins stay with the state that
+    /// the run writes.
     pub fn keep_uncreated(&mut self, revision: &Arc<TaskRevision>) {
         self.edit(&revision.spec.name, revision.at, |task| {
             if task.record.deleted {
@@ -329,69 +353,32 @@ impl Roster {
         });
     }
 
-    /// A run has fetched and validated the module of this revision. A candidate becomes the current revision.
-    pub fn validate(&mut self, revision: TaskRevision, at: i64) {
-        self.edit(&revision.spec.name.clone(), at, |task| {
-            if task.newest().is_some_and(|newest| newest.number == revision.number) {
-                task.record.offers.add_parts(revision.files().parts);
-            }
-            task.replace(revision);
-        });
-    }
-
-    /// A run has failed before it could validate this revision. If it is the candidate, the current one goes on serving.
-    pub fn reject(&mut self, name: &TaskName, number: u64, why: String, at: i64) {
-        self.edit(name, at, |task| {
-            if let Some(candidate) = task.numbered(number).filter(|_| number > task.record.current) {
-                let retry_at = RETRY_AGES.iter().map(|age| candidate.at + age).find(|then| *then > at);
-                task.replace(TaskRevision {
-                    rejection: Some(Rejection { why, retry_at }),
-                    ..TaskRevision::clone(candidate)
-                });
-            }
-        });
-    }
-
-    /// The next run tries a rejected candidate again.
-    pub fn retry(&mut self, name: &TaskName, leader: &Leader) {
-        if let Some(rejected) = self.entry(name).newest().filter(|it| it.rejection.is_some() && it.is_draft()) {
-            let candidate = TaskRevision { rejection: None, ..TaskRevision::clone(rejected) };
-            self.edit(name, leader.origin.at, |task| task.replace(candidate));
-        }
-    }
-
-    /// The same for those whose time has come.
-    pub fn retry_due(&mut self, leader: &Leader) {
-        let retry_at = |task: &Task| task.newest()?.rejection.as_ref()?.retry_at;
-        for (name, _) in
-            self.tasks.clone().iter().filter(|(_, it)| retry_at(it).is_some_and(|at| at <= leader.origin.at))
-        {
-            self.retry(name, leader);
-        }
-    }
-
-    /// The state of a task is deleted, or moved to the name `to`, which then gets its pins.
+    /// Forgets the revisions that were kept for the state of a removed task, now that this state is deleted or moved. If
+    /// it has moved to the name `to`, that task gets the pins.
     pub fn note_state_gone(&mut self, name: &TaskName, to: Option<&TaskName>, leader: &Leader) {
-        let (task, at) = (self.entry(name), leader.origin.at);
-        let former = task.current().or(task.revisions.last()).filter(|_| self.rules.keep(Rule::PinsFollowState));
-        match former.zip(to) {
-            Some((former, to)) if !self.is_known(to) => self.edit(to, at, |it| it.revisions = vec![former.clone()]),
-            Some((former, to)) => {
-                if let Some(revision) = self.revision(to).and_then(|wanted| wanted.with_pins_of(former)) {
-                    self.add(
-                        TaskRevision { by: format!("state move from {name}"), cause: Cause::Edit, ..revision },
-                        leader,
-                    );
-                    // A revision with other pins must not serve in its place.
-                    self.edit(to, at, |it| it.record.current = it.newest().map_or(0, |newest| newest.number));
-                }
-            }
-            None => {}
+        let task = self.entry(name);
+        if self.rules.keep(Rule::PinsFollowState)
+            && let Some(former) = task.current().or(task.revisions.last())
+            && let Some(to) = to
+        {
+            self.move_pins(former, name, to, leader);
         }
         if task.record.deleted {
-            self.edit(name, at, |task| task.revisions.clear());
+            self.edit(name, leader.origin.at, |task| task.revisions.clear());
         } else if to.is_some() && !self.has(name) {
-            self.edit(name, at, |task| *task = Task::default());
+            self.edit(name, leader.origin.at, |task| *task = Task::default());
+        }
+    }
+
+    /// Gives the task `to` a revision with the pins of `former`. If that task does not exist yet, they wait under its name.
+    fn move_pins(&mut self, former: &Arc<TaskRevision>, from: &TaskName, to: &TaskName, leader: &Leader) {
+        let at = leader.origin.at;
+        if !self.is_known(to) {
+            self.edit(to, at, |task| task.revisions = vec![former.clone()]);
+        } else if let Some(revision) = self.revision(to).and_then(|wanted| wanted.with_pins_of(former)) {
+            self.add(TaskRevision { by: format!("state move from {from}"), cause: Cause::Edit, ..revision }, leader);
+            // A revision with other pins must not serve in its place.
+            self.edit(to, at, |task| task.record.current = task.newest().map_or(0, |newest| newest.number));
         }
     }
 
@@ -413,16 +400,22 @@ impl Roster {
     pub fn set_enabled(&mut self, name: &TaskName, enabled: bool, by: String, at: i64) {
         let what = if enabled { "enabled" } else { "disabled" }.to_owned();
         self.edit(name, at, |Task { record, .. }| {
-            (record.enabled, record.enabled_at, record.changed) =
-                (Some(enabled), Some(at), Some(Changed { what, by, at }));
+            record.enabled = Some(enabled);
+            record.enabled_at = Some(at);
+            record.changed = Some(Changed { what, by, at });
         });
     }
 }
 
-/// Only the files can set what confines a run, so a deployment or a roll-back keeps it. Neither switches a task on or off.
-fn keep_confinement(spec: &mut TaskSpec, of: &TaskSpec) {
-    let (run, kept) = (&mut spec.run, of.run.clone());
-    (run.run_as, run.limits, run.no_new_privs, run.env) = (kept.run_as, kept.limits, kept.no_new_privs, kept.env);
-    run.review.policy = kept.review.policy;
-    (spec.enabled, spec.working_dir) = (of.enabled, of.working_dir.clone());
+/// Copies what confines a run, and `enabled`, from the `present` definition. Only the files can set the former, and
+/// neither a deployment nor a roll-back switches a task on or off.
+fn keep_confinement(spec: &mut TaskSpec, present: &TaskSpec) {
+    let kept = present.run.clone();
+    spec.run.run_as = kept.run_as;
+    spec.run.limits = kept.limits;
+    spec.run.no_new_privs = kept.no_new_privs;
+    spec.run.env = kept.env;
+    spec.run.review.policy = kept.review.policy;
+    spec.working_dir.clone_from(&present.working_dir);
+    spec.enabled = present.enabled;
 }

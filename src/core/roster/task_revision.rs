@@ -103,14 +103,15 @@ impl TaskRevision {
         let Some(definition) = self.providers.definition(&self.spec) else { return self };
         let base = base.and_then(|base| Some((base, base.module.as_deref()?)));
         let mut module = base.map(|(_, module)| module.clone()).unwrap_or_default();
-        (self.layers, self.listing) = base.map(|(it, _)| (it.layers.clone(), it.listing.clone())).unwrap_or_default();
-        let (before, now) = (&module.definition, &definition);
-        if !(before.is_local() && now.is_local()) && (&before.module, &before.version) != (&now.module, &now.version) {
+        self.layers = base.map(|(it, _)| it.layers.clone()).unwrap_or_default();
+        self.listing = base.map(|(it, _)| it.listing.clone()).unwrap_or_default();
+        if !module.definition.has_same_source(&definition) {
             module.packages.clear();
             self.listing.clear();
-            module.module_hash = (!now.is_local()).then(|| Digest::halves(*blake3::hash(&[]).as_bytes()));
+            module.module_hash = (!definition.is_local()).then(|| Digest::halves(*blake3::hash(&[]).as_bytes()));
         }
-        (module.definition, module.variables) = (definition, Digest::of(&plain_variables(&self.spec)));
+        module.definition = definition;
+        module.variables = Digest::of(&plain_variables(&self.spec));
         if let Some(local) = local {
             if module.local_packages().all(|(key, _)| local.packages.contains_key(key)) {
                 self.layers.retain(|layer| !layer.is_local);
@@ -122,7 +123,8 @@ impl TaskRevision {
             module.packages.extend(local.packages.clone());
             self.layers.push(Layer { is_local: true, ..Layer::new(local.content.clone()) });
         }
-        module.is_validated &= base.is_some_and(|(base, it)| it.id() == module.id() && base.call() == self.call());
+        module.is_validated &=
+            base.is_some_and(|(base, it)| it.id() == module.id() && base.arguments_digest() == self.arguments_digest());
         Self { module: Some(module.into()), ..self }
     }
 
@@ -137,12 +139,13 @@ impl TaskRevision {
     /// Notes in its module which leader has made it.
     pub(super) fn set_origin(&mut self, origin: &Origin) {
         if let Some(module) = self.module.as_mut().map(Arc::make_mut) {
-            (module.number, module.origin) = (self.number, Origin { cause: self.cause, ..origin.clone() });
+            module.number = self.number;
+            module.origin = Origin { cause: self.cause, ..origin.clone() };
         }
     }
 
     /// A hash of what decides, besides its variables, with which arguments the module is called.
-    fn call(&self) -> Digest {
+    fn arguments_digest(&self) -> Digest {
         let condition = Some(&self.spec.condition).filter(|it| !matches!(it, Condition::Schedule { .. }));
         Digest::of(&(condition, &self.spec.inputs, &self.spec.run.sensitive, &self.providers))
     }
@@ -150,30 +153,33 @@ impl TaskRevision {
     /// Drops the pins, so that the next run fetches the newest modules and providers that the constraints allow.
     pub(super) fn reopen_pins(&mut self) {
         let Some(module) = self.module.as_mut().map(Arc::make_mut) else { return };
-        let (task, is_local) = (&self.spec.name, module.definition.is_local());
+        let task = &self.spec.name;
+        let is_local = module.definition.is_local();
         module.packages.retain(|key, package| package.path.is_some() || is_local && task == key);
-        (module.providers, module.is_validated) = (BTreeMap::new(), false);
+        module.providers.clear();
+        module.is_validated = false;
         self.layers.push(Layer::new(Content { lock: Some(String::new()), ..Content::default() }));
     }
 
-    /// Takes the pins of a task that had another name. `None`: there are none.
+    /// This revision with the provider versions and downloaded modules of a task that had another name. `None`: that task
+    /// has no pins that apply.
     pub(super) fn with_pins_of(&self, former: &Self) -> Option<Self> {
-        let (mut module, pinned) = (self.module.as_deref()?.clone(), former.module.as_deref()?);
-        let (from, to) = (&former.spec.name, &self.spec.name);
-        let (before, now) = (&pinned.definition, &module.definition);
-        let is_local = before.is_local() && now.is_local();
-        let is_same = is_local || (&before.module, &before.version) == (&now.module, &now.version);
-        let fetched =
-            pinned.packages.iter().filter(|(key, it)| is_same && it.path.is_none() && !(is_local && from == *key));
+        let mut module = self.module.as_deref()?.clone();
+        let pinned = former.module.as_deref()?;
+        let from = &former.spec.name;
+        let to = &self.spec.name;
+        let has_same_source = pinned.definition.has_same_source(&module.definition);
+        let fetched = pinned.packages.iter().filter(|(key, _)| has_same_source && pinned.is_fetched(key, from));
         let fetched: Vec<_> = fetched.map(|(key, it)| (key.replacen(from.as_str(), to, 1), it.clone())).collect();
         if former.layers.is_empty() || fetched.is_empty() && pinned.providers.is_empty() {
             return None;
         }
-        if !is_same {
+        if !has_same_source {
             module.packages.retain(|_, package| package.path.is_some());
         }
         module.packages.extend(fetched);
-        (module.providers, module.is_validated) = (pinned.providers.clone(), false);
+        module.providers.clone_from(&pinned.providers);
+        module.is_validated = false;
         let moved = former.layers.iter().filter(|layer| !layer.is_local);
         let moved = moved.map(|it| Layer { moved_from: it.moved_from.clone().or(Some(from.clone())), ..it.clone() });
         let layers = self.layers.iter().cloned().chain(moved).collect();
@@ -276,9 +282,12 @@ impl TaskRevision {
         let [own, other] = [own, other].map(|it| it.map(|it| it.items(lists_files)).unwrap_or_default());
         let names = own.keys().chain(other.keys()).filter(|name| own.get(*name) != other.get(*name));
         // The hash of a whole package does not tell which of its files an edit has touched.
-        names.map(|name| (name.clone(), own.get(name).copied().filter(|_| !name.starts_with("module ")))).collect()
+        let value = |name: &String| if name.starts_with("module ") { None } else { own.get(name).copied() };
+        names.map(|name| (name.clone(), value(name))).collect()
     }
 
+    /// Hashes each key, variable and local package under the name that users know. With `lists_files`, each file of the
+    /// task's own package has its own hash.
     fn items(&self, lists_files: bool) -> Listing {
         let mut items = Listing::from([("required_providers".to_owned(), Digest::of(&self.providers))]);
         add_items(&serde_json::to_value(portable(&self.spec)).unwrap_or_default(), &mut items);
@@ -294,6 +303,7 @@ impl TaskRevision {
     }
 }
 
+/// Adds the hash of each key and variable in the JSON of a definition, under its name in the configuration.
 fn add_items(object: &Value, items: &mut Listing) {
     for (key, value) in object.as_object().into_iter().flatten() {
         match value {

@@ -48,15 +48,16 @@ impl World {
     /// As `Copies::read`.
     pub(super) fn read_modules(&self, host: usize, wanted: Vec<ToRead>) -> ModuleCopies {
         let on_disk = scenario::files(&self.scenario, self.module, &self.hosts[host]);
-        let copy = |wanted: ToRead| { let ToRead { spec, paths, task, .. } = &wanted;
+        let copy = |wanted: ToRead| {
+            let ToRead { spec, paths, task, .. } = &wanted;
             let module = if spec.name == scenario::SITE { self.hosts[host].site.module } else { 0 };
             let mut packed = pack(&spec.name, paths.get(spec.name.as_str()).cloned(), module);
             packed.module_hash.take_if(|_| self.setup == Setup::ReadsOutside && spec.name == scenario::REVIEWED);
-let mut copy = ModuleCopy { paths: paths.clone(), ..ModuleCopy::default() };
-    copy.digests.insert(spec.name.to_string(), Digest::of(&module));
-    copy.packed = copy.differs_from(task).then(|| packed.into());
-    wanted.check_config(&mut copy, || self.rules.keep(Rule::FilesAreReadTogether).then_some(&on_disk[..]));
-    (wanted.spec.name, copy)
+            let mut copy = ModuleCopy { paths: paths.clone(), ..ModuleCopy::default() };
+            copy.digests.insert(spec.name.to_string(), Digest::of(&module));
+            copy.packed = copy.differs_from(task).then(|| packed.into());
+            wanted.check_config(&mut copy, || self.rules.keep(Rule::FilesAreReadTogether).then_some(&on_disk[..]));
+            (wanted.spec.name, copy)
         };
         wanted.into_iter().map(copy).collect()
     }
@@ -92,7 +93,8 @@ let mut copy = ModuleCopy { paths: paths.clone(), ..ModuleCopy::default() };
     }
 
     pub(super) fn keep_reporting(&mut self, life: Life) {
-        self.report_files(life); self.check_leader_modules(life);
+        self.report_files(life);
+        self.check_leader_modules(life);
         self.later(life, 900 * MS, move |world| world.keep_reporting(life));
     }
 
@@ -140,7 +142,8 @@ let mut copy = ModuleCopy { paths: paths.clone(), ..ModuleCopy::default() };
         self.with_coordinator(leader, |coordinator, time| ordered = coordinator.order(&from, run, copy, time));
         let (order, revision) = match ordered {
             Ok(ordered) => ordered,
-            Err(Reply::Done) => return Ok(()), Err(Reply::Postponed(why)) => return Err(Outcome::Interrupted(why)),
+            Err(Reply::Done) => return Ok(()),
+            Err(Reply::Postponed(why)) => return Err(Outcome::Interrupted(why)),
             Err(other) => return Err(Outcome::Failure(format!("{other:?}"))),
         };
         let (attempt, pinned) =

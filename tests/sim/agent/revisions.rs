@@ -134,16 +134,16 @@ impl World {
             10 => self.submit(life, Source::Earlier(None)),
             11 => self.submit(life, Source::Files),
             // A commit reaches all disks, and the agents load it much later, or only when they are told to.
-    13..=14 => {
-        for host in 0..self.hosts.len() {
-            self.give_files(host, files);
-            if self.rng.percent(70) {
-                self.soon(4_000 * MS, move |world| world.reload(host));
+            13..=14 => {
+                for host in 0..self.hosts.len() {
+                    self.give_files(host, files);
+                    if self.rng.percent(70) {
+                        self.soon(4_000 * MS, move |world| world.reload(host));
+                    }
+                }
+                self.send_request(life, Request::Run { by, task });
             }
-        }
-        self.send_request(life, Request::Run { by, task });
-    }
-    12 => self.send_request(life, Request::Delete { by, task }),
+            12 => self.send_request(life, Request::Delete { by, task }),
             _ => self.send_request(life, Request::Run { by, task }),
         }
     }

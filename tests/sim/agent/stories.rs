@@ -13,8 +13,8 @@ use crate::leadership::clock::Real;
 use crate::leadership::facts::Violation;
 
 use self::Step::{
-    ChecksOut, Deploys, Dies, Edits, Gets, IsRemoved, LosesAll, Restores, Resumes, RollsBack, Runs, Saves, Stops, TakesFiles,
-    TakesSnapshot,
+    ChecksOut, Deploys, Dies, Edits, Gets, IsRemoved, LosesAll, Restores, Resumes, RollsBack, Runs, Saves, Stops,
+    TakesFiles, TakesSnapshot,
 };
 
 /// The orders in which an operator goes through three agents.
@@ -28,8 +28,8 @@ pub(super) enum Step {
     Gets(usize, u64),
     /// Its local module is edited, and nothing tells it.
     Edits(usize, u64),
-/// Its module and its configuration change on the disk, and nothing tells it.
-ChecksOut(usize, u64),
+    /// Its module and its configuration change on the disk, and nothing tells it.
+    ChecksOut(usize, u64),
     Runs,
     Stops(usize),
     Dies(usize),
@@ -56,7 +56,7 @@ pub(super) fn all(order: [usize; 3]) -> Vec<(&'static str, Vec<Step>, u64)> {
     let long_dead = [2, 3, 4].into_iter().flat_map(|files| [Gets(2, files), Gets(3, files)]).collect();
     let returns = each(|it| vec![Gets(it, if it == 1 { 3 } else { 4 })]);
     let commit = each(|it| vec![ChecksOut(it, 2)]);
-let restore = vec![LosesAll, Restores, Resumes];
+    let restore = vec![LosesAll, Restores, Resumes];
     let newer = [vec![Saves], each(|it| vec![Gets(it, 2)]), restore.clone()].concat();
     vec![
         ("rolling restart", roll(2), 2),
@@ -84,10 +84,10 @@ let restore = vec![LosesAll, Restores, Resumes];
         ("an edit before a roll-back", vec![Gets(1, 2), Edits(1, 11), RollsBack, Runs], 1),
         ("new files after that", vec![Edits(1, 11), Deploys, Gets(1, 2)], 2),
         ("a commit that nobody loads", [commit.clone(), vec![Runs, TakesFiles, Dies(1), Runs]].concat(), 1),
-    ("a commit, then restarts", [commit.clone(), roll(2)].concat(), 2),
-    ("a commit that a new leader loads", [commit, vec![Dies(1), Gets(2, 2)]].concat(), 2),
-    ("a revert that nobody loads", vec![Gets(1, 2), ChecksOut(1, 1), Runs], 2),
-    ("an invalid module", vec![Gets(1, 2), Gets(1, 9), Dies(1)], 2),
+        ("a commit, then restarts", [commit.clone(), roll(2)].concat(), 2),
+        ("a commit that a new leader loads", [commit, vec![Dies(1), Gets(2, 2)]].concat(), 2),
+        ("a revert that nobody loads", vec![Gets(1, 2), ChecksOut(1, 1), Runs], 2),
+        ("an invalid module", vec![Gets(1, 2), Gets(1, 9), Dies(1)], 2),
     ]
 }
 
@@ -129,7 +129,7 @@ impl World {
             }
             Edits(agent, module) => self.give_files(agent - 1, SiteFiles { module, ..self.hosts[agent - 1].site }),
             ChecksOut(agent, files) => self.give_files(agent - 1, SiteFiles::of(files)),
-Runs => {
+            Runs => {
                 self.send_request(
                     leader.unwrap(),
                     Request::Run { by: self.caller(leader.unwrap()), task: SITE.into() },

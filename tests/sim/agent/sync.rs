@@ -117,7 +117,7 @@ impl World {
         let request = match words[1..] {
             _ if task == SITE && self.correct_site(life, &words.join(" ")) => return,
             ["reload"] => return self.reload(life.host),
-["task", "delete", SITE] => Request::Delete { by, task },
+            ["task", "delete", SITE] => Request::Delete { by, task },
             ["task", "run", name] => Request::Run { by, task: name.into() },
             ["task", "enable", name] => {
                 if [LAB, SITE].contains(&name) {

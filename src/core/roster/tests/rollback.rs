@@ -106,7 +106,8 @@ impl Cluster {
         work.module = "/m".to_owned();
         let digest = Digest::of(&(code, run_files));
         let code = Digest::of(&(code, 0));
-        let package = Package { digest, path: Some("/m".to_owned()), without_run_files: Some(code), ..Package::default() };
+        let package =
+            Package { digest, path: Some("/m".to_owned()), without_run_files: Some(code), ..Package::default() };
         let copy = ModuleCopy {
             paths: [("m".to_owned(), "/m".to_owned())].into(),
             digests: [("m".to_owned(), digest)].into(),

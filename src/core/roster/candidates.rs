@@ -1,0 +1,50 @@
+//! Accepts, rejects and retries candidates: new revisions whose module no run has validated yet.
+
+use super::{Leader, Rejection, Roster, TaskRevision};
+use crate::task::TaskName;
+
+/// A download may have failed. So a rejected candidate is tried again when it has each of these ages, in seconds.
+const RETRY_AGES: [i64; 3] = [120, 900, 3600];
+
+impl Roster {
+    /// Replaces a revision with the form that a run has fetched and validated. A candidate becomes the current revision.
+    pub fn validate(&mut self, revision: TaskRevision, at: i64) {
+        self.edit(&revision.spec.name.clone(), at, |task| {
+            if task.newest().is_some_and(|newest| newest.number == revision.number) {
+                task.record.offers.add_parts(revision.files().parts);
+            }
+            task.replace(revision);
+        });
+    }
+
+    /// Marks the revision with this number as rejected if it is a candidate, so that the current one goes on serving.
+    pub fn reject(&mut self, name: &TaskName, number: u64, why: String, at: i64) {
+        self.edit(name, at, |task| {
+            if number > task.record.current
+                && let Some(candidate) = task.numbered(number)
+            {
+                let retry_at = RETRY_AGES.iter().map(|age| candidate.at + age).find(|then| *then > at);
+                let rejection = Some(Rejection { why, retry_at });
+                task.replace(TaskRevision { rejection, ..TaskRevision::clone(candidate) });
+            }
+        });
+    }
+
+    /// Removes the rejection of a task's candidate, so that the next run tries it again.
+    pub fn retry(&mut self, name: &TaskName, leader: &Leader) {
+        if let Some(rejected) = self.entry(name).newest().filter(|it| it.rejection.is_some() && it.is_draft()) {
+            let candidate = TaskRevision { rejection: None, ..TaskRevision::clone(rejected) };
+            self.edit(name, leader.origin.at, |task| task.replace(candidate));
+        }
+    }
+
+    /// Retries each rejected candidate whose time for that has come.
+    pub fn retry_due(&mut self, leader: &Leader) {
+        for (name, task) in self.tasks.clone().iter() {
+            let retry_at = task.newest().and_then(|newest| newest.rejection.as_ref()?.retry_at);
+            if retry_at.is_some_and(|at| at <= leader.origin.at) {
+                self.retry(name, leader);
+            }
+        }
+    }
+}
