@@ -210,6 +210,8 @@ fn a_commit_is_applied_whole_and_stays_rolled_back() {
     assert_eq!(made(&site), ["5000kbit", "5000kbit", "5Mbit"]);
     let shown = task(&site, 2);
     assert!(shown["files_rolled_back"] == true && shown["events"][0]["revision_number"] == 3, "{shown}");
+    let status = String::from_utf8(site.command(2, &["status"]).stdout).unwrap();
+    assert!(status.contains("rolled back") && !status.contains("task deploy"), "{status}");
     let history: Value = site[2].get("/v1/tasks/net/history").unwrap().json();
     assert_eq!(history["revisions"][0]["outcome"], "succeeded");
     site.end();

@@ -5,14 +5,16 @@ use std::collections::BTreeMap;
 use chrono::{DateTime, TimeDelta, Utc};
 
 use super::listed;
-use crate::api::bodies::{Cluster, ClusterTasksBody, Details, MemberHealthBody, ProblemBody, Severity, Subject};
+use crate::api::bodies::{
+    Cluster, ClusterTaskBody, ClusterTasksBody, Details, MemberHealthBody, ProblemBody, Severity, Subject,
+};
 
 /// How long before its end a certificate is a problem. The alert `QuorateCertificateExpires` has the same time.
 const CERTIFICATE_NOTICE: TimeDelta = TimeDelta::days(14);
 /// A single late probe raises the health score of an agent up to this.
 const HEALTH_SCORE_NORMAL: u8 = 2;
 
-pub(super) fn problems(cluster: &Cluster, now: DateTime<Utc>) -> Vec<ProblemBody> {
+pub(super) fn problems(cluster: &Cluster, tasks: &[ClusterTaskBody], now: DateTime<Utc>) -> Vec<ProblemBody> {
     let alarms = cluster.alarms.iter().map(|text| ProblemBody::critical("alarm", Subject::cluster(), text));
     let mut found: Vec<_> = alarms.chain(no_leader(cluster)).chain(down(cluster)).collect();
     let Some(details) = &cluster.details else { return found };
@@ -28,7 +30,7 @@ pub(super) fn problems(cluster: &Cluster, now: DateTime<Utc>) -> Vec<ProblemBody
     for (id, health) in &details.vitals {
         found.extend(of_machine(id, health));
         found.extend(not_prepared(id, health));
-        found.extend(differing_copies(id, health, cluster));
+        found.extend(differing_copies(id, health, cluster, tasks));
         found.extend(certificate(id, health, now));
     }
     found
@@ -115,15 +117,26 @@ fn not_prepared(id: &str, health: &MemberHealthBody) -> Vec<ProblemBody> {
     texts.map(|text| ProblemBody::warning("not-prepared", Subject::agent(id), text)).collect()
 }
 
-fn differing_copies(id: &str, health: &MemberHealthBody, cluster: &Cluster) -> Option<ProblemBody> {
-    let task = match &health.differing_copies[..] {
+fn differing_copies(
+    id: &str,
+    health: &MemberHealthBody,
+    cluster: &Cluster,
+    tasks: &[ClusterTaskBody],
+) -> Option<ProblemBody> {
+    // These tasks say themselves why the files differ. `task deploy` would undo the roll-back, or be refused.
+    let needs_reload =
+        |task: &ClusterTaskBody| task.obstacles.iter().any(|it| it.command.as_deref() == Some("quorate reload"));
+    let mut differing = health.differing_copies.clone();
+    for task in tasks.iter().filter(|task| task.files_rolled_back || needs_reload(task)) {
+        differing.retain(|name| *name != task.name);
+    }
+    let task = match &differing[..] {
         [] => return None,
         [only] => only,
         _ => "NAME",
     };
     let problem = |meaning| {
-        let text =
-            format!("the files of {id} differ from the revision of: {}; {meaning}", listed(&health.differing_copies));
+        let text = format!("the files of {id} differ from the revision of: {}; {meaning}", listed(&differing));
         ProblemBody::warning("copies-differ", Subject::agent(id), text)
     };
     if cluster.leader.as_deref() != Some(id) {
