@@ -43,6 +43,26 @@ pub trait Source: Send + Sync {
         queries: &'a BTreeSet<Query>,
         seen: BoxFuture<'a, BTreeMap<Query, Seen>>,
     ) -> BoxFuture<'a, Result<(), Fault>>;
+
+    /// As [`Self::probe`], and says which queries fail. Most sources fail as a whole.
+    fn probe_each<'a>(
+        &'a self,
+        queries: &'a BTreeSet<Query>,
+        seen: BoxFuture<'a, BTreeMap<Query, Seen>>,
+    ) -> BoxFuture<'a, Result<(), ProbeFailure>> {
+        Box::pin(async move {
+            self.probe(queries, seen).await.map_err(|fault| ProbeFailure { fault, queries: queries.clone() })
+        })
+    }
+}
+
+/// The queries that this agent could not watch.
+#[derive(Debug)]
+pub struct ProbeFailure {
+    /// The reason for the first of them.
+    pub fault: Fault,
+    /// All of them.
+    pub queries: BTreeSet<Query>,
 }
 
 /// Knows what tasks may have made earlier.

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, join_all};
 use reqwest::Method;
 use tokio::time::{Instant, timeout};
 
@@ -24,6 +24,9 @@ const PAUSE_AFTER_EVIDENCE: Duration = Duration::from_secs(30);
 /// How many keys are read as such evidence.
 const KEYS_MAX: usize = 8;
 
+/// The queries that could not be watched, each with the reason.
+type Failures = BTreeMap<ConsulQuery, ConsulError>;
+
 /// Remembers the last check of the token's rights.
 #[derive(Debug, Default)]
 pub(super) struct Probe(Option<CheckedRights>);
@@ -32,81 +35,98 @@ pub(super) struct Probe(Option<CheckedRights>);
 struct CheckedRights {
     queries: BTreeSet<ConsulQuery>,
     valid_until: Instant,
-    result: Result<(), ConsulError>,
+    failures: Failures,
 }
 
 impl Probe {
+    /// Checks the datacenter of each query, and then the rights in those that answer.
     pub(super) async fn check(
         &mut self,
         client: &Client,
-        queries: BTreeSet<ConsulQuery>,
+        mut queries: BTreeSet<ConsulQuery>,
         seen: BoxFuture<'_, BTreeMap<Query, Seen>>,
-    ) -> Result<(), ConsulError> {
-        let known = self.0.take().filter(|known| known.queries == queries && Instant::now() < known.valid_until);
-        within(TIMEOUT, reach(client, &queries)).await?;
-        if let Some(known) = known {
-            return self.0.insert(known).result.clone();
+    ) -> Failures {
+        let datacenters: BTreeSet<String> = queries.iter().map(|query| scope(query).datacenter).collect();
+        let answers = join_all(datacenters.iter().map(|datacenter| ping(client, datacenter, TIMEOUT))).await;
+        let mut failures = Failures::new();
+        for (datacenter, answer) in datacenters.iter().zip(answers) {
+            let Err(error) = answer else { continue };
+            let there = queries.iter().filter(|query| scope(query).datacenter == *datacenter);
+            failures.extend(there.map(|query| (query.clone(), error.clone())));
         }
-        let needed = needed(&queries, &seen.await);
-        let requests: usize = needed.values().map(|rights| rights.len().div_ceil(acl::BATCH)).sum();
-        let pause = PAUSE_PER_REQUEST * u32::try_from(requests).unwrap_or(u32::MAX);
-        let mut valid_until = Instant::now() + pause;
-        let check = async {
-            for (scope, rights) in needed {
-                let rights = Vec::from_iter(rights);
-                let Some(found) = acl::decide(client, &scope, &rights, KEYS_MAX).await? else { continue };
-                if found.refusal.is_some() {
-                    valid_until += PAUSE_AFTER_EVIDENCE;
-                }
-                found.require_none_denied(client)?;
-                // A token that sees nothing of what the last runs had would only hold its answers back.
-                let has_run = rights.iter().any(|right| matches!(right, Right::Node(_)));
-                if has_run && found.unknown.len() == rights.len() {
-                    found.require_all_known()?;
-                }
-            }
-            Ok(())
+        queries.retain(|query| !failures.contains_key(query));
+        let rights = match self.0.take() {
+            _ if queries.is_empty() => return failures,
+            Some(known) if known.queries == queries && Instant::now() < known.valid_until => known,
+            _ => check_rights(client, queries, &seen.await).await,
         };
-        let result = within(TIMEOUT + pause / 20, check).await;
-        self.0.insert(CheckedRights { queries, valid_until, result }).result.clone()
+        failures.extend(self.0.insert(rights).failures.clone());
+        failures
     }
 }
 
-async fn within(limit: Duration, check: impl Future<Output = Result<(), ConsulError>>) -> Result<(), ConsulError> {
+async fn check_rights(client: &Client, queries: BTreeSet<ConsulQuery>, seen: &BTreeMap<Query, Seen>) -> CheckedRights {
+    let mut scopes = BTreeMap::<Scope, BTreeSet<Right>>::new();
+    for query in &queries {
+        scopes.entry(scope(query)).or_default().extend(needed(query, seen));
+    }
+    let requests: usize = scopes.values().map(|rights| rights.len().div_ceil(acl::BATCH)).sum();
+    let pause = PAUSE_PER_REQUEST * u32::try_from(requests).unwrap_or(u32::MAX);
+    let mut valid_until = Instant::now() + pause;
+    let mut failures = Failures::new();
+    for (asked, rights) in scopes {
+        let rights = Vec::from_iter(rights);
+        let answer = within(TIMEOUT + pause / 20, acl::decide(client, &asked, &rights, KEYS_MAX)).await;
+        let mut concerned: Vec<&ConsulQuery> = queries.iter().filter(|query| scope(query) == asked).collect();
+        let result = answer.and_then(|found| {
+            let Some(found) = found else { return Ok(()) };
+            if found.refusal.is_some() {
+                valid_until += PAUSE_AFTER_EVIDENCE;
+            }
+            if !found.denied.is_empty() {
+                let denied = found.denied.iter().cloned().collect();
+                concerned.retain(|query| !needed(query, seen).is_disjoint(&denied));
+            }
+            found.require_none_denied(client)?;
+            // A token that sees nothing of what the last runs had would only hold its answers back.
+            let has_run = rights.iter().any(|right| matches!(right, Right::Node(_)));
+            if has_run && found.unknown.len() == rights.len() { found.require_all_known() } else { Ok(()) }
+        });
+        if let Err(error) = result {
+            failures.extend(concerned.into_iter().map(|query| (query.clone(), error.clone())));
+        }
+    }
+    CheckedRights { queries, valid_until, failures }
+}
+
+async fn within<T>(limit: Duration, check: impl Future<Output = Result<T, ConsulError>>) -> Result<T, ConsulError> {
     timeout(limit, check).await.unwrap_or(Err(ConsulError::Timeout(limit)))
 }
 
-/// Checks that each datacenter of the queries answers and has a leader.
-async fn reach(client: &Client, queries: &BTreeSet<ConsulQuery>) -> Result<(), ConsulError> {
-    let datacenters: BTreeSet<String> = queries.iter().map(|query| plan::catalog(query).scope().datacenter).collect();
-    for datacenter in datacenters {
-        let mut url = client.url(&Endpoint::Leader.path());
-        if !datacenter.is_empty() {
-            url.query_pairs_mut().append_pair("dc", &datacenter);
-        }
-        let (status, body) = client.exchange(client.request(Method::GET, url), &Endpoint::Leader).await?;
-        if !status.is_success() {
-            return Err(client.refusal(status, &body));
-        }
-        if body.trim_ascii() == b"\"\"" {
-            return Err(ConsulError::Leaderless);
-        }
+/// Checks that a datacenter answers within `limit`, and has a leader.
+pub(super) async fn ping(client: &Client, datacenter: &str, limit: Duration) -> Result<(), ConsulError> {
+    let mut url = client.url(&Endpoint::Leader.path());
+    if !datacenter.is_empty() {
+        url.query_pairs_mut().append_pair("dc", datacenter);
     }
-    Ok(())
+    let (status, body) = within(limit, client.exchange(client.request(Method::GET, url), &Endpoint::Leader)).await?;
+    if !status.is_success() {
+        return Err(client.refusal(status, &body));
+    }
+    if body.trim_ascii() == b"\"\"" { Err(ConsulError::Leaderless) } else { Ok(()) }
 }
 
-/// The rights for what the last runs have seen, and for each service and key that a task names. A token may be meant
+fn scope(query: &ConsulQuery) -> Scope {
+    plan::catalog(query).scope()
+}
+
+/// The rights for what the last runs have seen, and for a service or key that the query names. A token may be meant
 /// for only a part of a regexp or prefix.
-fn needed(queries: &BTreeSet<ConsulQuery>, seen: &BTreeMap<Query, Seen>) -> BTreeMap<Scope, BTreeSet<Right>> {
-    let mut scopes = BTreeMap::<Scope, BTreeSet<Right>>::new();
-    for query in queries {
-        let needed = scopes.entry(plan::catalog(query).scope()).or_default();
-        needed.extend(seen.get(&Query::Consul(query.clone())).into_iter().flat_map(rights::of));
-        needed.extend(match query {
-            ConsulQuery::Service(query) => Some(Right::Service(query.name.clone())),
-            ConsulQuery::Kv(query) if !query.recurse => Some(Right::Key(query.path.clone())),
-            _ => None,
-        });
-    }
-    scopes
+fn needed(query: &ConsulQuery, seen: &BTreeMap<Query, Seen>) -> BTreeSet<Right> {
+    let named = match query {
+        ConsulQuery::Service(query) => Some(Right::Service(query.name.clone())),
+        ConsulQuery::Kv(query) if !query.recurse => Some(Right::Key(query.path.clone())),
+        _ => None,
+    };
+    seen.get(&Query::Consul(query.clone())).into_iter().flat_map(rights::of).chain(named).collect()
 }

@@ -9,7 +9,7 @@ use tokio::sync::{Mutex, mpsc};
 use super::probe::Probe;
 use super::{Client, ConsulError, Settings, Watcher};
 use crate::secret::without_credentials;
-use crate::source::{Health, Resources, Source, Update};
+use crate::source::{Health, ProbeFailure, Resources, Source, Update};
 use crate::task::consul_query::ConsulQuery;
 use crate::task::{Fault, Query, Seen};
 
@@ -77,9 +77,19 @@ impl Source for Consul {
         queries: &'a BTreeSet<Query>,
         seen: BoxFuture<'a, BTreeMap<Query, Seen>>,
     ) -> BoxFuture<'a, Result<(), Fault>> {
+        Box::pin(async move { self.probe_each(queries, seen).await.map_err(|failure| failure.fault) })
+    }
+
+    fn probe_each<'a>(
+        &'a self,
+        queries: &'a BTreeSet<Query>,
+        seen: BoxFuture<'a, BTreeMap<Query, Seen>>,
+    ) -> BoxFuture<'a, Result<(), ProbeFailure>> {
         Box::pin(async move {
             let queries = queries.iter().filter_map(own).collect();
-            self.probe.lock().await.check(self.client(), queries, seen).await.map_err(Fault::new)
+            let failed = self.probe.lock().await.check(self.client(), queries, seen).await;
+            let Some(fault) = failed.values().next().cloned().map(Fault::new) else { return Ok(()) };
+            Err(ProbeFailure { fault, queries: failed.into_keys().map(Query::Consul).collect() })
         })
     }
 }

@@ -12,12 +12,16 @@ use super::Settings;
 use super::answer::Content;
 use super::client::{Client, Reply};
 use super::error::ConsulError;
+use super::probe::ping;
 use super::request::Endpoint;
 use super::rights::{self, Clearance};
 use super::watches::{Output, Watches};
 use crate::source::Resources;
 use crate::task::consul_query::{ConsulQuery, KvQuery};
 use crate::task::{Data, Seen};
+
+/// The time for the answer to a ping. A connection attempt from the time of an outage may hang for much longer.
+const PING_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// News about one query.
 #[derive(Debug)]
@@ -69,6 +73,7 @@ impl Watcher {
             client: client.clone(),
             watches: Watches::new(settings.watch_connections, seed),
             requests: JoinSet::new(),
+            pings: JoinSet::new(),
             tickets: BTreeMap::new(),
             updates,
             resources: None,
@@ -161,6 +166,8 @@ struct Driver {
     watches: Watches,
     resources: Option<Arc<dyn Resources>>,
     requests: JoinSet<(u64, Outcome)>,
+    /// Each ends with its datacenter, and whether that has answered.
+    pings: JoinSet<(String, bool)>,
     tickets: BTreeMap<u64, AbortHandle>,
     updates: mpsc::UnboundedSender<Update>,
     health: Arc<Mutex<Health>>,
@@ -196,6 +203,10 @@ impl Driver {
                         Outcome::Clearance(result) => self.watches.handle_clearance(ticket, result, now),
                     }
                 }
+                Some(Ok((datacenter, has_answered))) = self.pings.join_next() => {
+                    let now = self.now();
+                    self.watches.handle_ping(datacenter, has_answered, now);
+                }
                 () = tokio::time::sleep_until(due) => {
                     let now = self.now();
                     self.watches.handle_timeout(now);
@@ -229,6 +240,13 @@ impl Driver {
                         (ticket, Outcome::Clearance(rights::verify(&client, &inquiry, resources.as_deref()).await))
                     };
                     self.tickets.insert(ticket, self.requests.spawn(asked));
+                }
+                Output::Ping(datacenter) => {
+                    let client = self.client.clone();
+                    self.pings.spawn(async move {
+                        let has_answered = ping(&client, &datacenter, PING_TIMEOUT).await.is_ok();
+                        (datacenter, has_answered)
+                    });
                 }
                 Output::Cancel(ticket) => {
                     if let Some(request) = self.tickets.remove(&ticket) {

@@ -14,6 +14,7 @@ mod clearance;
 mod confirmation;
 mod connection_limit;
 mod invalidation;
+mod outage;
 mod read_gate;
 mod unreadable;
 
@@ -28,6 +29,7 @@ use self::clearance::Held;
 use self::confirmation::{Confirmation, ConfirmationPeriod};
 use self::connection_limit::ConnectionLimit;
 use self::invalidation::Previous;
+use self::outage::Outages;
 use self::read_gate::ReadGate;
 use super::answer::Content;
 use super::client::Reply;
@@ -56,6 +58,8 @@ const READS_MAX: usize = 3;
 /// The first wait after a failure. It doubles up to `BACKOFF_MAX`. Up to half of it is added at random.
 const BACKOFF: Duration = Duration::from_secs(1);
 const BACKOFF_MAX: Duration = Duration::from_mins(1);
+/// The longest wait of a watch whose failure may end without a ping noticing, as when its token is valid again.
+const WATCH_BACKOFF_MAX: Duration = Duration::from_secs(4);
 
 /// An instruction for the driver.
 #[derive(Debug)]
@@ -65,6 +69,8 @@ pub(super) enum Output {
     Ask { ticket: u64, endpoint: Endpoint, blocking: Option<Blocking>, known: Option<u64> },
     /// Ask whether the token may read what an answer lacks; the result comes back with the ticket.
     Verify { ticket: u64, inquiry: Inquiry },
+    /// Ask whether this datacenter answers and has a leader.
+    Ping(String),
     /// The request is no longer needed.
     Cancel(u64),
     /// A new answer, or an error.
@@ -112,6 +118,7 @@ impl Queries {
 /// The state of all watches.
 pub(super) struct Watches {
     limit: ConnectionLimit,
+    outages: Outages,
     queries: Queries,
     slots: BTreeMap<Endpoint, Slot>,
     schedule: QuerySchedule,
@@ -126,6 +133,7 @@ impl Watches {
     pub(super) fn new(single_max: usize, seed: u64) -> Self {
         Self {
             limit: ConnectionLimit::new(single_max),
+            outages: Outages::default(),
             queries: Queries::default(),
             slots: BTreeMap::new(),
             schedule: QuerySchedule::default(),
@@ -204,6 +212,7 @@ impl Watches {
             self.replan(now);
         }
         self.start_inquiries(now);
+        self.start_pings(now);
         let is_due = |(due, _): &(Duration, &Endpoint)| *due <= now;
         let watches = self.schedule.of(Class::Watch).take_while(is_due).map(|(_, endpoint)| endpoint.clone());
         let mut asked: Vec<Endpoint> = watches.collect();
@@ -248,7 +257,7 @@ impl Watches {
             first.map(|(due, _)| due)
         });
         let inquiry = self.queries.held.next().map(|(due, _)| due);
-        reads.chain(watch).chain(inquiry).chain(self.limit.poll_timeout()).min()
+        reads.chain(watch).chain(inquiry).chain(self.limit.poll_timeout()).chain(self.outages.poll_timeout()).min()
     }
 
     pub(super) fn poll_output(&mut self) -> Option<Output> {
@@ -400,9 +409,15 @@ impl Watches {
             return self.handle_dump_failure(scope, error, now);
         }
         let Some(attempts) = self.slots.get(endpoint).map(|slot| slot.failures.attempts) else { return };
-        let doubled = BACKOFF.saturating_mul(1 << attempts.min(6)).min(BACKOFF_MAX);
+        let is_watch = self.slots.get(endpoint).is_some_and(|slot| slot.kind == Kind::Watch);
+        let is_refused = matches!(error, ConsulError::Response { status, .. } if *status != 429);
+        let datacenter = endpoint.scope().datacenter;
+        let fails_alone = is_watch && is_refused && !self.outages.is_confirmed(&datacenter);
+        let longest = if fails_alone { WATCH_BACKOFF_MAX } else { BACKOFF_MAX };
+        let doubled = BACKOFF.saturating_mul(1 << attempts.min(6)).min(longest);
         let wait = self.spread(if error.is_lasting() { BACKOFF_MAX } else { doubled }, 2);
         if !error.is_lasting() {
+            self.outages.suspect(datacenter, now);
             self.disturb(endpoint, now);
             self.shaken = Some(now);
         }

@@ -18,6 +18,8 @@ struct Bench {
     /// How long the newest blocking query waits for a change.
     waits: BTreeMap<Endpoint, Duration>,
     notices: Vec<(ConsulQuery, Result<Arc<Data>, ConsulError>)>,
+    /// The result of every ping.
+    answers_pings: bool,
     /// The result of every inquiry.
     rights: Result<Clearance, ConsulError>,
 }
@@ -73,6 +75,7 @@ impl Bench {
             known: BTreeMap::new(),
             waits: BTreeMap::new(),
             notices: Vec::new(),
+            answers_pings: true,
             rights: Ok(Clearance::NoAcls),
         };
         bench.watches.set_queries(&queries.iter().cloned().collect(), bench.now);
@@ -90,6 +93,7 @@ impl Bench {
                     self.known.insert(endpoint, known);
                 }
                 Output::Verify { ticket, .. } => self.watches.handle_clearance(ticket, self.rights.clone(), self.now),
+                Output::Ping(datacenter) => self.watches.handle_ping(datacenter, self.answers_pings, self.now),
                 Output::Cancel(ticket) => self.out.retain(|_, (out, _)| *out != ticket),
                 Output::Notice(query, data) => self.notices.push((query, data)),
             }
@@ -150,7 +154,7 @@ fn failures_are_retried_for_ever_and_reported_once() {
     let mut waits = Vec::new();
     for _ in 0..200 {
         bench.reply(&at(&web), Err(away()));
-        let left = bench.watches.poll_timeout().unwrap().checked_sub(bench.now).unwrap();
+        let left = bench.watches.slots[&at(&web)].due().unwrap().checked_sub(bench.now).unwrap();
         waits.push(left.as_secs_f64());
         bench.pass(u64::try_from(left.as_millis()).unwrap() + 1);
         assert_eq!(bench.index(&at(&web)), None);
@@ -163,6 +167,38 @@ fn failures_are_retried_for_ever_and_reported_once() {
     bench.reply(&at(&web), Ok((2, instances(&["b"]))));
     assert_eq!(bench.news().last(), Some(&(web, 1)));
     assert!(bench.watches.faults().0.is_empty());
+}
+
+#[test]
+fn watching_resumes_within_a_second_after_a_long_outage() {
+    for hangs in [false, true] {
+        let endpoint = at(&service("web"));
+        let mut bench = Bench::new(&[service("web")]);
+        bench.answers_pings = false;
+        for _ in 0..10 {
+            bench.pass(90_000);
+            bench.reply(&endpoint, Err(away()));
+        }
+        bench.pass(if hangs { 90_000 } else { 5_000 });
+        let before = bench.out.get(&endpoint).copied();
+        assert_eq!(before.is_some(), hangs);
+        bench.answers_pings = true;
+        bench.pass(1000);
+        assert_ne!(bench.out.get(&endpoint).copied(), before, "a new request");
+        bench.reply(&endpoint, Ok((2, instances(&["b"]))));
+        assert_eq!(bench.news(), [(service("web"), 1)]);
+        assert_eq!(bench.watches.outages.poll_timeout(), None);
+    }
+}
+
+#[test]
+fn a_watch_that_consul_refuses_is_repeated_every_few_seconds() {
+    let mut bench = Bench::new(&[key("a")]);
+    for _ in 0..10 {
+        bench.reply(&at(&key("a")), Err(ConsulError::Response { status: 403, body: "ACL not found".into() }));
+        bench.pass(6000);
+        assert_eq!(bench.out.len(), 1);
+    }
 }
 
 #[test]
