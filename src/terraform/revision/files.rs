@@ -15,6 +15,16 @@ use crate::terraform::initialised::is_configuration;
 const ENTRIES_MAX: usize = 200_000;
 const DEPTH_MAX: usize = 64;
 
+/// The umasks that machines usually have.
+const UMASKS: [u32; 6] = [0o022, 0o002, 0o027, 0o007, 0o077, 0];
+
+/// Whether files with other modes are other files.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Modes {
+    Compared,
+    Ignored,
+}
+
 /// Why the files of a package cannot be stored.
 #[derive(Debug, thiserror::Error)]
 pub enum PackError {
@@ -174,7 +184,7 @@ impl Files {
 
     /// Whether a pack has the same files, apart from those that this agent does not compare. The agent that made the pack
     /// may not have known that runs write one of them. `copy`: the pack as runs have left it, which shows that.
-    pub(super) fn equal(&self, pack: &Pack, copy: Option<&Self>) -> bool {
+    pub(super) fn equal(&self, pack: &Pack, copy: Option<&Self>, modes: Modes) -> bool {
         let written = copy.map(|copy| copy.changed_since(pack)).unwrap_or_default();
         let files = self.all.iter().filter(|file| file.entry.kind != Kind::Directory);
         let mut own: BTreeMap<&[u8], &File> = files.map(|file| (&file.entry.path[..], file)).collect();
@@ -183,7 +193,7 @@ impl Files {
         let is_equal = |item: &Item| match own.remove(&item.path[..]) {
             Some(File { role: Role::Source | Role::Private, version: Some((hash, mode)), .. }) => {
                 let bits = if has_modes { 0o777 } else { 0o100 };
-                blake3::hash(&item.content) == *hash && item.mode & bits == mode & bits
+                blake3::hash(&item.content) == *hash && (modes == Modes::Ignored || item.mode & bits == mode & bits)
             }
             Some(_) => true,
             None if written.contains(&item.path[..]) => true,
@@ -193,6 +203,19 @@ impl Files {
             file.role != Role::Output && file.version.is_some() && (has_modes || !was_left_out(&file.entry.name()))
         };
         pack.items.iter().filter(|item| item.kind != Kind::Directory).all(is_equal) && !own.values().any(is_extra)
+    }
+
+    /// Whether these files would have that hash if they had been created with another umask. Of a package that is not
+    /// stored, only the hash is known.
+    pub(super) fn has_digest_with_another_umask(&self, wanted: Digest) -> bool {
+        let created = |mode: u32, umask: u32| (if mode & 0o100 == 0 { 0o666 } else { 0o777 }) & !umask;
+        let fitting = |umask: &u32| self.versions().filter(|(_, (_, mode))| *mode == created(*mode, *umask)).count();
+        let own = UMASKS.into_iter().max_by_key(fitting).unwrap_or_default();
+        UMASKS.into_iter().any(|other| {
+            // A mode that somebody has set, as for a key, is the same on both machines.
+            let there = |mode| if mode == created(mode, own) { created(mode, other) } else { mode };
+            digest(self.versions().map(|(entry, (hash, mode))| (entry, (hash, there(mode))))) == wanted
+        })
     }
 
     /// The files of this copy that are new or have another content than in its pack, except for configuration.

@@ -4,9 +4,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use super::capture::Capture;
+use super::files::{Files, Modes};
 use super::installed::{Installed, Marks};
 use super::manifest::{self, Manifest, is_key};
 use super::pack::Pack;
+use super::path_uses::PathUse;
 use super::placement::{self, Placement};
 use super::{Sources, lock};
 use crate::revision::{Content, Definition, Digest, ModuleSnapshot, Package};
@@ -90,7 +92,7 @@ impl Program {
     }
 }
 
-/// See the module. Every method blocks on the disk.
+/// Puts a revision into the directory of its task. Every method blocks on the disk.
 #[derive(Debug, Clone, Copy)]
 pub struct Installation<'a> {
     /// The directory of the task.
@@ -157,7 +159,8 @@ impl Installation<'_> {
         Ok(unpacked)
     }
 
-    /// This agent's directory of a local package, if it has the same files.
+    /// This agent's directory of a local package, if it has the same files. Their modes may differ if no copy can take
+    /// its place.
     fn equal_directory<'p>(
         &'p self,
         key: &str,
@@ -170,14 +173,22 @@ impl Installation<'_> {
         if self.sources.has(path, package) {
             return Ok(Some(path));
         }
-        let Some(files) = self.sources.files(path).filter(|_| package.is_stored) else { return Ok(None) };
+        let Some(files) = self.sources.files(path) else { return Ok(None) };
+        if !package.is_stored {
+            return Ok(files.has_digest_with_another_umask(package.digest).then_some(path));
+        }
         let both = (package.digest, files.digest());
         let is_equal = match modules.marks.compared.get(key) {
             Some((then, is_equal)) if *then == both => *is_equal,
-            _ => match content.ok_or(InstallError::NeedsContent)?.packages.get(key) {
-                Some(packed) => files.equal(&Pack::read(packed)?, modules.copy(key, package).as_ref()),
-                None => false,
-            },
+            _ => {
+                let content = content.ok_or(InstallError::NeedsContent)?;
+                let modes =
+                    if needs_own_directory(key, path, &files, content) { Modes::Ignored } else { Modes::Compared };
+                match content.packages.get(key) {
+                    Some(packed) => files.equal(&Pack::read(packed)?, modules.copy(key, package).as_ref(), modes),
+                    None => false,
+                }
+            }
         };
         now.compared.insert(key.to_owned(), (both, is_equal));
         Ok(is_equal.then_some(path))
@@ -332,6 +343,15 @@ impl Installation<'_> {
     fn lock_digest(&self) -> io::Result<Digest> {
         let versions = lock::versions(&lock::read(&Directory::existing(self.dir)?)?);
         Ok(Digest::of(&(versions, self.program.kind.to_string())))
+    }
+}
+
+/// Whether a copy of the local package at `path` would mean something else than these files in their place.
+fn needs_own_directory(key: &str, path: &str, files: &Files, content: &Content) -> bool {
+    match content.manifest.as_deref().and_then(Manifest::parse) {
+        Some(list) => placement::depends_on_place(Path::new(path), &list, key),
+        // Before the first `init`, nobody knows which of its directories are called.
+        None => files.uses.all().any(PathUse::is_outside),
     }
 }
 

@@ -12,15 +12,20 @@ use serde::{Deserialize, Serialize};
 use super::files::{Files, former_digest};
 use super::manifest::{self, Manifest};
 use super::pack::Pack;
-use super::tree::{self, Tree};
+use super::tree::{self, Kind, Tree};
 use crate::revision::{Digest, Package};
 use crate::terraform::directory::{Directory, DirectoryError};
+use crate::terraform::initialised::is_configuration;
 
 const MARKS_FILE: &str = ".quorate-revision";
 /// The file with the id of the last run that has applied these packages.
 const APPLIED_FILE: &str = ".quorate-applied";
 /// The beginning of the name of a package that is set aside.
 const ASIDE_PREFIX: &str = ".quorate-aside-";
+/// The beginning of the name of the note that lists the files with which a copy was installed.
+const FILES_PREFIX: &str = ".quorate-files-";
+/// The most files in such a note, because they are looked for every few seconds.
+const LISTED_MAX: usize = 1000;
 /// The largest manifest or note that is read.
 pub(super) const NOTE_MAX: u64 = 4 << 20;
 
@@ -41,7 +46,7 @@ pub(super) struct Marks {
 /// The number of a directory and the time of its creation. They change when `init` replaces it.
 pub(super) type DirectoryId = (u64, u64);
 
-/// See the module.
+/// The open directory with the packages of one task.
 pub(super) struct Installed {
     pub(super) dir: Directory,
     /// As they were when it was opened.
@@ -55,7 +60,32 @@ impl Installed {
     }
 
     pub(super) fn write_marks(&self, marks: &Marks) -> Result<(), DirectoryError> {
+        for (key, copy) in &marks.copies {
+            if self.marks.copies.get(key) != Some(copy) || self.noted_files(key).is_none() {
+                self.note_files(key)?;
+            }
+        }
         self.dir.replace(MARKS_FILE, &serde_json::to_vec(marks).unwrap_or_default()).map(drop)
+    }
+
+    /// Notes which files a copy has now, its configuration first.
+    fn note_files(&self, key: &str) -> Result<(), DirectoryError> {
+        let entries = Tree::installed(&self.dir, key).and_then(|tree| tree.list(true)).unwrap_or_default();
+        let files = entries.into_iter().filter(|entry| entry.kind == Kind::File);
+        let mut paths: Vec<String> = files.filter_map(|entry| String::from_utf8(entry.path).ok()).collect();
+        paths.sort_by_key(|path| !is_configuration(path));
+        paths.truncate(LISTED_MAX);
+        self.dir.replace(&files_note(key), &serde_json::to_vec(&paths).unwrap_or_default()).map(drop)
+    }
+
+    fn noted_files(&self, key: &str) -> Option<Vec<String>> {
+        serde_json::from_slice(&self.dir.read(files_note(key), NOTE_MAX).ok()?).ok()
+    }
+
+    /// Whether a file of a copy is gone. Terraform would destroy the resources of a missing configuration file.
+    fn has_lost_files(&self, key: &str) -> bool {
+        let copy = self.dir.path().join(key);
+        self.noted_files(key).into_iter().flatten().any(|path| copy.join(path).symlink_metadata().is_err())
     }
 
     pub(super) fn manifest(&self) -> io::Result<Manifest> {
@@ -89,11 +119,11 @@ impl Installed {
         Some((std::os::unix::fs::MetadataExt::ino(&about), created.unwrap_or_default()))
     }
 
-    /// Whether a download or a copy was this package when it was installed.
+    /// Whether a download or a copy was this package when it was installed, and has lost none of its files.
     pub(super) fn has_copy(&self, key: &str, package: &Package) -> bool {
         let Some(id) = self.directory_id(key) else { return false };
         if let Some((digest, _)) = self.marks.copies.get(key).filter(|(_, then)| *then == id) {
-            return *digest == package.digest;
+            return *digest == package.digest && !self.has_lost_files(key);
         }
         Tree::installed(&self.dir, key).is_ok_and(|tree| {
             Files::installed(&tree).is_ok_and(|files| files.digest() == package.digest)
@@ -109,7 +139,7 @@ impl Installed {
 
     /// Removes a package. If the installation is cut short after this, the next one writes the manifest.
     pub(super) fn remove(&self, key: &str) -> io::Result<()> {
-        [MARKS_FILE, APPLIED_FILE, key].into_iter().try_for_each(|name| tree::remove(&self.dir, name))
+        [MARKS_FILE, APPLIED_FILE, &files_note(key), key].into_iter().try_for_each(|name| tree::remove(&self.dir, name))
     }
 
     pub(super) fn link(&self, key: &str, path: &str) -> io::Result<()> {
@@ -149,6 +179,10 @@ impl Installed {
         let mut aside = names.iter().filter_map(|name| name.to_str()).filter(|name| name.starts_with(ASIDE_PREFIX));
         aside.try_for_each(|name| tree::remove(&self.dir, name))
     }
+}
+
+fn files_note(key: &str) -> String {
+    format!("{FILES_PREFIX}{}", Digest::of(&key).short())
 }
 
 fn aside(key: &str, package: &Package) -> String {

@@ -111,10 +111,24 @@ pub(super) fn place(list: &mut Manifest, dir: &Path, data_dir: &Path, is_link: i
 pub(super) fn outside(dir: &Path, list: &Manifest, package: &str) -> Option<String> {
     list.modules.iter().find_map(|module| {
         let (_, inner) = list.locate(module).filter(|(key, _)| *key == package)?;
-        // Terraform's functions remove `..` from a path without following the link of the package.
-        let leaves = |it: &PathUse| it.is_outside() && (module.is_relative() || it.access != Access::Read);
-        uses(&dir.join(&module.dir), &inner).into_iter().find(leaves).map(|it| it.fixed_part().to_owned())
+        let found = uses(&dir.join(&module.dir), &inner).into_iter().find(|it| leaves_package(module, it));
+        found.map(|it| it.fixed_part().to_owned())
     })
+}
+
+/// Whether a package must run in place at `root`: it uses files around it, or a resource has a path below `root`.
+pub(super) fn depends_on_place(root: &Path, list: &Manifest, package: &str) -> bool {
+    list.modules.iter().any(|module| {
+        let Some((_, inner)) = list.locate(module).filter(|(key, _)| *key == package) else { return false };
+        let dir = root.join(&inner);
+        let has_run_here = dir.canonicalize().is_ok_and(|real| real == Path::new(&module.dir));
+        uses(&dir, &inner).iter().any(|it| leaves_package(module, it) || has_run_here && it.access == Access::Argument)
+    })
+}
+
+fn leaves_package(module: &Module, path: &PathUse) -> bool {
+    // Terraform's functions remove `..` from a path without following the link of the package.
+    path.is_outside() && (module.is_relative() || path.access != Access::Read)
 }
 
 fn exposes_path(module: &Path) -> bool {
