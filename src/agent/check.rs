@@ -5,10 +5,10 @@ use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 
 use quorate_proto::MemberId;
-use rustix::fs::Access;
 
 use super::driver::StartError;
 use crate::peer::{address, gossip};
+use crate::run::runner::machine::program;
 use crate::run::runner::run_user::RunUser;
 use crate::store::{OpenError, Store};
 use crate::task::TaskSpec;
@@ -57,21 +57,6 @@ pub fn polls(inventory: &crate::source::inventory::Settings, path: &str) -> Vec<
     user.into_iter().chain(inventory.command.first().and_then(|name| program(name, path).err())).collect()
 }
 
-/// Checks that this program exists, with the search rules of `execvp`.
-fn program(name: &str, path: &str) -> Result<(), String> {
-    let can_run = |file: &Path| file.is_file() && rustix::fs::access(file, Access::EXEC_OK).is_ok();
-    if name.contains('/') {
-        let file = Path::new(name);
-        return match (can_run(file), file.exists()) {
-            (true, _) => Ok(()),
-            (false, true) => Err(format!("{name} is not a program that this user can start")),
-            (false, false) => Err(format!("there is no program {name}")),
-        };
-    }
-    let found = std::env::split_paths(path).any(|dir| can_run(&dir.join(name)));
-    if found { Ok(()) } else { Err(format!("there is no program {name:?} on the PATH ({path})")) }
-}
-
 impl StartError {
     /// Whether this error exists only while another process runs, perhaps this very agent.
     pub fn is_in_use(&self) -> bool {
@@ -80,24 +65,5 @@ impl StartError {
             Self::Bind { source, .. } => source.kind() == std::io::ErrorKind::AddrInUse,
             _ => false,
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_program_is_found_as_a_run_would_find_it() {
-        let dir = tempfile::tempdir().unwrap();
-        let file = dir.path().join("plain");
-        std::fs::write(&file, "no program").unwrap();
-        let plain = file.to_str().unwrap();
-        assert_eq!(program("sh", "/none:/bin"), Ok(()));
-        assert_eq!(program("/bin/sh", ""), Ok(()));
-        assert!(program("sh", "/none").unwrap_err().contains("no program \"sh\" on the PATH (/none)"));
-        assert!(program(plain, "/bin").unwrap_err().contains("not a program that this user can start"));
-        assert!(program("plain", dir.path().to_str().unwrap()).is_err());
-        assert_eq!(program("/none/sh", "/bin"), Err("there is no program /none/sh".to_owned()));
     }
 }

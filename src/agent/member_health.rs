@@ -20,7 +20,7 @@ use crate::clock;
 use crate::cluster::View;
 use crate::cluster::member::MemberState;
 use crate::cluster::view::MemberView;
-use crate::coordinator::Ability;
+use crate::coordinator::{Ability, AbilityReport, BlockedTasks};
 use crate::peer::api_request::{ApiRequest, ApiResponse};
 use crate::peer::control::Control;
 use crate::peer::replica::Replica;
@@ -69,6 +69,9 @@ pub struct MemberHealth {
     /// Whether it could lead. Older agents do not know.
     #[serde(default)]
     pub ability: Ability,
+    /// The tasks for which it lacks something. Older agents do not know.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub blocked: Option<BlockedTasks>,
     /// Why it could not do the work of its tasks, by check.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub cannot_work: BTreeMap<String, String>,
@@ -146,6 +149,7 @@ impl MemberHealthService {
         let failed = findings.results().filter_map(|(of, why)| Some((of.as_str().to_owned(), why?.to_owned())));
         MemberHealth {
             ability: self.own_ability(),
+            blocked: Some(findings.blocked_tasks()),
             cannot_work: failed.collect(),
             standby: findings.standby.as_deref().cloned(),
             timezone: Some(zone.name),
@@ -163,21 +167,28 @@ impl MemberHealthService {
     fn own_ability(&self) -> Ability {
         let health = self.health.borrow();
         match health.findings.ability() {
-            Ability::Able if health.not_ready.is_some() => Ability::Unknown,
+            Ability::Able | Ability::Unneeded if health.not_ready.is_some() => Ability::Unknown,
             ability => ability,
         }
     }
 
-    /// Whether this agent and the voters that answer could lead. Nobody is asked if the tasks need nothing.
-    pub async fn abilities(&self) -> BTreeMap<MemberId, Ability> {
+    /// The reports of this agent, and of the members that answer and may lead or execute runs.
+    pub async fn abilities(&self) -> BTreeMap<MemberId, AbilityReport> {
         let view = self.views.borrow().clone();
-        let (me, is_needed) = (&view.observer, self.own_ability() != Ability::Unneeded);
-        let voters = view.members.iter().filter(|it| is_needed && it.voter && it.state == MemberState::Alive);
-        let asked = voters
-            .filter(|it| it.id != *me && it.role == AgentRole::Agent)
-            .map(async |member| Some((member.id.clone(), self.ask(me, member, ABILITY_TIMEOUT).await?.ability)));
+        let me = &view.observer;
+        let delegates = self.health.borrow().findings.delegates;
+        let working = view.members.iter().filter(|it| (it.voter || delegates) && it.role == AgentRole::Agent);
+        let asked = working.filter(|it| it.id != *me && it.state == MemberState::Alive).map(async |member| {
+            let MemberHealth { ability, blocked, .. } = self.ask(me, member, ABILITY_TIMEOUT).await?;
+            Some((member.id.clone(), AbilityReport { ability, blocked }))
+        });
         let others = join_all(asked).await;
-        others.into_iter().flatten().chain([(me.clone(), self.own_ability())]).collect()
+        let blocked = Some(self.health.borrow().findings.blocked_tasks());
+        others
+            .into_iter()
+            .flatten()
+            .chain([(me.clone(), AbilityReport { ability: self.own_ability(), blocked })])
+            .collect()
     }
 
     /// This agent's answer to another agent.

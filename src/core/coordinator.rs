@@ -73,7 +73,7 @@ use std::time::Duration;
 use quorate_proto::{Epoch, MemberId};
 use tracing::{debug, error, info, warn};
 
-pub use self::ability::Ability;
+pub use self::ability::{Ability, AbilityReport, BlockedTasks};
 use self::context::Context;
 pub use self::definitions::own_process;
 use self::delegator::Delegator;
@@ -233,9 +233,11 @@ impl Coordinator {
         }
     }
 
-    /// What the voters say about themselves, this agent among them. A leader needs this every few seconds.
-    pub fn handle_abilities(&mut self, reports: &BTreeMap<MemberId, Ability>, time: Time) {
+    /// Takes what the voters and executors say about themselves, this agent among them. A leader needs this every few seconds.
+    pub fn handle_abilities(&mut self, reports: &BTreeMap<MemberId, AbilityReport>, time: Time) {
         self.state.time = time;
+        let unfit = reports.iter().map(|(id, report)| (id.clone(), report.tasks_to_avoid()));
+        self.state.tasks.handle_unfit_executors(unfit.collect());
         self.tenure.handle_abilities(reports, &mut self.state);
     }
 

@@ -66,7 +66,7 @@ pub use input_changes::{Cause, Change, ChangedKind, InputChange, InputChanges, I
 pub use log_bounds::LogBounds;
 pub use members::MemberInput;
 pub use obstacle::{Ends, Obstacle, ObstacleKind};
-pub use output::{Inputs, Level, Log, Outcome, Output, Start, Trigger, TriggerTimes};
+pub use output::{Inputs, Leeway, Level, Log, Outcome, Output, Start, Trigger, TriggerTimes};
 pub use query::{Fault, InventoryQuery, Query, Selector, SourceId};
 pub use report::TaskReport;
 pub use run_kind::RunKind;

@@ -20,10 +20,11 @@ use crate::report::notify;
 use crate::report::syslog::{Socket, Syslog};
 use crate::report::telemetry;
 use crate::revision::Definition;
+use crate::run::runner::machine::DEFAULT_PATH;
 use crate::source::{consul, vault};
 use crate::task::spec::{TaskSpec, Work};
 use crate::terraform::revision::{Sources, VariableFiles};
-use crate::terraform::template::{self, Lookup, RunTexts, Texts};
+use crate::terraform::template::{self, Lookup, RunTexts};
 use crate::terraform::{handler, module_syntax, module_variables, workspace};
 
 /// The resources that a start will use.
@@ -87,7 +88,7 @@ pub(crate) fn start_problems(
     }
     // The start fills in these templates.
     let mut errors = Vec::from_iter(asked.err().map(|error| error.to_string()));
-    errors.extend(template_errors(settings.terraform.clone(), env));
+    errors.extend(template::local_errors(settings.terraform.clone(), env));
     for text in errors {
         add(Err(StartProblem { text, exit: Some(Exit::Error), is_met_again: false }));
     }
@@ -143,8 +144,6 @@ fn cannot_run(task: &TaskSpec, why: &str) -> StartProblem {
 
 /// The directories in which the programs of a task are searched.
 fn path_of(task: &TaskSpec, settings: &Settings, env: &BTreeMap<String, String>) -> String {
-    /// The search path of a process without the variable `PATH`.
-    const DEFAULT_PATH: &str = "/bin:/usr/bin";
     let set = task.run.env.clone().unwrap_or_default().under(&settings.runs.env).set;
     set.get("PATH").or_else(|| env.get("PATH")).map_or(DEFAULT_PATH, String::as_str).to_owned()
 }
@@ -156,22 +155,7 @@ fn secrets_missing(task: &TaskSpec, settings: &Settings, env: &BTreeMap<String, 
         Work::Command { .. } => BTreeMap::new(),
     };
     let set = task.run.env.clone().unwrap_or_default().under(&settings.runs.env).set;
-    template_errors(RunTexts { task: task.name.to_string(), variables, set, ..RunTexts::default() }, env)
-}
-
-/// The errors of those templates that need no server.
-fn template_errors(mut texts: impl Texts, env: &BTreeMap<String, String>) -> Vec<String> {
-    let mut found = Vec::new();
-    let looked = texts.each(&mut |place, text| {
-        let one = (place.clone(), text.clone());
-        let here = |lookup: &Lookup| matches!(lookup, Lookup::File(_));
-        if template::lookups(&one, true).is_ok_and(|all| all.keys().all(here)) {
-            found.extend(template::fill_here(&one, env).err().map(|error| error.to_string()));
-        }
-        Ok(())
-    });
-    found.extend(looked.err().map(|error| error.to_string()));
-    found
+    template::local_errors(RunTexts { task: task.name.to_string(), variables, set, ..RunTexts::default() }, env)
 }
 
 fn api(settings: &Settings) -> Result<(), StartProblem> {

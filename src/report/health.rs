@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::coordinator::Ability;
-use crate::task::SourceId;
+use crate::coordinator::{Ability, BlockedTasks};
+use crate::task::{SourceId, TaskName};
 
 /// Health of this process.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -48,6 +48,8 @@ pub enum Dependency {
     Vault,
     /// The program of Terraform or OpenTofu.
     Terraform,
+    /// The directory that has the directories of the tasks.
+    WorkingDir,
 }
 
 impl Dependency {
@@ -69,6 +71,7 @@ impl Dependency {
             Self::Inventory => "inventory",
             Self::Vault => "vault",
             Self::Terraform => "terraform",
+            Self::WorkingDir => "working-dir",
         }
     }
 
@@ -79,6 +82,7 @@ impl Dependency {
             Self::Inventory => "the inventories",
             Self::Vault => "Vault",
             Self::Terraform => "Terraform",
+            Self::WorkingDir => "its `working_dir`",
         }
     }
 }
@@ -99,6 +103,12 @@ pub enum Finding {
 pub struct Findings {
     /// The dependencies that the tasks need.
     pub all: BTreeMap<Dependency, Finding>,
+    /// The tasks that the last check of each dependency has found blocked.
+    pub blocked_by: BTreeMap<Dependency, Arc<BlockedTasks>>,
+    /// What this machine lacks for single tasks, for people.
+    pub lacks: Arc<BTreeMap<TaskName, String>>,
+    /// What the preparation of modules has found.
+    pub preparation: Arc<BlockedTasks>,
     /// `all` is complete.
     pub knows_tasks: bool,
     /// Members execute runs, so that a leader needs only its sources.
@@ -107,7 +117,7 @@ pub struct Findings {
     pub standby: Option<Arc<StandbyReport>>,
 }
 
-/// Which tasks with a module this agent could run at once. It may lead whatever this says.
+/// Which tasks with a module this agent could run at once, and for which tasks it lacks something.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct StandbyReport {
@@ -129,6 +139,16 @@ impl Findings {
         })
     }
 
+    /// All tasks for which this agent lacks something.
+    pub fn blocked_tasks(&self) -> BlockedTasks {
+        let mut all = BlockedTasks::clone(&self.preparation);
+        for blocked in self.blocked_by.values() {
+            all.as_leader.extend(blocked.as_leader.iter().cloned());
+            all.as_executor.extend(blocked.as_executor.iter().cloned());
+        }
+        all
+    }
+
     /// Whether this agent could lead.
     pub fn ability(&self) -> Ability {
         let of_leader = || self.all.iter().filter(|(of, _)| !self.delegates || Dependency::SOURCES.contains(of));
@@ -136,7 +156,7 @@ impl Findings {
             Ability::Unable
         } else if !self.knows_tasks || of_leader().any(|(_, finding)| *finding == Finding::Pending) {
             Ability::Unknown
-        } else if of_leader().next().is_some() {
+        } else if of_leader().any(|(of, _)| *of != Dependency::WorkingDir) {
             Ability::Able
         } else {
             Ability::Unneeded

@@ -10,7 +10,7 @@
 //! | [`working_dir`] | one process of Terraform |
 //! | [`run_context`], [`processes`] | one process of any kind, under the lease and through the guardian |
 //!
-//! [`standby`] prepares the revisions before any run needs them.
+//! [`standby`] prepares the revisions before any run needs them, and [`machine`] finds what a run would lack here.
 
 mod attempt;
 mod authority;
@@ -22,6 +22,7 @@ mod first_run;
 mod interruption;
 mod inventory;
 mod last_planner;
+pub(crate) mod machine;
 mod manual;
 mod mask;
 mod module;

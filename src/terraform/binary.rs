@@ -157,6 +157,20 @@ pub async fn find_or_install_in(
     find_or_install(settings, &path, releases).await
 }
 
+/// Downloads the same version again if this program has vanished from the directory for downloads.
+pub async fn restore(
+    known: &Binary,
+    environment: &[(OsString, OsString)],
+    settings: &Settings,
+) -> Result<(), BinaryError> {
+    let downloads = std::path::absolute(settings.path.as_deref().unwrap_or(Path::new("."))).unwrap_or_default();
+    if known.kind != Kind::Terraform || known.path != downloads.join(known.kind.program()) || known.path.exists() {
+        return Ok(());
+    }
+    let same = Settings { path: Some(downloads), version: Some(known.version.to_string()), ..settings.clone() };
+    find_or_install_in(environment, &same).await.map(drop)
+}
+
 /// As [`find`], but downloads a missing program, as CTS does: into `path`, or else into the working directory of this
 /// process. `releases` is the source ([`RELEASES`] or a mirror).
 pub async fn find_or_install(settings: &Settings, path_env: &str, releases: &str) -> Result<Binary, BinaryError> {

@@ -196,6 +196,21 @@ pub fn fill_here<T: Texts>(texts: &T, env: &BTreeMap<String, String>) -> Result<
     }
 }
 
+/// The errors of those templates that need no server.
+pub fn local_errors(mut texts: impl Texts, env: &BTreeMap<String, String>) -> Vec<String> {
+    let mut found = Vec::new();
+    let looked = texts.each(&mut |place, text| {
+        let one = (place.clone(), text.clone());
+        let here = |lookup: &Lookup| matches!(lookup, Lookup::File(_));
+        if lookups(&one, true).is_ok_and(|all| all.keys().all(here)) {
+            found.extend(fill_here(&one, env).err().map(|error| error.to_string()));
+        }
+        Ok(())
+    });
+    found.extend(looked.err().map(|error| error.to_string()));
+    found
+}
+
 /// The result of one evaluation of all templates.
 enum Round<T> {
     Done(Filled<T>),

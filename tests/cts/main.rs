@@ -22,6 +22,7 @@ mod guards;
 mod kv;
 mod manual;
 mod moving;
+mod needs;
 mod operations;
 mod process;
 mod providers;

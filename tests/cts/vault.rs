@@ -31,7 +31,7 @@ resource "terraform_data" "it" {
 }
 "#;
 
-struct Vault {
+pub(crate) struct Vault {
     _process: Running,
     port: u16,
     root: String,
@@ -40,7 +40,7 @@ struct Vault {
 }
 
 impl Vault {
-    fn start() -> Self {
+    pub(crate) fn start() -> Self {
         let (dir, port) = (tempfile::tempdir().unwrap(), free_port());
         let listener = format!("listener \"tcp\" {{\n address = \"127.0.0.1:{port}\"\n tls_disable = true\n}}");
         let file = dir.path().join("vault.hcl");
@@ -71,7 +71,7 @@ impl Vault {
 
     /// Repeats the request while an engine is not ready.
     #[track_caller]
-    fn put(&self, path: &str, body: &Value) -> Value {
+    pub(crate) fn put(&self, path: &str, body: &Value) -> Value {
         wait_for(path, || self.send("PUT", path, &[], body))
     }
 
@@ -91,12 +91,12 @@ impl Vault {
         ids.iter().map(|id| format!("consul/creds/{role}/{}", id.as_str().unwrap())).collect()
     }
 
-    fn block(&self, token: &Value, more: &str) -> String {
+    pub(crate) fn block(&self, token: &Value, more: &str) -> String {
         format!("vault {{\n address = \"http://127.0.0.1:{}\"\n token = {token}\n {more}\n}}\n", self.port)
     }
 }
 
-fn template(path: &str, field: &str) -> Value {
+pub(crate) fn template(path: &str, field: &str) -> Value {
     json!(format!("{{{{ with secret \"{path}\" }}}}{{{{ .Data.{field} }}}}{{{{ end }}}}"))
 }
 

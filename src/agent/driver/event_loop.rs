@@ -483,6 +483,10 @@ impl EventLoop {
                 let (runner, run) = (self.execution.runner.clone(), start.run);
                 let refusal = self.execution.executes_for_another(&start.task).map(RunEnd::not_begun);
                 self.spawn(async move {
+                    if let Err(why) = runner.accept(&start).await {
+                        let why = format!("{} refuses the run: {why}", runner.me);
+                        return Some(Completion::NotAssigned { run, attempt: start.attempt, why });
+                    }
                     let outcome = match refusal {
                         Some(end) => RunOutcome { end: Some(end), found: None },
                         None => runner.carry_out(&start).await,

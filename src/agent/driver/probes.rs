@@ -1,51 +1,50 @@
-//! Checks at a low rate whether this agent could do the work: sources, Vault and Terraform, as far as its tasks need them.
+//! Checks at a low rate whether this agent could do the work: sources, Vault, Terraform and its own machine,
+//! as far as its tasks need them.
 //!
 //! Leader and followers make the same checks, so that their results can be compared. The leader collects them for the
-//! coordinator, which decides who leads.
+//! coordinator, which decides who leads and who executes.
 
+mod dependencies;
+mod machine;
 mod needs;
 
-use std::collections::BTreeMap;
-use std::os::unix::fs::MetadataExt as _;
-use std::path::{Path, PathBuf};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_proto::MemberId;
 use tokio::sync::{mpsc, watch};
-use tokio::time::{Instant, MissedTickBehavior, sleep_until, timeout};
+use tokio::time::{Instant, MissedTickBehavior, sleep_until};
 use tracing::{info, warn};
 
+use self::dependencies::{SourceProbe, TerraformProbe, VaultProbe};
+use self::machine::MachineProbe;
 use self::needs::{Needs, NeedsFinder};
 use super::execution::Execution;
 use super::peer_handle::PeerHandle;
-use super::sources::by_source;
 use crate::agent::member_health::MemberHealthService;
 use crate::agent::settings::Settings;
 use crate::cluster::Lease;
 use crate::cluster::settings::LeadershipMode;
-use crate::coordinator::{Ability, LastSeen};
-use crate::peer::replica::Replica;
-use crate::records::SEEN;
+use crate::coordinator::{AbilityReport, BlockedTasks};
 use crate::report::health::{Dependency, Finding, Findings};
 use crate::roster::Roster;
-use crate::run::runner::{Runner, Standby};
-use crate::source::{Registry, vault};
+use crate::run::runner::Standby;
+use crate::source::Registry;
+use crate::task::TaskName;
 
 /// The interval of the checks, and their timeout. `coordinator::ability` relies on it: all agents notice an outage
 /// within this time of each other.
 const PERIOD: Duration = Duration::from_secs(5);
 /// The interval at which the leader asks for the results.
 const REPORT_PERIOD: Duration = Duration::from_secs(2);
-/// The interval of attempts to download Terraform.
-const DOWNLOAD_PERIOD: Duration = Duration::from_mins(5);
 
 /// The checks of this agent. They end with it.
 pub(super) struct Probes {
     roster: watch::Sender<Option<Roster>>,
     pub(super) findings: watch::Receiver<Findings>,
-    /// The reports of the voters, while this agent leads.
-    pub(super) abilities: mpsc::Receiver<BTreeMap<MemberId, Ability>>,
+    /// The reports of the members, while this agent leads.
+    pub(super) abilities: mpsc::Receiver<BTreeMap<MemberId, AbilityReport>>,
 }
 
 impl Probes {
@@ -77,9 +76,10 @@ impl Probes {
                 let probe = SourceProbe { of, registry: registry.clone(), replica: replica.clone() };
                 tokio::spawn(repeat(probe, needs.clone(), found.clone()));
             }
-            let of_vault = VaultProbe { runner: runner.clone(), probe: vault::Probe::default() };
-            tokio::spawn(repeat(of_vault, needs.clone(), found.clone()));
-            tokio::spawn(repeat(TerraformProbe { runner, working: None, downloaded: None }, needs, found));
+            let of_machine = MachineProbe::new(runner.clone(), settings.runs.working_dir.clone(), found.clone());
+            tokio::spawn(repeat(of_machine, needs.clone(), found.clone()));
+            tokio::spawn(repeat(VaultProbe::new(runner.clone()), needs.clone(), found.clone()));
+            tokio::spawn(repeat(TerraformProbe::new(runner), needs, found));
             tokio::spawn(collect(members, peer.lease.subscribe(), reports));
         }
         Self { roster, findings, abilities }
@@ -93,21 +93,42 @@ impl Probes {
     }
 }
 
+/// The result of one check.
+#[derive(Default)]
+struct Checked {
+    /// Why it has failed, for people.
+    failure: Option<String>,
+    blocked: BlockedTasks,
+}
+
+impl Checked {
+    /// A failure that keeps this agent from executing these tasks.
+    fn stops_runs(why: String, tasks: BTreeSet<TaskName>) -> Self {
+        Self { failure: Some(why), blocked: BlockedTasks { as_executor: tasks, ..BlockedTasks::default() } }
+    }
+}
+
 /// The check of one dependency.
 trait Probe {
     fn of(&self) -> Dependency;
 
-    /// The error is for people.
-    fn check(&mut self, needs: &Arc<Needs>) -> impl Future<Output = Result<(), String>> + Send;
+    fn check(&mut self, needs: &Arc<Needs>) -> impl Future<Output = Checked> + Send;
 }
 
+/// Repeats a check while a task needs it, and publishes its results.
 async fn repeat<P: Probe>(mut probe: P, mut needs: watch::Receiver<Arc<Needs>>, found: watch::Sender<Findings>) {
     let of = probe.of();
     while needs.wait_for(|needs| needs.has(of)).await.is_ok() {
-        let (next, present) = (Instant::now() + PERIOD, needs.borrow_and_update().clone());
-        let finding = probe.check(&present).await.map_or_else(Finding::Failed, |()| Finding::Passed);
+        let next = Instant::now() + PERIOD;
+        let present = needs.borrow_and_update().clone();
+        let Checked { failure, blocked } = probe.check(&present).await;
+        let finding = failure.map_or(Finding::Passed, Finding::Failed);
+        let blocked = Arc::new(blocked);
         found.send_if_modified(|findings| {
-            let Some(known) = findings.all.get_mut(&of).filter(|known| **known != finding) else { return false };
+            let Some(known) = findings.all.get_mut(&of) else { return false };
+            if findings.blocked_by.insert(of, blocked.clone()) == Some(blocked) && *known == finding {
+                return false;
+            }
             let check = of.as_str();
             match (&*known, &finding) {
                 (Finding::Failed(_), Finding::Failed(_)) => {}
@@ -125,11 +146,11 @@ async fn repeat<P: Probe>(mut probe: P, mut needs: watch::Receiver<Arc<Needs>>, 
     }
 }
 
-/// Passes the reports of the voters on, while this agent leads.
+/// Passes the reports of the members on, while this agent leads.
 async fn collect(
     members: Arc<MemberHealthService>,
     mut lease: watch::Receiver<Option<Lease>>,
-    reports: mpsc::Sender<BTreeMap<MemberId, Ability>>,
+    reports: mpsc::Sender<BTreeMap<MemberId, AbilityReport>>,
 ) {
     let mut period = tokio::time::interval(REPORT_PERIOD);
     period.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -139,97 +160,5 @@ async fn collect(
         if !leads || reports.send(members.abilities().await).await.is_err() {
             return;
         }
-    }
-}
-
-async fn within<T, E: ToString>(
-    limit: Duration,
-    of: Dependency,
-    check: impl Future<Output = Result<T, E>>,
-) -> Result<T, String> {
-    match timeout(limit, check).await {
-        Ok(result) => result.map_err(|error| error.to_string()),
-        Err(_) => Err(format!("{} does not answer within {} seconds", of.name(), limit.as_secs())),
-    }
-}
-
-/// Checks all sources of one kind.
-struct SourceProbe {
-    of: Dependency,
-    registry: Arc<Registry>,
-    replica: Replica,
-}
-
-impl Probe for SourceProbe {
-    fn of(&self) -> Dependency {
-        self.of
-    }
-
-    async fn check(&mut self, needs: &Arc<Needs>) -> Result<(), String> {
-        for (id, queries) in by_source(needs.queries.clone()) {
-            if Dependency::of(&id) == self.of {
-                let seen = Box::pin(async {
-                    let stored = self.replica.values(&[SEEN.register]).await.unwrap_or_default();
-                    LastSeen::new(SEEN.all(&stored)).by_query()
-                });
-                let source = self.registry.get(&id).map_err(|fault| fault.text)?;
-                source.probe(&queries, seen).await.map_err(|fault| fault.text)?;
-            }
-        }
-        Ok(())
-    }
-}
-
-struct VaultProbe {
-    runner: Arc<Runner>,
-    probe: vault::Probe,
-}
-
-impl Probe for VaultProbe {
-    fn of(&self) -> Dependency {
-        Dependency::Vault
-    }
-
-    async fn check(&mut self, needs: &Arc<Needs>) -> Result<(), String> {
-        let client = self.runner.environment.fill_in.vault()?;
-        within(PERIOD, self.of(), self.probe.check(&client, &needs.secrets)).await
-    }
-}
-
-/// The program is started again only when its file has changed.
-struct TerraformProbe {
-    runner: Arc<Runner>,
-    working: Option<(PathBuf, FileStamp)>,
-    downloaded: Option<Instant>,
-}
-
-/// The inode of a file, and the time of its last change.
-type FileStamp = (u64, i64, i64);
-
-async fn stamp(path: &Path) -> Option<FileStamp> {
-    let path = path.to_owned();
-    let file = tokio::task::spawn_blocking(move || std::fs::metadata(path)).await.ok()?.ok()?;
-    Some((file.ino(), file.ctime(), file.ctime_nsec()))
-}
-
-impl Probe for TerraformProbe {
-    fn of(&self) -> Dependency {
-        Dependency::Terraform
-    }
-
-    async fn check(&mut self, _: &Arc<Needs>) -> Result<(), String> {
-        if let Some((path, known)) = &self.working
-            && stamp(path).await == Some(*known)
-        {
-            return Ok(());
-        }
-        self.working = None;
-        let may_download = self.downloaded.is_none_or(|at| at.elapsed() >= DOWNLOAD_PERIOD);
-        if may_download {
-            self.downloaded = Some(Instant::now());
-        }
-        let path = self.runner.terraform.check(&self.runner.environment.own, may_download).await?;
-        self.working = stamp(&path).await.map(|stamp| (path, stamp));
-        Ok(())
     }
 }

@@ -27,10 +27,9 @@ pub(crate) fn ready(at: &AtAgent<'_>, call: &Call<'_>) -> ApiResponse {
     let checks = is_verbose(call.query).then(|| {
         let own = health.checks.iter().map(|it| check(it.name, it.passed, &it.text));
         let standby = health.findings.standby.as_ref().and_then(|report| standby(report, at, call));
-        own.chain(health.findings.results().map(dependency))
-            .chain(standby)
-            .chain(places(&at.api.handle.tasks()))
-            .collect()
+        // While all is well, the check `disk` stands for the working directory too.
+        let results = health.findings.results().filter(|result| *result != (Dependency::WorkingDir, None));
+        own.chain(results.map(dependency)).chain(standby).chain(places(&at.api.handle.tasks())).collect()
     });
     json(status, &Readiness { ready: reasons.is_empty(), reasons, checks })
 }

@@ -1,21 +1,27 @@
 //! Which voters are able to do the work, and so which of them leads (docs/protocol.md, "Able to work").
 //!
-//! The leader compares the reports of the voters, its own among them. It *marks* a voter that is not able while another
-//! one is. A mark is a register, so all agents put the same voters last in the line of candidates, also when the leader
-//! has died. A leader that marks itself hands over. While nobody is able, nobody is marked and the leadership stays.
+//! The leader compares the reports of the voters, its own among them. It *marks* a voter that can do fewer tasks than
+//! another one. A mark is a register, so all agents put the same voters last in the line of candidates, also when the
+//! leader has died. A leader that marks itself hands over.
+//!
+//! The voters are ranked on one scale, and each hand-over goes up that scale. So the leadership cannot go round, and
+//! what all voters lack neither causes a hand-over nor prevents one.
 //!
 //! No safety rule depends on this.
+
+mod report;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_proto::MemberId;
 use quorate_proto::identity::AgentRole;
-use serde::{Deserialize, Serialize};
 
+pub use self::report::{Ability, AbilityReport, BlockedTasks};
 use crate::cluster::member::MemberState;
 use crate::cluster::settings::LeadershipMode;
 use crate::cluster::{Feature, View};
+use crate::task::spec::Executors;
 
 /// How long one voter must be able while another one is not. Agents notice the beginning and the end of an outage that
 /// concerns all of them at different times, which are closer together than this.
@@ -24,21 +30,6 @@ const PATIENCE: Duration = Duration::from_secs(10);
 const FLAP_WINDOW: Duration = Duration::from_mins(30);
 /// The most doublings.
 const DOUBLINGS_MAX: usize = 5;
-
-/// What an agent knows about its access to what the tasks need.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Ability {
-    /// It has not checked yet, is not ready, or does not answer.
-    #[default]
-    Unknown,
-    /// Its tasks need nothing that could be checked.
-    Unneeded,
-    /// All checks pass.
-    Able,
-    /// A check fails.
-    Unable,
-}
 
 /// A decision of [`Abilities::decide`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -49,11 +40,38 @@ pub(super) enum Decision {
     HandOver(MemberId),
 }
 
-/// See the module.
+/// How a voter compares with the others.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+enum Rank {
+    /// It has not said what it can do.
+    #[default]
+    Unknown,
+    /// No voter can do more.
+    Best,
+    /// Another voter can do more.
+    Worse,
+}
+
+/// What the newest reports say about one voter.
+#[derive(Debug, Clone, Copy, Default)]
+struct Voter {
+    ability: Ability,
+    rank: Rank,
+    /// Since when both have been the same.
+    since: Duration,
+}
+
+impl Voter {
+    fn has_had(&self, rank: Rank, length: Duration, now: Duration) -> bool {
+        self.rank == rank && now >= self.since + length
+    }
+}
+
+/// The leader's comparison of the voters, and the marks that follow from it.
 #[derive(Debug, Default)]
 pub(super) struct Abilities {
-    /// The newest report of each live voter that can lead, and since when it has been the same.
-    reports: BTreeMap<MemberId, (Ability, Duration)>,
+    /// The live voters that can lead.
+    voters: BTreeMap<MemberId, Voter>,
     marked: BTreeSet<MemberId>,
     /// This leader has decided to hand over.
     is_leaving: bool,
@@ -62,12 +80,12 @@ pub(super) struct Abilities {
 }
 
 impl Abilities {
-    /// The marks that this leader has found.
+    /// Starts from the marks that earlier leaders have stored.
     pub(super) fn restore(&mut self, marked: BTreeSet<MemberId>) {
         self.marked = marked;
     }
 
-    /// The leadership is over.
+    /// Forgets the reports and marks, because the leadership is over.
     pub(super) fn end(&mut self) {
         *self = Self { recoveries: std::mem::take(&mut self.recoveries), ..Self::default() };
     }
@@ -77,37 +95,64 @@ impl Abilities {
     }
 
     /// Whether this leader is the only voter that is not known to be unable. A report counts before it has led to a mark.
+    /// A voter that passes its checks and only lacks something for single tasks is not unable.
     pub(super) fn is_last_able(&self, me: &MemberId) -> bool {
-        let is_unable = |member: &MemberId| self.is_marked(member) || self.ability(member) == Ability::Unable;
-        let mut others = self.reports.keys().filter(|member| *member != me).peekable();
+        let is_unable = |member: &MemberId| match self.voter(member) {
+            Voter { ability: Ability::Unable, .. } => true,
+            Voter { rank: Rank::Worse, .. } => false,
+            _ => self.is_marked(member),
+        };
+        let mut others = self.voters.keys().filter(|member| *member != me).peekable();
         !is_unable(me) && others.peek().is_some() && others.all(is_unable)
     }
 
-    /// Notes the reports. A voter without one counts as [`Ability::Unknown`].
-    pub(super) fn note(&mut self, reports: &BTreeMap<MemberId, Ability>, view: &View, now: Duration) {
-        let before = std::mem::take(&mut self.reports);
+    /// Ranks the voters by their reports. One without a report counts as [`Ability::Unknown`]. `exists` says whether the
+    /// cluster has a task: an agent also reports on tasks that only its own files have.
+    pub(super) fn note_reports(
+        &mut self,
+        reports: &BTreeMap<MemberId, AbilityReport>,
+        executors: Executors,
+        exists: impl Fn(&str) -> bool,
+        view: &View,
+        now: Duration,
+    ) {
+        let before = std::mem::take(&mut self.voters);
         if view.mode != LeadershipMode::Quorum {
             return;
         }
         let can_lead = view.members.iter().filter(|it| it.voter && it.role == AgentRole::Agent);
-        for member in can_lead.filter(|it| it.state == MemberState::Alive) {
-            let ability = reports.get(&member.id).copied().unwrap_or_default();
-            let since = before.get(&member.id).filter(|(was, _)| *was == ability).map_or(now, |(_, since)| *since);
-            self.reports.insert(member.id.clone(), (ability, since));
+        let alive = can_lead.filter(|it| it.state == MemberState::Alive).map(|it| &it.id);
+        let of_voters = alive.clone().filter_map(|id| reports.get_key_value(id));
+        let shortfalls = report::shortfalls(of_voters, &view.observer, executors, exists);
+        let smallest = shortfalls.values().min();
+        for id in alive {
+            let ability = reports.get(id).map(|report| report.ability).unwrap_or_default();
+            let rank = match shortfalls.get(id) {
+                None => Rank::Unknown,
+                own if own == smallest => Rank::Best,
+                Some(_) => Rank::Worse,
+            };
+            let unchanged = before.get(id).filter(|was| was.ability == ability && was.rank == rank);
+            self.voters.insert(id.clone(), Voter { ability, rank, since: unchanged.map_or(now, |was| was.since) });
         }
     }
 
     /// Whether a lower id that has returned must wait for the leadership. Older agents never report.
     pub(super) fn doubts(&self, member: &MemberId, view: &View) -> bool {
-        self.is_needed(view)
-            && match self.ability(member) {
-                Ability::Unable => true,
-                Ability::Unknown => view.version.allows(Feature::Ability),
-                Ability::Able | Ability::Unneeded => false,
-            }
+        let voter = self.voter(member);
+        match voter.rank {
+            Rank::Worse => true,
+            Rank::Best => voter.ability == Ability::Unable,
+            Rank::Unknown => self.requires_reports(view) && view.version.allows(Feature::Ability),
+        }
     }
 
-    /// What follows from the reports so far.
+    /// Whether silence speaks against a voter. It does if the tasks need a source, Vault or Terraform.
+    pub(super) fn requires_reports(&self, view: &View) -> bool {
+        self.voters.get(&view.observer).is_some_and(|own| own.ability != Ability::Unneeded)
+    }
+
+    /// Returns the marks to set and to remove, and then the hand-over if this leader must go.
     pub(super) fn decide(&mut self, view: &View, now: Duration) -> Vec<Decision> {
         if self.is_leaving {
             return Vec::new();
@@ -116,66 +161,69 @@ impl Abilities {
         let mut marked = BTreeSet::new();
         let mut successor = None;
         // An older leader would hand the leadership back to a marked voter.
-        if self.is_needed(view) && view.version.allows(Feature::Ability) {
-            marked = self.marks(view, now);
-            successor = self.successor(&view.observer, &mut marked, now);
+        if self.voters.contains_key(&view.observer) && view.version.allows(Feature::Ability) {
+            marked = self.next_marks(view, now);
+            successor = self.choose_successor(&view.observer, &mut marked, now);
         }
         let removed: Vec<MemberId> = self.marked.difference(&marked).cloned().collect();
         self.recoveries.extend(removed.iter().map(|member| (member.clone(), now)));
         let added = marked.difference(&self.marked).cloned().map(Decision::Mark);
         let mut decisions: Vec<_> = removed.into_iter().map(Decision::Unmark).chain(added).collect();
-        (self.marked, self.is_leaving) = (marked, successor.is_some());
+        self.marked = marked;
+        self.is_leaving = successor.is_some();
         decisions.extend(successor.map(Decision::HandOver));
         decisions
     }
 
-    fn is_needed(&self, view: &View) -> bool {
-        self.reports.get(&view.observer).is_some_and(|(own, _)| *own != Ability::Unneeded)
+    fn voter(&self, member: &MemberId) -> Voter {
+        self.voters.get(member).copied().unwrap_or_default()
     }
 
-    fn ability(&self, member: &MemberId) -> Ability {
-        self.reports.get(member).map(|(ability, _)| *ability).unwrap_or_default()
+    /// The voters that have been among the best for [`PATIENCE`], lowest id first.
+    fn steady_voters(&self, now: Duration) -> impl Iterator<Item = (&MemberId, &Voter)> {
+        self.voters.iter().filter(move |(_, voter)| voter.has_had(Rank::Best, PATIENCE, now))
     }
 
-    /// Whether the member has reported one of these for so long.
-    fn has_been(&self, member: &MemberId, any: &[Ability], length: Duration, now: Duration) -> bool {
-        self.reports.get(member).is_some_and(|(ability, since)| any.contains(ability) && now >= *since + length)
+    /// Whether a voter has been worse than another one for [`PATIENCE`].
+    fn is_outranked(&self, member: &MemberId, now: Duration) -> bool {
+        self.voter(member).has_had(Rank::Worse, PATIENCE, now) && self.steady_voters(now).next().is_some()
     }
 
-    fn is_steady(&self, member: &MemberId, now: Duration) -> bool {
-        self.has_been(member, &[Ability::Able], PATIENCE, now)
+    /// Whether a voter has not reported for [`PATIENCE`], while another one has passed its checks.
+    fn is_silent(&self, member: &MemberId, now: Duration) -> bool {
+        self.voter(member).has_had(Rank::Unknown, PATIENCE, now)
+            && self.steady_voters(now).any(|(_, other)| other.ability == Ability::Able)
     }
 
-    /// Whether the member has reported one of these for long enough, while another one was able.
-    fn is_behind(&self, member: &MemberId, any: &[Ability], now: Duration) -> bool {
-        self.has_been(member, any, PATIENCE, now) && self.reports.keys().any(|other| self.is_steady(other, now))
+    /// Whether a marked voter has been among the best, and has passed its checks, for long enough to lose its mark.
+    fn has_recovered(&self, member: &MemberId, me: &MemberId, now: Duration) -> bool {
+        let recoveries = self.recoveries.iter().filter(|(id, _)| id == member).count().min(DOUBLINGS_MAX);
+        let wait = if member == me { Duration::ZERO } else { PATIENCE * (1 << recoveries) };
+        let voter = self.voter(member);
+        voter.ability != Ability::Unable && voter.has_had(Rank::Best, wait, now)
     }
 
     /// The marks that stay, and the new ones of followers. A voter that is down keeps its mark.
-    fn marks(&self, view: &View, now: Duration) -> BTreeSet<MemberId> {
+    fn next_marks(&self, view: &View, now: Duration) -> BTreeSet<MemberId> {
         let me = &view.observer;
-        let stays = |member: &&MemberId| {
-            let recoveries = self.recoveries.iter().filter(|(id, _)| id == *member).count().min(DOUBLINGS_MAX);
-            let wait = if *member == me { Duration::ZERO } else { PATIENCE * (1 << recoveries) };
-            let votes = view.members.iter().any(|it| it.id == **member && it.voter);
-            votes && !self.has_been(member, &[Ability::Able, Ability::Unneeded], wait, now)
-        };
-        let is_new =
-            |member: &&MemberId| *member != me && self.is_behind(member, &[Ability::Unable, Ability::Unknown], now);
-        self.marked.iter().filter(stays).chain(self.reports.keys().filter(is_new)).cloned().collect()
+        let votes = |member: &MemberId| view.members.iter().any(|it| it.id == *member && it.voter);
+        let staying = self.marked.iter().filter(|member| votes(member) && !self.has_recovered(member, me, now));
+        let followers = self.voters.keys().filter(|member| *member != me);
+        let new = followers.filter(|member| self.is_outranked(member, now) || self.is_silent(member, now));
+        staying.chain(new).cloned().collect()
     }
 
-    /// The lowest id that is able, if this leader is not. Changes the marks so that it is the first candidate.
-    fn successor(&self, me: &MemberId, marked: &mut BTreeSet<MemberId>, now: Duration) -> Option<MemberId> {
-        if !self.is_behind(me, &[Ability::Unable], now) {
+    /// If this leader is outranked, returns the lowest id among the best voters, and changes the marks so that it is the
+    /// first candidate.
+    fn choose_successor(&self, me: &MemberId, marked: &mut BTreeSet<MemberId>, now: Duration) -> Option<MemberId> {
+        if !self.is_outranked(me, now) {
             return None;
         }
-        let fits = |id: &&MemberId| self.ability(id) == Ability::Able && !marked.contains(*id);
-        let unmarked = self.reports.keys().find(fits);
-        let successor = unmarked.or_else(|| self.reports.keys().find(|id| self.is_steady(id, now)))?.clone();
-        marked.extend(self.reports.keys().filter(|id| **id < successor).chain([me]).cloned());
-        marked.remove(&successor);
-        Some(successor)
+        let unmarked = self.voters.iter().find(|(id, voter)| voter.rank == Rank::Best && !marked.contains(*id));
+        let (successor, _) = unmarked.or_else(|| self.steady_voters(now).next())?;
+        marked.extend(self.voters.keys().filter(|id| *id < successor).chain([me]).cloned());
+        marked.remove(successor);
+        Some(successor.clone())
     }
 }
 

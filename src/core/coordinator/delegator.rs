@@ -19,7 +19,7 @@ use crate::delegation::calls::{Call, ExecutorProcess, Reply, RunEnd, RunQuery, W
 use crate::delegation::{self, Assignment, Delegations};
 use crate::journal;
 use crate::task::spec::Executor;
-use crate::task::{AdoptedRun, RunId, RunKind, Start, TaskName, Trigger};
+use crate::task::{AdoptedRun, Leeway, RunId, RunKind, Start, TaskName, Trigger};
 
 /// Interval of the check for runs that are certainly over, and for silent members.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
@@ -39,7 +39,7 @@ struct Member {
     heard: Duration,
 }
 
-/// See the module.
+/// Starts runs on their members, and follows those on other members until they are over.
 #[derive(Debug, Default)]
 pub(super) struct Delegator {
     delegations: Delegations,
@@ -59,7 +59,7 @@ impl Delegator {
         self.members.iter().map(|(id, member)| (id.clone(), member.executor.clone())).collect()
     }
 
-    /// The leadership is over: the next leader decides about these runs.
+    /// Leaves the runs on other members to the next leader, because this leadership is over.
     pub(super) fn end(&mut self, runs: &mut Runs, state: &mut State) {
         *self = Self::default();
         for run in runs.delegated() {
@@ -69,7 +69,9 @@ impl Delegator {
 
     /// Starts an attempt where its task has placed it. This is the only way in which one starts.
     pub(super) fn start(&mut self, mut start: Start, runs: &mut Runs, state: &mut State) {
-        let (run, member) = (start.run, start.executor.take());
+        start.leeway = leeway(&start, state);
+        let run = start.run;
+        let member = start.executor.take();
         let process =
             member.as_ref().and_then(|id| Some(ExecutorProcess { id: id.clone(), boot: self.members.get(id)?.boot }));
         runs.begin(run, Attempt::new(&start, process.clone(), state));
@@ -78,7 +80,8 @@ impl Delegator {
             (None, _) => return state.emit(Output::Run(Box::new(start))),
             (Some(member), None) => format!("{member} is not available any more"),
             (Some(member), Some(process)) => {
-                let (task, epoch, trigger) = (&start.task, start.epoch, start.trigger.as_str());
+                let Start { task, epoch, .. } = &start;
+                let trigger = start.trigger.as_str();
                 let tried = if start.attempt == 0 { String::new() } else { format!(", retry {}", start.attempt) };
                 info!(task = task.as_str(), %run, %epoch, %member, trigger, "{member} executes the run{tried}");
                 self.delegations.assign(assignment(task, run, start.attempt, process, start.spec.grace));
@@ -88,6 +91,8 @@ impl Delegator {
         runs.end(run, RunEnd::not_begun(refusal), state);
     }
 
+    /// Ends an attempt that its member has refused or has not confirmed, so that another member gets the task. That
+    /// member may be this agent itself.
     pub(super) fn handle_not_assigned(
         &mut self,
         run: RunId,
@@ -96,13 +101,17 @@ impl Delegator {
         runs: &mut Runs,
         state: &mut State,
     ) {
+        if let Some(own) = runs.get(run).filter(|it| it.executor.is_none() && it.number == attempt) {
+            state.tasks.handle_refusal(&own.task, &state.settings.me, why.clone(), state.time.moment());
+            return runs.end(run, RunEnd::not_begun(why), state);
+        }
         let Some(it) = self.delegations.executor(run).filter(|it| it.attempt == attempt) else { return };
         state.tasks.handle_refusal(&it.task, &it.executor, why.clone(), state.time.moment());
         debug!(%run, refused = why, "the run is withdrawn; it may have begun even so");
         self.withdraw(run, why, runs, state);
     }
 
-    /// The run gets no more authority. If it has begun, its end is still awaited.
+    /// Stops giving authority to a run. If it has begun, its end is still awaited.
     pub(super) fn withdraw(&mut self, run: RunId, why: String, runs: &mut Runs, state: &mut State) {
         if self.delegations.withdraw(run) {
             runs.end_unseen(run, why, state);
@@ -143,22 +152,21 @@ impl Delegator {
                 // The executor then asks about the run, and learns whether it may go on.
                 Reply::Refused(UNKNOWN.to_owned())
             }
-            Call::Log { from, run, at, next, text } => {
-                match self.logs.get_mut(&run).filter(|_| runs.task_at(&from, run).is_some()) {
-                    Some(have) if *have == at => {
-                        state.emit(Output::Log(run, text));
-                        *have = next;
-                        Reply::Have(next)
-                    }
-                    Some(have) => Reply::Have(*have),
-                    None => Reply::Refused(UNKNOWN.to_owned()),
+            Call::Log { from, run, at, next, text } => match runs.task_at(&from, run).and(self.logs.get_mut(&run)) {
+                Some(have) if *have == at => {
+                    state.emit(Output::Log(run, text));
+                    *have = next;
+                    Reply::Have(next)
                 }
-            }
+                Some(have) => Reply::Have(*have),
+                None => Reply::Refused(UNKNOWN.to_owned()),
+            },
             call => return runs.handle_call(id, call, state),
         };
         state.emit(Output::Reply(id, reply));
     }
 
+    /// Notes the heartbeat of a member, and tells the scheduler if the member is new or has changed.
     fn note_member(&mut self, from: &ExecutorProcess, executor: &Executor, state: &mut State) {
         let now = state.time.now.mono;
         self.next_check.get_or_insert(now + CHECK_INTERVAL);
@@ -174,6 +182,7 @@ impl Delegator {
         }
     }
 
+    /// Gives the scheduler the present list of executors.
     fn report_members(&self, state: &mut State) {
         state.tasks.handle_executors(self.members());
     }
@@ -188,7 +197,8 @@ impl Delegator {
         runs: &mut Runs,
         state: &mut State,
     ) -> Reply {
-        let (mut undecided, mut attempts) = (Vec::new(), Vec::new());
+        let mut undecided = Vec::new();
+        let mut attempts = Vec::new();
         for query in asked {
             let run = query.run;
             let has_ended = self.ends.contains(&(run, query.attempt));
@@ -204,7 +214,8 @@ impl Delegator {
                 attempts.push(from.attempt(run, query.attempt));
             }
         }
-        let (left, keep) = (lease.left(state.time.now), state.settings.delegation.keep);
+        let left = lease.left(state.time.now);
+        let keep = state.settings.delegation.keep;
         let answer = self.delegations.answer(&attempts, left + keep, state.time.now.mono);
         undecided.extend(answer.undecided);
         let runs = answer.go_on;
@@ -221,26 +232,27 @@ impl Delegator {
         runs: &mut Runs,
         state: &mut State,
     ) {
-        let (task, run, epoch) = (query.task.clone(), query.run, lease.epoch());
-        let (at, grace) = (state.time.moment(), query.grace);
+        let task = query.task.clone();
+        let RunQuery { run, grace, .. } = *query;
+        let epoch = lease.epoch();
+        let at = state.time.moment();
         let revision = former.run.revision;
         // The former leader's authority counts until this one gives its own.
         let lasts = former.until.saturating_sub(at.mono + journal::wait(grace));
         self.delegations.adopt(assignment(&task, run, query.attempt, from.clone(), grace), lasts, at.mono);
         let trigger = Trigger::parse(&query.trigger).unwrap_or(Trigger::TakeOver);
-        let (kind, executor) = (RunKind::of(trigger), Some(from.clone()));
-        let (since, success, basis) = (at.mono, None, None);
         let attempt = Attempt {
             task: task.clone(),
             epoch,
-            kind,
+            number: query.attempt,
+            kind: RunKind::of(trigger),
             grace,
-            basis,
-            success,
-            executor,
+            basis: None,
+            success: None,
+            executor: Some(from.clone()),
             module_inputs: None,
-            since,
-            heard: since,
+            since: at.mono,
+            heard: at.mono,
             entry: journal::JournalEntry { epoch, finished: false, interrupted: false, ..former.run.clone() },
             is_entered: true,
         };
@@ -269,12 +281,12 @@ impl Delegator {
         repeat_cancellation(&task, run, runs, state);
     }
 
-    /// The journal has an adopted run under this epoch.
+    /// Lets an adopted run get authority, now that the journal has it under this epoch.
     pub(super) fn handle_adopted(&mut self, run: RunId) {
         self.adopting.remove(&run);
     }
 
-    /// The journal has the start of a run, so it gets its first authority (D1).
+    /// Gives a run its first authority, now that the journal has its start (D1).
     pub(super) fn handle_entered(
         &mut self,
         id: CallId,
@@ -283,7 +295,8 @@ impl Delegator {
         runs: &mut Runs,
         state: &mut State,
     ) {
-        let (now, keep) = (state.time.now, state.settings.delegation.keep);
+        let now = state.time.now;
+        let keep = state.settings.delegation.keep;
         let reply = match (lease, runs.get(run)) {
             (None, _) => {
                 // The lease may be missing only for a moment. In that case this leader must know that the run is over.
@@ -307,7 +320,7 @@ impl Delegator {
         state.emit(Output::Reply(id, reply));
     }
 
-    /// An executor reports the end of an attempt. Returns whether this leader knows the attempt.
+    /// Ends an attempt as its executor reports. Returns whether this leader knows the attempt.
     fn ended(&mut self, attempt: &delegation::Attempt, end: RunEnd, runs: &mut Runs, state: &mut State) -> bool {
         if self.delegations.ended(attempt) {
             if self.ends.len() >= ENDS_MAX {
@@ -319,7 +332,7 @@ impl Delegator {
         self.ends.contains(&(attempt.run, attempt.number))
     }
 
-    /// The guardian of an executor says that a scheduled command has succeeded. The executor may never say so itself.
+    /// Ends a scheduled command as a success, on the word of its executor's guardian. The executor may never say so itself.
     pub(super) fn handle_success(&mut self, run: RunId, runs: &mut Runs, state: &mut State) {
         let Some(it) = self.delegations.executor(run) else { return };
         let attempt = ExecutorProcess { id: it.executor.clone(), boot: it.boot }.attempt(run, it.attempt);
@@ -328,7 +341,7 @@ impl Delegator {
         self.ended(&attempt, end, runs, state);
     }
 
-    /// A guardian says that nothing is left of the runs of a process.
+    /// Ends all runs of a process whose guardian says that nothing is left of them.
     pub(super) fn handle_process_ended(&mut self, process: &ExecutorProcess, runs: &mut Runs, state: &mut State) {
         let ExecutorProcess { id, boot } = process;
         // A new process of that member may already be here.
@@ -383,7 +396,17 @@ impl Delegator {
     }
 }
 
-/// The former leader may have stored the cancellation of an adopted run without reaching its executor.
+/// Decides what the executor of this attempt may do by itself.
+fn leeway(start: &Start, state: &State) -> Leeway {
+    let Some(assigner) = state.tasks.assigner() else { return Leeway::default() };
+    let member = start.executor.as_ref().unwrap_or(assigner.me());
+    // A trial run is not repeated elsewhere, so a refusal would only hide its real error from the caller.
+    let may_refuse = !start.kind.is_trial()
+        && assigner.has_substitute(&start.task, &start.spec.run.run_on, member, state.time.now.mono);
+    Leeway { may_refuse }
+}
+
+/// Cancels an adopted run again if its cancellation is stored. The former leader may not have reached the executor.
 fn repeat_cancellation(task: &TaskName, run: RunId, runs: &mut Runs, state: &mut State) {
     let cancelled = state.tasks.kept(task).and_then(|kept| kept.cancelled.as_ref()).filter(|it| it.event.id == run);
     if let Some(by) = cancelled.and_then(|it| it.event.error.clone())

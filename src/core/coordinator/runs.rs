@@ -29,6 +29,8 @@ const CANCEL_PERIOD: Duration = Duration::from_secs(1);
 pub(super) struct Attempt {
     pub(super) task: TaskName,
     pub(super) epoch: Epoch,
+    /// 0, or the number of the retry.
+    pub(super) number: u32,
     pub(super) kind: RunKind,
     pub(super) grace: Duration,
     /// What its plan is made for. `None`: a former leader has started it.
@@ -92,6 +94,7 @@ impl Attempt {
         Self {
             task: task.as_str().into(),
             epoch: start.epoch,
+            number: start.attempt,
             kind: start.kind,
             grace: start.spec.grace,
             basis: Some(plans::basis_of(run, &start.spec, &start.inputs)),

@@ -10,7 +10,7 @@ use quorate_proto::identity::AgentRole;
 use quorate_proto::{Epoch, MemberId};
 use tracing::{error, info, warn};
 
-use super::ability::{Ability, Decision};
+use super::ability::{AbilityReport, Decision};
 use super::recorder::Held;
 use super::runs::Runs;
 use super::state::State;
@@ -21,6 +21,7 @@ use crate::cluster::tolerance::Tolerance;
 use crate::cluster::view::MemberView;
 use crate::cluster::{Lease, Now};
 use crate::records::{STEPPED_DOWN, SteppedDown, UNABLE};
+use crate::task::spec::Executors;
 
 /// How long a stopping agent waits until its successor leads.
 pub const SUCCESSOR_WAIT: Duration = Duration::from_secs(2);
@@ -238,10 +239,11 @@ impl Tenure {
     }
 
     /// Marks the voters that cannot do the work. If this leader is one of them, it hands over when the marks are stored.
-    pub(super) fn handle_abilities(&mut self, reports: &BTreeMap<MemberId, Ability>, state: &mut State) {
+    pub(super) fn handle_abilities(&mut self, reports: &BTreeMap<MemberId, AbilityReport>, state: &mut State) {
         let Some(leading) = self.leading.as_mut().filter(|leading| leading.hand_over.is_none()) else { return };
         let (view, time) = (state.view.clone(), state.time);
-        state.abilities.note(reports, &view, time.now.mono);
+        let executors = if state.tasks.assigner().is_some() { Executors::Members } else { Executors::Leader };
+        state.abilities.note_reports(reports, executors, |task| state.roster.has(task), &view, time.now.mono);
         if !state.is_recovered {
             return;
         }
@@ -265,9 +267,8 @@ impl Tenure {
         }
         // The lower id that waits may have lost its place to another.
         let waiting = leading.postponed.as_ref().filter(|_| leading.is_postponed);
-        if waiting.is_some_and(|(member, _)| state.abilities.is_marked(member) || !reports.contains_key(member))
-            && reports.get(&view.observer) != Some(&Ability::Unneeded)
-        {
+        let is_silent = |member| state.abilities.requires_reports(&view) && !reports.contains_key(member);
+        if waiting.is_some_and(|(member, _)| state.abilities.is_marked(member) || is_silent(member)) {
             leading.is_postponed = false;
             state.emit(Output::Cluster(ClusterCommand::ActiveRuns(false)));
         }

@@ -6,7 +6,11 @@
 //! so that few tasks move when members come or go. With `spread` the member with the fewest current runs gets the run.
 //! A member that refuses a run of a task gets no runs of that task for a while, and for twice as long after each
 //! further refusal.
+//!
+//! A member that lacks something for a task is *unfit* for it, and is passed over while a fit member may run the task.
+//! If none may, an unfit one tries, so that the run fails with its real cause, or succeeds after all.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -20,7 +24,10 @@ pub(super) const AFFINITY_WAIT: Duration = Duration::from_secs(10);
 /// How long a new leader waits for members that are alive to say that they execute runs, before it gives their tasks to others.
 const EXECUTORS_WAIT: Duration = Duration::from_secs(1);
 /// How long a member gets no runs of a task after it has refused one: the first time, and at most.
-const REFUSAL_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_mins(1));
+const REFUSAL_PAUSE: Duration = Duration::from_secs(1);
+const REFUSAL_PAUSE_MAX: Duration = Duration::from_mins(1);
+/// Within this time the regular reports of a member show what it lacks.
+const REPORT_DELAY: Duration = Duration::from_secs(15);
 
 /// Why a task has no executor now, for people.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -68,7 +75,7 @@ struct Refusal {
     pause: Duration,
 }
 
-/// See the module.
+/// Knows the members, their runs and what they lack, and chooses among them.
 #[derive(Debug)]
 pub struct Assigner {
     me: MemberId,
@@ -81,8 +88,12 @@ pub struct Assigner {
     runs: BTreeMap<RunId, MemberId>,
     /// Since when tasks wait for their full home.
     waiting: BTreeMap<TaskName, Duration>,
-    /// Members that are alive and have not reported yet, and until when the leader waits for them.
-    arriving: (BTreeSet<MemberId>, Duration),
+    /// Members that are alive and have not reported yet.
+    arriving: BTreeSet<MemberId>,
+    /// Until when the leader waits for them.
+    arrival_deadline: Duration,
+    /// The tasks for which each member lacks something, by its last report.
+    unfit: BTreeMap<MemberId, BTreeSet<TaskName>>,
     /// The refusals, by task and member.
     refusals: BTreeMap<(TaskName, MemberId), Refusal>,
     /// The members have changed since all waiting tasks were last tried.
@@ -100,7 +111,9 @@ impl Assigner {
             homes: BTreeMap::new(),
             runs: BTreeMap::new(),
             waiting: BTreeMap::new(),
-            arriving: (BTreeSet::new(), Duration::ZERO),
+            arriving: BTreeSet::new(),
+            arrival_deadline: Duration::ZERO,
+            unfit: BTreeMap::new(),
             refusals: BTreeMap::new(),
             has_changed: true,
         }
@@ -122,7 +135,8 @@ impl Assigner {
     ) {
         self.has_changed = true;
         alive.remove(&self.me);
-        self.arriving = (alive, now.saturating_add(EXECUTORS_WAIT));
+        self.arriving = alive;
+        self.arrival_deadline = now.saturating_add(EXECUTORS_WAIT);
         self.members.retain(|id, _| *id == self.me);
         // The runs that this agent executes itself have not ended.
         self.runs.retain(|_, member| *member == self.me);
@@ -136,7 +150,7 @@ impl Assigner {
     /// Sets the list of other members that execute runs. Returns whether it has changed.
     pub fn handle_members(&mut self, here: BTreeMap<MemberId, Executor>) -> bool {
         self.has_changed = true;
-        self.arriving.0.retain(|id| !here.contains_key(id));
+        self.arriving.retain(|id| !here.contains_key(id));
         let own = self.members.remove(&self.me);
         let others = here.into_iter().filter(|(id, _)| *id != self.me);
         let candidates = others.map(|(id, executor)| {
@@ -150,21 +164,46 @@ impl Assigner {
         is_news
     }
 
-    /// A member refuses a run of this task; the reason is for people.
+    /// Sets the tasks for which these members lack something. Returns whether that has changed. A member that has missed
+    /// one report stays as it was.
+    pub fn set_unfit(&mut self, mut unfit: BTreeMap<MemberId, BTreeSet<TaskName>>) -> bool {
+        for (id, tasks) in self.unfit.iter().filter(|(id, _)| self.is_here(id)) {
+            unfit.entry(id.clone()).or_insert_with(|| tasks.clone());
+        }
+        unfit.retain(|_, tasks| !tasks.is_empty());
+        let is_news = unfit != self.unfit;
+        self.unfit = unfit;
+        self.has_changed |= is_news;
+        is_news
+    }
+
+    fn is_fit(&self, task: &str, member: &MemberId) -> bool {
+        self.unfit.get(member).is_none_or(|tasks| !tasks.contains(task))
+    }
+
+    /// Whether another member than this one may run the task, and is not known to lack anything for it.
+    pub fn has_substitute(&self, task: &str, run_on: &RunOn, member: &MemberId, now: Duration) -> bool {
+        let has_refused = |id: &MemberId| {
+            self.refusals.get(&(task.into(), id.clone())).is_some_and(|it| now < it.until + REPORT_DELAY)
+        };
+        let candidates = self.candidates(task, run_on, now).unwrap_or_default();
+        candidates.into_iter().any(|id| id != member && self.is_fit(task, id) && !has_refused(id))
+    }
+
+    /// Passes over a member for this task for a while, because it has refused a run. The reason is for people.
     pub fn refused(&mut self, task: &str, member: &MemberId, why: String, now: Duration) {
         let key = (task.into(), member.clone());
-        let pause =
-            self.refusals.get(&key).map_or(REFUSAL_BACKOFF.0, |before| (before.pause * 2).min(REFUSAL_BACKOFF.1));
+        let pause = self.refusals.get(&key).map_or(REFUSAL_PAUSE, |before| (before.pause * 2).min(REFUSAL_PAUSE_MAX));
         self.refusals.insert(key, Refusal { why, until: now.saturating_add(pause), pause });
     }
 
     /// The reason if a member has refused this task lately.
     pub fn refusal(&self, task: &str, member: &MemberId, now: Duration) -> Option<&str> {
         let refusal = self.refusals.get(&(task.into(), member.clone()))?;
-        Some(refusal.why.as_str()).filter(|_| now < refusal.until)
+        (now < refusal.until).then_some(refusal.why.as_str())
     }
 
-    /// A member takes no new runs, or takes them again.
+    /// Stops giving new runs to a member, or starts again.
     pub fn drain(&mut self, id: &MemberId, drained: bool) {
         self.has_changed = true;
         if drained {
@@ -181,7 +220,7 @@ impl Assigner {
         }
     }
 
-    /// Whether this agent itself matches.
+    /// Whether a task's `run_on` allows this agent itself.
     pub(super) fn may_run_here(&self, run_on: &RunOn) -> bool {
         run_on.is_default()
             || self.members.get(&self.me).is_some_and(|own| run_on.allows(&self.me, &own.executor.labels))
@@ -221,14 +260,14 @@ impl Assigner {
         !self.has_changed && self.members.iter().all(|(id, it)| it.drained || self.running(id) >= it.executor.capacity)
     }
 
-    /// All waiting tasks were tried, and none found a member.
+    /// Notes that all waiting tasks were tried, and that none found a member.
     pub(super) fn tried_all(&mut self) {
         self.has_changed = false;
     }
 
     /// The member on which a task would run now. Changes only since when the task waits for its full home.
     pub fn find(&mut self, task: &str, run_on: &RunOn, now: Duration) -> Result<MemberId, NoExecutor> {
-        let found = self.choose(task, run_on, true, now);
+        let found = self.choose(task, run_on, |id| self.running(id), now);
         match (&found, self.homes.get(task)) {
             (Err(NoExecutor::Full(_)), Some(_)) => {
                 self.waiting.entry(task.into()).or_insert(now);
@@ -242,65 +281,80 @@ impl Assigner {
 
     /// The member for an inspection. Its caller waits, so it needs no free capacity.
     pub(super) fn find_for_plan(&self, task: &str, run_on: &RunOn, now: Duration) -> Result<MemberId, NoExecutor> {
-        self.choose(task, run_on, false, now)
+        self.choose(task, run_on, |_| 0, now)
     }
 
-    fn choose(&self, task: &str, run_on: &RunOn, counts_runs: bool, now: Duration) -> Result<MemberId, NoExecutor> {
+    /// The members that may get the next run of a task, whatever their load is. The list is never empty.
+    fn candidates(&self, task: &str, run_on: &RunOn, now: Duration) -> Result<Vec<&MemberId>, NoExecutor> {
         let matching = self.members.iter().filter(|(id, it)| run_on.allows(id, &it.executor.labels));
-        let matching: Vec<(&MemberId, &Candidate)> = matching.collect();
-        let open: Vec<(&MemberId, &Candidate)> = matching.iter().copied().filter(|(_, it)| !it.drained).collect();
-        let willing = open.iter().copied().filter(|(id, _)| self.refusal(task, id, now).is_none());
-        let willing: Vec<(&MemberId, &Candidate)> = willing.collect();
-        let has_capacity =
-            |id: &MemberId, it: &Candidate| it.executor.capacity > if counts_runs { self.running(id) } else { 0 };
-        let home = self.homes.get(task).and_then(|home| willing.iter().find(|(id, _)| *id == home));
-        let at_home = home.is_some_and(|(id, it)| !run_on.spread && has_capacity(id, it));
+        let mut ids: Vec<&MemberId> = matching.map(|(id, _)| id).collect();
+        if ids.is_empty() {
+            return Err(NoExecutor::NoMember(run_on.to_string()));
+        }
+        ids.retain(|id| !self.drained.contains(*id));
+        let Some(&first) = ids.first() else { return Err(NoExecutor::Drained(run_on.to_string())) };
+        ids.retain(|id| self.refusal(task, id, now).is_none());
+        if ids.is_empty() {
+            return Err(NoExecutor::Refused(self.refusal(task, first, now).unwrap_or_default().to_owned()));
+        }
+        if ids.iter().any(|id| self.is_fit(task, id)) {
+            ids.retain(|id| self.is_fit(task, id));
+        }
+        Ok(ids)
+    }
+
+    /// Chooses the home of a task if possible, and otherwise the best candidate with free capacity. `used` gives the
+    /// number of runs that count against the capacity of a member.
+    fn choose(
+        &self,
+        task: &str,
+        run_on: &RunOn,
+        used: impl Fn(&MemberId) -> usize,
+        now: Duration,
+    ) -> Result<MemberId, NoExecutor> {
+        let candidates = self.candidates(task, run_on, now);
+        let has_capacity = |id: &&MemberId| self.members.get(*id).is_some_and(|it| it.executor.capacity > used(id));
+        let is_candidate = |id: &&MemberId| candidates.as_ref().is_ok_and(|all| all.contains(id));
+        let home = if run_on.spread { None } else { self.homes.get(task).filter(is_candidate) };
         // A task whose home is present need not wait for other members.
-        if let (Some(member), false) = (self.arriving.0.first().filter(|_| now < self.arriving.1), at_home) {
+        if let Some(home) = home.filter(has_capacity) {
+            return Ok(home.clone());
+        }
+        if now < self.arrival_deadline
+            && let Some(member) = self.arriving.first()
+        {
             return Err(NoExecutor::Arriving(member.clone()));
         }
-        if open.is_empty() {
-            let pending = run_on.to_string();
-            return Err(if matching.is_empty() { NoExecutor::NoMember(pending) } else { NoExecutor::Drained(pending) });
+        let waited = self.waiting.get(task).map_or(Duration::ZERO, |since| now.saturating_sub(*since));
+        if waited < AFFINITY_WAIT
+            && let Some(home) = home
+        {
+            return Err(NoExecutor::Full(format!("{home} ran it last and has no free capacity")));
         }
-        if let (true, Some((id, _))) = (willing.is_empty(), open.first()) {
-            return Err(NoExecutor::Refused(self.refusal(task, id, now).unwrap_or_default().to_owned()));
-        }
-        if let Some((id, candidate)) = home.filter(|_| !run_on.spread) {
-            if has_capacity(id, candidate) {
-                return Ok((*id).clone());
-            }
-            let since = self.waiting.get(task).copied().unwrap_or(now);
-            if now.saturating_sub(since) < AFFINITY_WAIT {
-                return Err(NoExecutor::Full(format!("{id} ran it last and has no free capacity")));
-            }
-        }
-        let free = willing.iter().filter(|(id, it)| has_capacity(id, it));
-        let best = free.max_by_key(|(id, _)| {
-            let fewest = if run_on.spread { usize::MAX - self.running(id) } else { 0 };
-            (fewest, score(task, id), std::cmp::Reverse(*id))
+        let best = candidates?.into_iter().filter(has_capacity).max_by_key(|id| {
+            let load = if run_on.spread { self.running(id) } else { 0 };
+            (Reverse(load), score(task, id), Reverse(*id))
         });
-        best.map(|(id, _)| (*id).clone())
-            .ok_or_else(|| NoExecutor::Full("no member that may run it has free capacity".to_owned()))
+        best.cloned().ok_or_else(|| NoExecutor::Full("no member that may run it has free capacity".to_owned()))
     }
 
     /// The next time at which a waiting task may get a member without any event: the task may leave its full member, a
     /// silent member is not waited for any more, or a member that refused may be asked again.
     pub fn poll_timeout(&self, now: Duration) -> Option<Duration> {
         let full = self.waiting.values().map(|since| since.saturating_add(AFFINITY_WAIT));
-        let arriving = Some(self.arriving.1).filter(|_| !self.arriving.0.is_empty());
+        let arriving = (!self.arriving.is_empty()).then_some(self.arrival_deadline);
         let refused = self.refusals.values().map(|refusal| refusal.until);
         full.chain(arriving).chain(refused).filter(|at| *at > now).min()
     }
 
-    /// This member executes this run.
+    /// Counts a run against the capacity of its member, which becomes the home of the task.
     pub fn assign(&mut self, task: &str, run: RunId, member: MemberId) {
         self.waiting.remove(task);
         self.homes.insert(task.into(), member.clone());
         self.runs.insert(run, member);
     }
 
-    /// The run is over.
+    /// Frees the capacity that a run has used.
     pub fn finished(&mut self, run: RunId) {
         self.runs.remove(&run);
     }
@@ -332,162 +386,4 @@ fn score(task: &str, id: &MemberId) -> [u8; 8] {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    const NOW: Duration = Duration::from_secs(100);
-
-    fn id(name: &str) -> MemberId {
-        MemberId::new(name).unwrap()
-    }
-
-    fn executor(capacity: usize, labels: &[(&str, &str)]) -> Executor {
-        let labels = labels.iter().map(|(label, value)| ((*label).to_owned(), (*value).to_owned())).collect();
-        Executor { labels, capacity }
-    }
-
-    fn shared(capacity: usize, others: &[&str]) -> Assigner {
-        let mut assigner = Assigner::new(id("a1"), executor(capacity, &[]));
-        assigner.handle_members(others.iter().map(|other| (id(other), executor(capacity, &[]))).collect());
-        assigner
-    }
-
-    fn run(n: u128) -> RunId {
-        RunId::from_u128(n)
-    }
-
-    #[test]
-    fn tasks_are_shared_and_few_move_when_a_member_goes() {
-        let mut three = shared(1000, &["a2", "a3"]);
-        let tasks: Vec<String> = (0..300).map(|n| format!("task-{n}")).collect();
-        let place = |assigner: &mut Assigner, task: &str| assigner.find(task, &RunOn::default(), NOW).unwrap();
-        let before: Vec<MemberId> = tasks.iter().map(|task| place(&mut three, task)).collect();
-        for member in ["a1", "a2", "a3"] {
-            let share = before.iter().filter(|place| **place == id(member)).count();
-            assert!((70..=130).contains(&share), "{member} has {share} of 300");
-        }
-        three.handle_members(BTreeMap::from([(id("a2"), executor(1000, &[]))]));
-        for (task, before) in tasks.iter().zip(&before) {
-            let after = place(&mut three, task);
-            assert!(after == *before || *before == id("a3"), "{task} moved without need");
-        }
-    }
-
-    #[test]
-    fn a_task_stays_where_it_ran_last_until_it_cannot() {
-        let mut three = shared(1, &["a2", "a3"]);
-        let other = |place: &MemberId| ["a1", "a2", "a3"].map(id).into_iter().find(|member| member != place).unwrap();
-        let first = three.find("t", &RunOn::default(), NOW).unwrap();
-        let home = other(&first);
-        three.assign("t", run(1), home.clone());
-        three.finished(run(1));
-        assert_eq!(three.find("t", &RunOn::default(), NOW), Ok(home.clone()), "warm beats the hash");
-        three.assign("u", run(2), home.clone());
-        assert!(
-            matches!(three.find("t", &RunOn::default(), NOW), Err(NoExecutor::Full(why)) if why.contains("ran it last"))
-        );
-        assert_eq!(three.poll_timeout(NOW), Some(NOW + AFFINITY_WAIT));
-        assert_ne!(three.find("t", &RunOn::default(), NOW + AFFINITY_WAIT), Ok(home.clone()), "full for too long");
-        three.finished(run(2));
-        three.drain(&home, true);
-        assert_ne!(three.find("t", &RunOn::default(), NOW).unwrap(), home);
-        three.drain(&home, false);
-        assert_eq!(three.find("t", &RunOn::default(), NOW), Ok(home));
-    }
-
-    #[test]
-    fn a_new_leader_waits_a_moment_for_members_that_are_alive() {
-        let mut three = shared(8, &["a2", "a3"]);
-        let homes = BTreeMap::from([("here".into(), id("a1")), ("there".into(), id("a3"))]);
-        three.begin(homes, BTreeSet::new(), ["a1", "a2", "a3"].map(id).into(), NOW);
-        assert_eq!(three.find("here", &RunOn::default(), NOW), Ok(id("a1")), "its place is here");
-        assert!(matches!(three.find("there", &RunOn::default(), NOW), Err(NoExecutor::Arriving(_))));
-        assert!(matches!(three.find("new", &RunOn::default(), NOW), Err(NoExecutor::Arriving(_))));
-        assert_eq!(three.poll_timeout(NOW), Some(NOW + EXECUTORS_WAIT));
-        assert!(three.handle_members(BTreeMap::from([(id("a3"), executor(8, &[]))])));
-        assert_eq!(three.find("there", &RunOn::default(), NOW), Ok(id("a3")));
-        assert!(three.find("new", &RunOn::default(), NOW).is_err());
-        assert!(three.find("new", &RunOn::default(), NOW + EXECUTORS_WAIT).is_ok(), "a2 executes no runs");
-        assert_eq!(three.poll_timeout(NOW + EXECUTORS_WAIT), None, "nobody waits for it any more");
-    }
-
-    #[test]
-    fn an_ineligible_member_is_not_asked_and_the_reason_is_reported() {
-        let mut three = shared(1, &[]);
-        let others = BTreeMap::from([(id("a2"), executor(1, &[])), (id("a3"), executor(1, &[("site", "fra")]))]);
-        three.handle_members(others.clone());
-        let fra = RunOn { labels: BTreeMap::from([("site".to_owned(), "fra".to_owned())]), ..RunOn::default() };
-        assert_eq!(three.find("t", &fra, NOW), Ok(id("a3")));
-        three.drain(&id("a3"), true);
-        assert_eq!(three.find("t", &fra, NOW), Err(NoExecutor::Drained("labels site=fra".to_owned())));
-        three.handle_members(BTreeMap::new());
-        let why = three.find("t", &fra, NOW).unwrap_err();
-        assert_eq!(why.to_string(), "waits for a member that may run it (labels site=fra): none is here");
-        assert!(why.is_for_good());
-        three.handle_members(others);
-        assert_eq!(
-            three.find("t", &fra, NOW),
-            Err(NoExecutor::Drained("labels site=fra".to_owned())),
-            "it is drained still"
-        );
-    }
-
-    #[test]
-    fn spread_picks_the_least_loaded_member() {
-        let mut three = shared(10, &["a2", "a3"]);
-        let spread = RunOn { spread: true, ..RunOn::default() };
-        let mut counts = BTreeMap::new();
-        for n in 0..9 {
-            let place = three.find("t", &spread, NOW).unwrap();
-            *counts.entry(place.clone()).or_insert(0) += 1;
-            three.assign("t", run(n), place);
-        }
-        assert!(counts.values().all(|count| *count == 3), "{counts:?}");
-    }
-
-    #[test]
-    fn a_member_that_refuses_a_task_is_skipped_for_a_while() {
-        let mut two = shared(4, &["a2"]);
-        let first = two.find("t", &RunOn::default(), NOW).unwrap();
-        let why = "a9 refuses the run: it has no provider";
-        two.refused("t", &first, why.to_owned(), NOW);
-        let second = two.find("t", &RunOn::default(), NOW).unwrap();
-        assert_ne!(second, first);
-        assert_eq!(two.find("u", &RunOn::default(), NOW), shared(4, &["a2"]).find("u", &RunOn::default(), NOW));
-        let only = RunOn { ids: [first.to_string()].into(), ..RunOn::default() };
-        assert_eq!(two.find("t", &only, NOW), Err(NoExecutor::Refused(why.to_owned())));
-        assert_eq!(two.poll_timeout(NOW), Some(NOW + REFUSAL_BACKOFF.0));
-        assert_eq!(two.find("t", &only, NOW + REFUSAL_BACKOFF.0), Ok(first.clone()));
-        two.refused("t", &first, why.to_owned(), NOW + REFUSAL_BACKOFF.0);
-        assert!(two.find("t", &only, NOW + REFUSAL_BACKOFF.0 * 2).is_err(), "longer each time");
-        two.assign("t", run(1), first.clone());
-        two.taken("t", run(1));
-        assert!(two.refusal("t", &first, NOW).is_none());
-    }
-
-    #[test]
-    fn a_full_cluster_takes_nothing_more() {
-        let mut two = shared(1, &["a2"]);
-        for (n, task) in ["t", "u"].into_iter().enumerate() {
-            let place = two.find(task, &RunOn::default(), NOW).unwrap();
-            two.assign(task, run(n as u128), place);
-        }
-        assert!(matches!(two.find("v", &RunOn::default(), NOW), Err(NoExecutor::Full(_))));
-        two.finished(run(0));
-        assert!(two.find("v", &RunOn::default(), NOW).is_ok());
-    }
-
-    #[test]
-    fn after_a_change_of_the_members_all_waiting_tasks_are_tried_again() {
-        let mut two = shared(1, &["a2"]);
-        for (n, task) in ["t", "u"].into_iter().enumerate() {
-            let place = two.find(task, &RunOn::default(), NOW).unwrap();
-            two.assign(task, run(n as u128), place);
-        }
-        assert!(!two.is_full());
-        two.tried_all();
-        assert!(two.is_full());
-        two.drain(&id("a2"), true);
-        assert!(!two.is_full(), "the reason is another one now");
-    }
-}
+mod tests;

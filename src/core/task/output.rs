@@ -89,10 +89,20 @@ pub struct Start {
     pub workspace: Option<Arc<Workspace>>,
     /// The executor; `None`: this agent.
     pub executor: Option<MemberId>,
+    /// What its executor may decide by itself.
+    pub leeway: Leeway,
     /// When it was triggered; `None`: it is a retry or a trial run.
     pub asked: Option<TriggerTimes>,
     /// The tickets of the requests for it, see [`super::Tasks::trigger`].
     pub tickets: Vec<u64>,
+}
+
+/// What the leader leaves to the executor of a run. An executor of an older release ignores it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(default)]
+pub struct Leeway {
+    /// Another member could execute the run, so this one refuses it if its machine lacks something.
+    pub may_refuse: bool,
 }
 
 /// When a run was triggered, by `Now::mono`.
@@ -365,6 +375,7 @@ mod tests {
             inputs: Inputs::default(),
             skip_if_fingerprint: None,
             executor: None,
+            leeway: Leeway::default(),
             asked: None,
             tickets: Vec::new(),
         };

@@ -139,9 +139,10 @@ fn sources() -> (Sources, (watch::Sender<Arc<TasksSnapshot>>, watch::Sender<Heal
         Check { name, passed: true, text: String::new() }
     };
     let checks = ["majority", "leader", "caught-up", "vote", "disk", "stopping"].map(check).into();
-    let all = [Dependency::Consul, Dependency::Inventory, Dependency::Vault, Dependency::Terraform]
-        .map(|of| (of, Finding::Passed))
-        .into();
+    let all =
+        [Dependency::Consul, Dependency::Inventory, Dependency::Vault, Dependency::Terraform, Dependency::WorkingDir]
+            .map(|of| (of, Finding::Passed))
+            .into();
     let findings = Findings { all, standby: Some(Arc::default()), ..Findings::default() };
     let (tasks_sender, tasks) = watch::channel(Arc::new(tasks));
     let (health_sender, health) = watch::channel(Health { not_ready: None, checks, findings });

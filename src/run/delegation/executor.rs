@@ -32,7 +32,7 @@ const LOG_UPLOAD_INTERVAL: Duration = Duration::from_millis(250);
 /// Bytes of a log in one message.
 const LOG_MAX: usize = 256 * 1024;
 
-/// See the module.
+/// Accepts runs from the leader, executes them, and reports their logs and ends.
 pub(crate) struct Executor {
     pub(crate) leases: Arc<DelegatedLeases>,
     pub(crate) runner: Arc<Runner>,
@@ -67,6 +67,10 @@ impl Executor {
             serde_json::from_slice(start).map_err(|error| format!("it cannot read the run: {error}"))?;
         let (began, tickets) = (record.began, record.tickets.clone());
         let start = record.start(&self.working_dir, &self.runner.terraform.settings)?;
+        // A repeated request must not refuse a run that is under way.
+        if !self.leases.holds(start.run) {
+            self.runner.accept(&start).await?;
+        }
         // The next run of a task can arrive before the answer to the end of its last one.
         let is_busy = || lock(&self.leases.runs).iter().any(|(run, it)| it.task == start.task && *run != start.run);
         let until = clock::now().mono + END_REPORT_TIMEOUT;

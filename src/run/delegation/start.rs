@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use crate::rollout::OutputsByTask;
 use crate::task::spec::{TaskSpec, Work};
-use crate::task::{Data, Fingerprint, Inputs, Query, RunId, RunKind, Start, Trigger};
+use crate::task::{Data, Fingerprint, Inputs, Leeway, Query, RunId, RunKind, Start, Trigger};
 use crate::terraform;
 use crate::workspace::Workspace;
 
@@ -40,6 +40,8 @@ pub(super) struct StartRecord {
     skip_if_fingerprint: Option<Fingerprint>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     workspace: Option<Arc<Workspace>>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    leeway: Leeway,
     /// The tickets of the requests that this run fulfils.
     pub(super) tickets: Vec<u64>,
     /// The task's directory has the task's name, so the executor uses its own place for such directories.
@@ -67,6 +69,7 @@ impl StartRecord {
             exports: start.inputs.exports,
             skip_if_fingerprint: start.skip_if_fingerprint,
             workspace: start.workspace.clone(),
+            leeway: start.leeway.clone(),
             tickets: start.tickets.clone(),
             began,
         }
@@ -112,6 +115,7 @@ impl StartRecord {
             skip_if_fingerprint: self.skip_if_fingerprint,
             workspace: self.workspace,
             executor: None,
+            leeway: self.leeway,
             asked: None,
             tickets: self.tickets,
         })

@@ -87,6 +87,7 @@ impl RunRevisions {
         let (spec, pinned) = crate::roster::pin(&start.spec, revision, content.as_ref());
         let spec = Arc::new(spec);
         let prepared = self.prepared.get(&start.task).filter(|it| it.revision.providers == revision.providers);
+        let prepared = Prepared::if_intact(prepared).await;
         let progress =
             Mutex::new(Progress { order, content: content.map(Arc::new), is_unchecked: false, writing: None });
         let (run, copies, leader) = (start.run, self.copies.clone(), self.leader.clone());
@@ -136,7 +137,7 @@ impl RunRevision {
                 debug!(task = self.spec.name.as_str(), %error, "`init` downloads the prepared modules again");
             }
             let unpacked = installation.install(revision, content.as_deref())?;
-            if let Some(providers) = self.providers().filter(|providers| providers.exist()) {
+            if let Some(providers) = self.providers().filter(|providers| providers.are_intact()) {
                 providers.link(installation.dir, program)?;
             }
             if draft.is_none() {

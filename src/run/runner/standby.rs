@@ -17,6 +17,7 @@ use tracing::{debug, info, warn};
 
 use self::preparation::{Preparation, PrepareError};
 use super::Runner;
+use crate::coordinator::BlockedTasks;
 use crate::report::health::{Findings, StandbyReport};
 use crate::revision::{Definition, ModuleSnapshot};
 use crate::roster::{self, TaskRevision};
@@ -42,6 +43,14 @@ pub(super) struct Prepared {
     pub(super) providers: Providers,
 }
 
+impl Prepared {
+    /// Returns it unless one of its providers has been removed or changed since.
+    pub(super) async fn if_intact(prepared: Option<Arc<Self>>) -> Option<Arc<Self>> {
+        let prepared = prepared?;
+        tokio::task::spawn_blocking(move || prepared.providers.are_intact().then_some(prepared)).await.ok()?
+    }
+}
+
 /// The newest prepared revision of each task.
 #[derive(Debug, Default)]
 pub(super) struct PreparedTasks(Mutex<BTreeMap<TaskName, Arc<Prepared>>>);
@@ -56,7 +65,7 @@ impl PreparedTasks {
     }
 }
 
-/// See the module.
+/// Keeps the modules and providers of all tasks ready, and repairs them.
 pub(crate) struct Standby {
     pub(crate) runner: Arc<Runner>,
     pub(crate) contents: Arc<Contents>,
@@ -74,8 +83,6 @@ struct Target {
     spec: TaskSpec,
     /// That of the module, with this agent's place of a local one.
     definition: Definition,
-    /// What this agent's configuration lacks for it.
-    lacks: Option<String>,
 }
 
 /// How far one task is.
@@ -90,15 +97,17 @@ struct Entry {
 impl Standby {
     /// Works until the agent ends, and reports to `findings`.
     pub(crate) async fn run(self, findings: watch::Sender<Findings>) {
-        let (mut tasks, mut has_leftovers) = (BTreeMap::new(), false);
+        let mut tasks = BTreeMap::new();
+        let mut has_leftovers = false;
         while !findings.is_closed() {
+            let knows_tasks = self.contents.copies.roster().is_some();
             has_leftovers |= self.follow(&mut tasks);
-            let report = Arc::new(report(&tasks));
-            if has_leftovers && report.pending == 0 {
+            let has_tried_all = knows_tasks && tasks.values().all(|entry| entry.result.is_some());
+            if has_leftovers && has_tried_all {
                 self.remove_leftovers().await;
                 has_leftovers = false;
             }
-            findings.send_if_modified(|findings| findings.standby.replace(report.clone()) != Some(report));
+            findings.send_if_modified(|findings| publish(&tasks, has_tried_all, findings));
             let period = CHECK_PERIOD.max(CHECK_PERIOD_PER_TASK * u32::try_from(tasks.len()).unwrap_or(u32::MAX));
             let now = Instant::now();
             let mut due: Vec<&mut Entry> = tasks.values_mut().filter(|entry| entry.due <= now).collect();
@@ -124,9 +133,7 @@ impl Standby {
             let (spec, definition) = roster::pin(&roster.spec_of(revision), &module, None);
             let runs_here =
                 self.executor.as_ref().is_none_or(|own| spec.run.run_on.allows(&self.runner.me, &own.labels));
-            // An executor gets the secrets of a task from the leader.
-            let lacks = roster.lacks(&spec.name).filter(|_| self.executor.is_none());
-            (spec.enabled && runs_here).then(|| Target { revision: revision.clone(), module, spec, definition, lacks })
+            (spec.enabled && runs_here).then(|| Target { revision: revision.clone(), module, spec, definition })
         };
         roster.stored().values().filter_map(|task| target(task.current()?)).collect()
     }
@@ -179,9 +186,23 @@ impl Standby {
     }
 }
 
-fn report(tasks: &BTreeMap<TaskName, Entry>) -> StandbyReport {
-    let mut report = StandbyReport::default();
-    for (task, entry) in tasks {
+/// Puts the results into the findings of this agent. Returns whether they have changed.
+fn publish(tasks: &BTreeMap<TaskName, Entry>, has_tried_all: bool, findings: &mut Findings) -> bool {
+    let failed = tasks.iter().filter(|(_, entry)| matches!(&entry.result, Some(Err(why)) if why.stops_runs()));
+    let unprepared = failed.map(|(task, _)| task.clone()).collect();
+    let preparation = Arc::new(BlockedTasks { unprepared, has_tried_all, ..BlockedTasks::default() });
+    let standby = Some(Arc::new(report(tasks, &findings.lacks)));
+    let has_changed = findings.standby != standby || findings.preparation != preparation;
+    findings.standby = standby;
+    findings.preparation = preparation;
+    has_changed
+}
+
+/// Counts the tasks. One for which this machine `lacks` something is not ready, whether or not it is prepared.
+fn report(tasks: &BTreeMap<TaskName, Entry>, lacks: &BTreeMap<TaskName, String>) -> StandbyReport {
+    let failed = lacks.iter().map(|(task, why)| (task.to_string(), why.clone())).collect();
+    let mut report = StandbyReport { failed, ..StandbyReport::default() };
+    for (task, entry) in tasks.iter().filter(|(task, _)| !lacks.contains_key(*task)) {
         match &entry.result {
             None => report.pending += 1,
             Some(Ok(())) => report.ready += 1,

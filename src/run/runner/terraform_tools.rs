@@ -56,6 +56,9 @@ impl TerraformTools {
     ) -> Result<PathBuf, String> {
         let failed = |error: BinaryError| error.to_string();
         if let Some(known) = self.binary.get() {
+            if may_download {
+                binary::restore(known, environment, &self.settings).await.map_err(failed)?;
+            }
             let settings = terraform::Settings { path: Some(known.path.clone()), ..terraform::Settings::default() };
             return binary::find(&settings, "").await.map(|found| found.path).map_err(failed);
         }

@@ -26,6 +26,7 @@ fn start(trigger: Trigger, attempt: u32, asked: Option<TriggerTimes>) -> Start {
         spec: Arc::new(TaskSpec::new("edge", Work::Command { argv: vec!["true".to_owned()] })),
         inputs: Inputs::default(),
         skip_if_fingerprint: None,
+        leeway: crate::task::Leeway::default(),
         asked,
         tickets: Vec::new(),
     }

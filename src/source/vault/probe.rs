@@ -25,33 +25,47 @@ pub struct Probe {
 }
 
 impl Probe {
-    /// Checks that Vault answers, knows the token, and allows it these paths.
-    pub async fn check(&mut self, client: &Client, paths: &BTreeSet<(String, Access)>) -> Result<(), VaultError> {
+    /// Returns those of these secrets that the token may not get, each with the reason. The error: Vault does not answer,
+    /// or does not know the token.
+    pub async fn denied(
+        &mut self,
+        client: &Client,
+        secrets: &BTreeSet<(String, Access)>,
+    ) -> Result<BTreeMap<(String, Access), VaultError>, VaultError> {
         let token = client.token().await?;
+        let mut denied = BTreeMap::new();
         let mut asked = Vec::new();
-        for (path, access) in paths {
+        let mut of_asked = Vec::new();
+        for secret @ (path, access) in secrets {
             let path = path.split('?').next().unwrap_or_default().trim_matches('/');
-            if let Some(endpoint) = self.endpoints.get(path) {
-                asked.push((endpoint.clone(), *access));
-                continue;
+            if !self.endpoints.contains_key(path) {
+                let mount = client.mount(&token, path).await?;
+                let endpoint = versioned(&mount, path).unwrap_or_else(|| path.to_owned());
+                // Vault hides a mount from a token that may do nothing there, and the endpoint may then be wrong.
+                if mount.is_null()
+                    && let Some((_, why)) = refusals(client, &[(endpoint.clone(), *access)]).await?.pop()
+                {
+                    denied.insert(secret.clone(), why);
+                    continue;
+                }
+                self.endpoints.insert(path.to_owned(), endpoint);
             }
-            let mount = client.mount(&token, path).await?;
-            let endpoint = versioned(&mount, path).unwrap_or_else(|| path.to_owned());
-            asked.push((endpoint.clone(), *access));
-            // Vault hides a mount from a token that may do nothing there, and the endpoint may then be wrong.
-            if mount.is_null() {
-                allows(client, &[(endpoint.clone(), *access)]).await?;
-            }
-            self.endpoints.insert(path.to_owned(), endpoint);
+            asked.push((self.endpoints[path].clone(), *access));
+            of_asked.push(secret);
         }
-        allows(client, &asked).await
+        for (place, why) in refusals(client, &asked).await? {
+            denied.insert(of_asked[place].clone(), why);
+        }
+        Ok(denied)
     }
 }
 
-async fn allows(client: &Client, asked: &[(String, Access)]) -> Result<(), VaultError> {
+/// The place in `asked` of each endpoint that the token may not use, with the reason.
+async fn refusals(client: &Client, asked: &[(String, Access)]) -> Result<Vec<(usize, VaultError)>, VaultError> {
     let token = client.token().await?;
+    let mut refused = Vec::new();
     if asked.is_empty() {
-        return client.ask_as(&token, Method::GET, "auth/token/lookup-self", None).await.map(drop);
+        return client.ask_as(&token, Method::GET, "auth/token/lookup-self", None).await.map(|_| refused);
     }
     let paths: Vec<&String> = asked.iter().map(|(path, _)| path).collect();
     let answer = match client.ask_as(&token, Method::POST, CAPABILITIES, Some(&json!({"paths": paths}))).await {
@@ -59,28 +73,28 @@ async fn allows(client: &Client, asked: &[(String, Access)]) -> Result<(), Vault
         Err(refusal @ VaultError::Refused { status: 403, .. }) => {
             for (path, access) in asked {
                 if !client.mount(&token, path).await?.is_null() {
-                    return Ok(());
+                    return Ok(refused);
                 }
                 if !needs_no_policy(client, path, *access).await? {
                     return Err(refusal);
                 }
             }
-            return Ok(());
+            return Ok(refused);
         }
         // A gateway does not pass this request.
-        Err(VaultError::Absent(_)) => return Ok(()),
+        Err(VaultError::Absent(_)) => return Ok(refused),
         answer => answer?,
     };
-    for (path, access) in asked {
+    for (place, (path, access)) in asked.iter().enumerate() {
         let enough: &[&str] = if *access == Access::Read { &["read", "root"] } else { &["update", "create", "root"] };
         let granted = answer["data"][path].as_array();
         if granted.is_some_and(|granted| !granted.iter().any(|it| enough.iter().any(|word| it == word)))
             && !needs_no_policy(client, path, *access).await?
         {
-            return Err(VaultError::Lacks { capability: enough[0], path: path.clone() });
+            refused.push((place, VaultError::Lacks { capability: enough[0], path: path.clone() }));
         }
     }
-    Ok(())
+    Ok(refused)
 }
 
 /// Whether a path for which the token has no right is open to everybody, as `pki/cert/ca` is. Vault does not list such

@@ -1,7 +1,9 @@
 //! One copy of each provider for all tasks of an agent.
 //!
-//! Each provider has a directory that is named by the hash of its files, never changes, and is a mirror with this one
-//! provider. The directory of a task has links to them. Terraform compares each provider with the lock file before it
+//! Each provider has a directory that is named by the hash of its files, and is a mirror with this one provider. It is
+//! replaced only if something has damaged it.
+//!
+//! The directory of a task has links to them. Terraform compares each provider with the lock file before it
 //! starts it.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,7 +18,7 @@ use std::path::{Path, PathBuf};
 use super::files::Files;
 use super::install::Program;
 use super::lock;
-use super::tree::{self, Kind, Tree};
+use super::tree::{self, Entry, Kind, Tree};
 use crate::terraform::directory::Directory;
 
 /// The name of the directory with the stores of all users.
@@ -35,6 +37,8 @@ pub struct ProviderStore {
 pub struct Providers {
     /// By `<address>/<version>/<platform>`: the mirror that has it.
     mirrors: BTreeMap<String, PathBuf>,
+    /// The files of each of them when it was found.
+    entries: Vec<Vec<Entry>>,
     lock: String,
 }
 
@@ -74,10 +78,11 @@ impl ProviderStore {
         let files = Files::installed(&source)?;
         let name = crate::revision::Digest::of(&(&package, files.digest()));
         let (kept, draft) = (self.dir.join(String::from(name)), self.dir.with_extension("new"));
-        if !kept.exists() {
+        if !has_files(&kept.join(&package), &files) {
             create_public(&self.dir)?;
             remove_all(&draft)?;
             copy(&source, &files, &draft.join(&package))?;
+            remove_all(&kept)?;
             fs::rename(draft, &kept)?;
         }
         Ok(Some((package, kept)))
@@ -97,7 +102,8 @@ impl Providers {
     fn of_lock(dir: &Path, find: impl Fn(&str) -> io::Result<Option<(String, PathBuf)>>) -> io::Result<Self> {
         let lock = lock::read(&Directory::existing(dir)?)?;
         let found = lock::versions(&lock).into_iter().map(|(address, version)| find(&format!("{address}/{version}")));
-        Ok(Self { mirrors: found.filter_map(Result::transpose).collect::<io::Result<_>>()?, lock })
+        let mirrors = found.filter_map(Result::transpose).collect::<io::Result<_>>()?;
+        Ok(Self { entries: list_all(&mirrors), mirrors, lock })
     }
 
     /// Whether these are all providers of their lock file.
@@ -105,9 +111,9 @@ impl Providers {
         self.mirrors.len() == lock::versions(&self.lock).len()
     }
 
-    /// Whether nobody has removed them from the disk.
-    pub fn exist(&self) -> bool {
-        self.mirrors.iter().all(|(package, mirror)| mirror.join(package).is_dir())
+    /// Whether nobody has removed or changed one of their files.
+    pub fn are_intact(&self) -> bool {
+        list_all(&self.mirrors) == self.entries
     }
 
     /// The arguments with which `init` takes these providers and asks no registry.
@@ -158,8 +164,30 @@ fn links_to_stores(data: &Directory) -> Vec<(Vec<u8>, PathBuf)> {
 
 /// Adds the platform that a mirror has to `<address>/<version>`.
 fn with_platform(mirror: &Path, release: &str) -> Option<String> {
-    let platform = children(&mirror.join(release)).find(|path| path.is_dir()).filter(|_| !release.contains(".."))?;
+    let platform =
+        children(&mirror.join(release)).find(|path| has_program(path)).filter(|_| !release.contains(".."))?;
     Some(format!("{release}/{}", platform.file_name()?.to_str()?))
+}
+
+/// Whether the directory of a provider still has its program. A clean-up job may leave only the directories.
+fn has_program(dir: &Path) -> bool {
+    children(dir).any(|file| {
+        file.file_name().is_some_and(|name| name.as_bytes().starts_with(b"terraform-provider-"))
+            && file.metadata().is_ok_and(|about| about.len() > 0 && about.permissions().mode() & 0o100 != 0)
+    })
+}
+
+/// Whether the directory of a provider has its program, and exactly the contents of these files.
+fn has_files(dir: &Path, files: &Files) -> bool {
+    let contents = |files: &Files| files.versions().map(|(it, (hash, _))| (it.path.clone(), hash)).collect::<Vec<_>>();
+    let found = Tree::local(dir, Vec::new()).and_then(|tree| Files::installed(&tree));
+    has_program(dir) && found.is_ok_and(|found| contents(&found) == contents(files))
+}
+
+/// The names, sizes and times of the files of these providers.
+fn list_all(mirrors: &BTreeMap<String, PathBuf>) -> Vec<Vec<Entry>> {
+    let list = |dir: PathBuf| Tree::local(&dir, Vec::new()).and_then(|tree| tree.list(true)).unwrap_or_default();
+    mirrors.iter().map(|(package, mirror)| list(mirror.join(package))).collect()
 }
 
 fn children(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {

@@ -130,6 +130,62 @@ fn a_download_that_is_not_stored_comes_back_after_a_draft() {
 }
 
 #[test]
+fn files_with_other_modes_run_in_place_only_if_no_copy_can() {
+    let outside = r#"resource "a" "b" { command = "sh ${path.module}/../push.sh" }"#;
+    for (text, is_stored, is_in_place) in [("first", true, false), (outside, true, true), ("first", false, true)] {
+        let site = Site::new();
+        site.put("main.tf", text, 0o644);
+        let (mut revision, content, _) = site.captured();
+        revision.packages.get_mut("edge").unwrap().is_stored = is_stored;
+        site.put("main.tf", text, 0o664);
+        site.installation().install(&revision, Some(&content)).unwrap();
+        site.installation().verify(&revision).unwrap();
+        assert_eq!(site.installed().is_symlink(), is_in_place, "{text}");
+        site.put("main.tf", &format!("{text}\n# edited"), 0o664);
+        assert_eq!(site.installation().install(&revision, Some(&content)).is_err(), is_in_place, "{text}");
+    }
+}
+
+#[test]
+fn a_copy_that_has_lost_a_file_is_unpacked_again() {
+    let site = Site::new();
+    site.put("rules.tf", "rules", 0o644);
+    let (revision, content) = site.draft();
+    fs::remove_dir_all(&site.module).unwrap();
+    for _ in 0..3 {
+        assert!(matches!(site.installation().install(&revision, None), Err(InstallError::NeedsContent)));
+        site.installation().install(&revision, Some(&content)).unwrap();
+        site.installation().install(&revision, None).unwrap();
+        fs::remove_file(site.installed().join("rules.tf")).unwrap();
+    }
+}
+
+#[test]
+fn a_damaged_provider_is_noticed_and_replaced_by_the_next_download() {
+    const PROGRAM: &str = "r.io/a/one/1.0.0/linux_amd64/terraform-provider-one";
+    let site = Site::new();
+    site.put(lock::FILE, LOCK, 0o644);
+    site.put(&format!("downloads/{PROGRAM}"), "program", 0o755);
+    let store = ProviderStore::new(site.root.path(), None);
+    let linked = site.dir.join(".terraform/providers").join(PROGRAM);
+    let damages: [fn(&Path) -> std::io::Result<()>; 3] = [
+        |file| fs::remove_file(file),
+        |file| fs::write(file, "pro"),
+        |file| fs::set_permissions(file, fs::Permissions::from_mode(0o644)),
+    ];
+    for damage in damages {
+        let providers = store.take(&site.module, "downloads").unwrap();
+        providers.link(&site.dir, &Program::default()).unwrap();
+        assert!(providers.are_intact());
+        damage(&linked).unwrap();
+        assert!(!providers.are_intact());
+        store.take(&site.module, "downloads").unwrap();
+        assert_eq!(fs::read_to_string(&linked).unwrap(), "program");
+        assert_ne!(linked.metadata().unwrap().permissions().mode() & 0o100, 0);
+    }
+}
+
+#[test]
 fn only_the_provider_that_does_not_match_is_unlocked() {
     let site = Site::new();
     fs::write(site.dir.join(lock::FILE), LOCK).unwrap();

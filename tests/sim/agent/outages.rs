@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_core::coordinator::Ability;
+use quorate_core::coordinator::{Ability, AbilityReport, BlockedTasks};
 use quorate_core::records::UNABLE;
 
 use super::scenario::{CALM_FROM, MS, SECOND};
@@ -39,7 +39,8 @@ impl World {
             self.is_connected(life.host, other.host) && process.is_some_and(|process| process.stopped.is_none())
         };
         let reports = self.outages.found.values().filter(answers);
-        let reports = reports.map(|(other, ability)| (self.hosts[other.host].id.clone(), *ability)).collect();
+        let report = |ability| AbilityReport { ability, blocked: Some(BlockedTasks::default()) };
+        let reports = reports.map(|(other, ability)| (self.hosts[other.host].id.clone(), report(*ability))).collect();
         self.with_coordinator(life, |coordinator, time| coordinator.handle_abilities(&reports, time));
     }
 

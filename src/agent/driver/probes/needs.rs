@@ -13,19 +13,16 @@ use crate::run::runner::Runner;
 use crate::source::vault::Access;
 use crate::task::consul_query::KvQuery;
 use crate::task::spec::Executor;
-use crate::task::{Query, TaskSpec};
+use crate::task::{Query, TaskName, TaskSpec};
 use crate::terraform::template::{self, Lookup};
 
 /// Stands for a path that a template computes.
 const COMPUTED: &str = "..";
 
-/// See the module.
-#[derive(Debug, Default, PartialEq, Eq)]
+/// What all enabled tasks need.
+#[derive(Debug, Default)]
 pub(super) struct Needs {
-    /// The queries of the tasks, and the keys that their templates read.
-    pub(super) queries: BTreeSet<Query>,
-    /// The paths in Vault that are known before a run.
-    pub(super) secrets: BTreeSet<(String, Access)>,
+    pub(super) tasks: Vec<TaskNeeds>,
     dependencies: BTreeSet<Dependency>,
 }
 
@@ -34,12 +31,36 @@ impl Needs {
         self.dependencies.contains(&dependency)
     }
 
+    /// The names of the tasks that meet a condition.
+    pub(super) fn names(&self, condition: impl Fn(&TaskNeeds) -> bool) -> BTreeSet<TaskName> {
+        self.tasks.iter().filter(|task| condition(task)).map(|task| task.spec.name.clone()).collect()
+    }
+}
+
+/// What one task needs.
+#[derive(Debug)]
+pub(super) struct TaskNeeds {
+    pub(super) spec: TaskSpec,
+    /// A value or block that its revision names, and that this agent's files lack.
+    pub(super) unsupplied: Option<String>,
+    /// Its `run_on` allows this agent.
+    pub(super) runs_here: bool,
+    /// What the leader watches for it.
+    pub(super) queries: BTreeSet<Query>,
+    /// The keys in Consul that its templates read.
+    pub(super) keys: BTreeSet<Query>,
+    /// The paths in Vault that are known before a run.
+    pub(super) secrets: BTreeSet<(String, Access)>,
+    pub(super) dependencies: BTreeSet<Dependency>,
+}
+
+impl TaskNeeds {
     fn add(&mut self, lookup: Lookup) {
         self.dependencies.extend(lookup.is_of_vault().then_some(Dependency::Vault));
         match lookup {
             Lookup::Key(path) if path != COMPUTED => {
                 let path = path.trim_start_matches('/').to_owned();
-                self.queries.insert(Query::from(KvQuery { path, ..KvQuery::default() }));
+                self.keys.insert(Query::from(KvQuery { path, ..KvQuery::default() }));
             }
             Lookup::Secret(path) if path != COMPUTED => drop(self.secrets.insert((path, Access::Read))),
             Lookup::SecretWrite(path, _) if path != COMPUTED => drop(self.secrets.insert((path, Access::Write))),
@@ -63,44 +84,54 @@ impl NeedsFinder {
         needs: watch::Sender<Arc<Needs>>,
         found: watch::Sender<Findings>,
     ) {
-        let mut known = None;
         while rosters.changed().await.is_ok() {
             let Some(mut roster) = rosters.borrow_and_update().clone() else { continue };
             if let Ok(stored) = stored_tasks(&self.replica).await {
                 roster = stored.roster(&roster);
             }
-            let tasks = roster.expected_tasks();
-            if known.as_ref() == Some(&tasks) {
+            let enabled = roster.expected_tasks().into_iter().filter(|task| task.enabled);
+            let tasks: Vec<_> = enabled.map(|spec| (roster.lacks(&spec.name), spec)).collect();
+            let known = needs.borrow().clone();
+            let known = known.tasks.iter().map(|task| (&task.unsupplied, &task.spec));
+            if found.borrow().knows_tasks && known.eq(tasks.iter().map(|(unsupplied, spec)| (unsupplied, spec))) {
                 continue;
             }
-            let new = self.of(known.insert(tasks));
+            let tasks: Vec<_> = tasks.into_iter().map(|(unsupplied, spec)| self.of(spec, unsupplied)).collect();
+            let new =
+                Needs { dependencies: tasks.iter().flat_map(|task| &task.dependencies).copied().collect(), tasks };
             found.send_modify(|findings| {
                 findings.knows_tasks = true;
                 findings.all.retain(|dependency, _| new.has(*dependency));
+                findings.blocked_by.retain(|dependency, _| new.has(*dependency));
+                if new.tasks.is_empty() {
+                    findings.lacks = Arc::default();
+                }
                 for dependency in &new.dependencies {
                     findings.all.entry(*dependency).or_insert(Finding::Pending);
                 }
             });
-            if **needs.borrow() != new {
-                needs.send_replace(Arc::new(new));
-            }
+            needs.send_replace(Arc::new(new));
         }
     }
 
-    fn of(&self, tasks: &[TaskSpec]) -> Needs {
-        let mut needs = Needs::default();
-        for task in tasks.iter().filter(|task| task.enabled) {
-            needs.queries.extend(task.queries());
-            if self.executor.as_ref().is_some_and(|own| !task.run.run_on.allows(&self.runner.me, &own.labels)) {
-                continue;
-            }
-            needs.dependencies.extend(task.module().map(|_| Dependency::Terraform));
+    fn of(&self, spec: TaskSpec, unsupplied: Option<String>) -> TaskNeeds {
+        let mut needs = TaskNeeds {
+            runs_here: self.executor.as_ref().is_none_or(|own| spec.run.run_on.allows(&self.runner.me, &own.labels)),
+            queries: BTreeSet::from_iter(spec.queries()),
+            keys: BTreeSet::new(),
+            secrets: BTreeSet::new(),
+            dependencies: [Dependency::WorkingDir].into(),
+            unsupplied,
+            spec,
+        };
+        if needs.runs_here {
+            needs.dependencies.extend(needs.spec.module().map(|_| Dependency::Terraform));
             // A template with a mistake fails on every agent.
-            for lookup in template::lookups(&self.runner.texts(task), true).unwrap_or_default().into_keys() {
+            for lookup in template::lookups(&self.runner.texts(&needs.spec), true).unwrap_or_default().into_keys() {
                 needs.add(lookup);
             }
         }
-        needs.dependencies.extend(needs.queries.iter().map(|query| Dependency::of(&query.source())));
+        needs.dependencies.extend(needs.queries.union(&needs.keys).map(|query| Dependency::of(&query.source())));
         needs
     }
 }

@@ -13,7 +13,7 @@ fn a_leader_that_alone_is_unable_hands_over_to_the_lowest_id_that_is_able() {
     let mut leader = Leader::new("a1");
     assert_eq!(leader.hear([Unable, Able, Able], 10), []);
     assert_eq!(leader.hear([Unable, Able, Able], 60), [Mark(id("a1")), HandOver(id("a2"))]);
-    for second in [Unable, Unknown, Unneeded] {
+    for second in [Unable, Unknown] {
         let decisions = Leader::new("a1").hear([Unable, second, Able], 12);
         assert_eq!(decisions, [Mark(id("a1")), Mark(id("a2")), HandOver(id("a3"))], "{second:?}");
     }
@@ -97,9 +97,82 @@ fn a_mark_stays_while_its_voter_is_down_and_goes_with_its_vote() {
     assert_eq!(leader.hear([Able; 3], 2), [Unmark(id("a2"))]);
 }
 
+#[test]
+fn what_a_task_lacks_moves_the_leadership_only_to_a_voter_that_can_do_more() {
+    for (lacking, successor) in [
+        (["t", "", ""], Some("a2")),
+        (["t", "t", ""], Some("a3")),
+        (["t u", "t", "t"], Some("a2")),
+        (["t", "t", "t"], None),
+        (["t", "u", "v"], None),
+        (["unknown", "", ""], None),
+    ] {
+        for ability in [Able, Unneeded, Unable] {
+            let reports = lacking.map(|tasks| lacks(ability, tasks));
+            assert_eq!(successor_of("a1", reports), successor.map(id), "{lacking:?} {ability:?}");
+        }
+    }
+}
+
+#[test]
+fn no_successor_hands_over_again() {
+    let all: Vec<_> =
+        [Able, Unable].iter().flat_map(|it| ["", "t", "u", "t u"].map(|tasks| lacks(*it, tasks))).collect();
+    let mut hand_overs = 0;
+    for number in 0..8 * 8 * 8 {
+        let reports = [1, 8, 64].map(|place| all[number / place % 8].clone());
+        if let Some(next) = successor_of("a1", reports.clone()) {
+            assert_eq!(successor_of(next.as_str(), reports.clone()), None, "{reports:?}");
+            hand_overs += 1;
+        }
+    }
+    assert!(hand_overs > 100, "{hand_overs}");
+}
+
+#[test]
+fn one_task_stops_no_hand_over() {
+    assert_eq!(successor_of("a1", [lacks(Unable, "t"), lacks(Able, "u"), lacks(Able, "u")]), Some(id("a2")));
+    let mut leader = Leader::new("a1");
+    let decisions = leader.hear_reports(["", "t", "t"].map(|tasks| lacks(Able, tasks)), 12);
+    assert_eq!(decisions, [Mark(id("a2")), Mark(id("a3"))]);
+    assert!(!leader.abilities.is_last_able(&id("a1")), "an operator may still ask for it");
+}
+
+#[test]
+fn a_task_counts_only_against_an_agent_that_is_known_to_have_it() {
+    let report = |blocked| AbilityReport { ability: Able, blocked };
+    let failed = report(Some(BlockedTasks { unprepared: ["t".into()].into(), ..BlockedTasks::default() }));
+    for has_tried_all in [false, true] {
+        let other = report(Some(BlockedTasks { has_tried_all, ..BlockedTasks::default() }));
+        assert_eq!(successor_of("a1", [failed.clone(), other.clone(), other]).is_some(), has_tried_all);
+    }
+    let [cold, warm] =
+        [false, true].map(|has_tried_all| report(Some(BlockedTasks { has_tried_all, ..BlockedTasks::default() })));
+    assert_eq!(successor_of("a1", [failed.clone(), cold.clone(), warm.clone()]), Some(id("a3")));
+    assert_eq!(successor_of("a1", [cold, failed, warm]), None);
+    assert_eq!(successor_of("a1", [lacks(Able, "t"), report(None), lacks(Able, "t")]), None, "an older release");
+}
+
+#[test]
+fn a_leader_that_delegates_need_not_be_able_to_execute() {
+    let mut leader = Leader { executors: Executors::Members, ..Leader::new("a1") };
+    assert_eq!(leader.hear_reports(["t", "", ""].map(|tasks| lacks(Able, tasks)), 60), []);
+}
+
+/// The report of an agent that cannot execute these tasks.
+fn lacks(ability: Ability, tasks: &str) -> AbilityReport {
+    let as_executor = tasks.split_whitespace().map(Into::into).collect();
+    AbilityReport { ability, blocked: Some(BlockedTasks { as_executor, ..BlockedTasks::default() }) }
+}
+
+fn successor_of(leader: &str, reports: [AbilityReport; 3]) -> Option<MemberId> {
+    if let Some(HandOver(next)) = Leader::new(leader).hear_reports(reports, 30).pop() { Some(next) } else { None }
+}
+
 /// One of three voters.
 struct Leader {
     abilities: Abilities,
+    executors: Executors,
     view: View,
     now: Duration,
 }
@@ -135,16 +208,20 @@ impl Leader {
             tiebreaker: None,
             version: ClusterVersion::default(),
         };
-        Self { abilities: Abilities::default(), view, now: Duration::ZERO }
+        Self { abilities: Abilities::default(), executors: Executors::Leader, view, now: Duration::ZERO }
     }
 
     /// The voters report this every two seconds.
     fn hear(&mut self, reports: [Ability; 3], seconds: u64) -> Vec<Decision> {
+        self.hear_reports(reports.map(|ability| AbilityReport { ability, blocked: None }), seconds)
+    }
+
+    fn hear_reports(&mut self, reports: [AbilityReport; 3], seconds: u64) -> Vec<Decision> {
         let reports = ["a1", "a2", "a3"].map(id).into_iter().zip(reports).collect();
         let mut decisions = Vec::new();
         for _ in 0..seconds / 2 {
             self.now += Duration::from_secs(2);
-            self.abilities.note(&reports, &self.view, self.now);
+            self.abilities.note_reports(&reports, self.executors, |task| task != "unknown", &self.view, self.now);
             decisions.extend(self.abilities.decide(&self.view, self.now));
         }
         decisions

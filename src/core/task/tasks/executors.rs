@@ -74,6 +74,12 @@ impl Tasks {
         self.is_unsettled = true;
     }
 
+    /// Sets the tasks for which each of these members lacks something. Their runs go to other members where possible.
+    pub fn handle_unfit_executors(&mut self, unfit: BTreeMap<MemberId, BTreeSet<TaskName>>) {
+        let Some(assigner) = &mut self.assigner else { return };
+        self.is_unsettled |= assigner.set_unfit(unfit);
+    }
+
     /// Sets whether a member is drained, and so gets no new runs. Runs under way come to their end.
     pub fn drain(&mut self, id: &MemberId, drained: bool) {
         let Some(assigner) = &mut self.assigner else { return };

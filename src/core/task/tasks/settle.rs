@@ -332,6 +332,7 @@ impl Tasks {
             inputs,
             skip_if_fingerprint,
             executor,
+            leeway: crate::task::Leeway::default(),
             asked,
             tickets,
         };

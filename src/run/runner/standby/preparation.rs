@@ -51,7 +51,14 @@ pub(super) enum PrepareError {
     Io(#[from] io::Error),
 }
 
-/// See the module.
+impl PrepareError {
+    /// Whether a run on this agent would probably fail too, or wait for a person.
+    pub(super) fn stops_runs(&self) -> bool {
+        !matches!(self, Self::Unpinned)
+    }
+}
+
+/// Prepares one revision in the directory that the standby has for its task.
 pub(super) struct Preparation<'a> {
     standby: &'a Standby,
     target: &'a Target,
@@ -72,7 +79,8 @@ impl<'a> Preparation<'a> {
         }
         let binary = runner.terraform.binary(&runner.environment.own).await?;
         let all = &runner.terraform.revisions.prepared;
-        let known = all.get(task).filter(|it| it.revision.id() == self.target.module.id() && it.providers.exist());
+        let known = all.get(task).filter(|it| it.revision.id() == self.target.module.id());
+        let known = Prepared::if_intact(known).await;
         if was_ready && known.is_some() && self.on_disk(&binary, |it, rev| Ok(it.install(rev, None)?)).await.is_ok() {
             return Ok(());
         }
@@ -101,8 +109,7 @@ impl<'a> Preparation<'a> {
                 Prepared { revision: self.target.module.clone(), dir: self.dir.clone(), providers: providers? };
             all.all().insert(task.clone(), Arc::new(prepared));
         }
-        paths?;
-        self.target.lacks.clone().map_or(Ok(()), |why| Err(PrepareError::Unavailable(why)))
+        Ok(paths?)
     }
 
     /// Runs `init` with the providers that this agent has and, if they are not enough, with the registries.

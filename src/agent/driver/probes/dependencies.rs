@@ -1,0 +1,151 @@
+//! The checks of the sources, Vault and Terraform. Each also says which tasks a failure concerns.
+
+use std::collections::BTreeSet;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout};
+
+use super::needs::Needs;
+use super::{Checked, PERIOD, Probe};
+use crate::agent::driver::sources::by_source;
+use crate::coordinator::{BlockedTasks, LastSeen};
+use crate::peer::replica::Replica;
+use crate::records::SEEN;
+use crate::report::health::Dependency;
+use crate::run::runner::Runner;
+use crate::source::{ProbeFailure, Registry, vault};
+
+/// The interval of attempts to download Terraform.
+const DOWNLOAD_PERIOD: Duration = Duration::from_mins(5);
+
+/// Checks all sources of one kind.
+pub(super) struct SourceProbe {
+    pub(super) of: Dependency,
+    pub(super) registry: Arc<Registry>,
+    pub(super) replica: Replica,
+}
+
+impl Probe for SourceProbe {
+    fn of(&self) -> Dependency {
+        self.of
+    }
+
+    async fn check(&mut self, needs: &Arc<Needs>) -> Checked {
+        let all: BTreeSet<_> = needs.tasks.iter().flat_map(|task| task.queries.union(&task.keys)).cloned().collect();
+        let mut failure = None;
+        let mut failed = BTreeSet::new();
+        for (id, queries) in by_source(all) {
+            if Dependency::of(&id) != self.of {
+                continue;
+            }
+            let seen = Box::pin(async {
+                let stored = self.replica.values(&[SEEN.register]).await.unwrap_or_default();
+                LastSeen::new(SEEN.all(&stored)).by_query()
+            });
+            let result = match self.registry.get(&id) {
+                Ok(source) => source.probe_each(&queries, seen).await,
+                Err(fault) => Err(ProbeFailure { fault, queries }),
+            };
+            if let Err(ProbeFailure { fault, queries }) = result {
+                failure.get_or_insert(fault.text);
+                failed.extend(queries);
+            }
+        }
+        let as_leader = needs.names(|task| !task.queries.is_disjoint(&failed));
+        let as_executor = needs.names(|task| !task.keys.is_disjoint(&failed));
+        Checked { failure, blocked: BlockedTasks { as_leader, as_executor, ..BlockedTasks::default() } }
+    }
+}
+
+/// Checks Vault, and the rights of this agent's token.
+pub(super) struct VaultProbe {
+    runner: Arc<Runner>,
+    probe: vault::Probe,
+}
+
+impl VaultProbe {
+    pub(super) fn new(runner: Arc<Runner>) -> Self {
+        Self { runner, probe: vault::Probe::default() }
+    }
+
+    /// The error concerns all tasks that use Vault.
+    async fn check_secrets(&mut self, needs: &Needs) -> Result<Checked, String> {
+        let client = self.runner.environment.fill_in.vault()?;
+        let secrets = needs.tasks.iter().flat_map(|task| &task.secrets).cloned().collect();
+        let Ok(answer) = timeout(PERIOD, self.probe.denied(&client, &secrets)).await else {
+            return Err(format!("Vault does not answer within {} seconds", PERIOD.as_secs()));
+        };
+        let denied = answer.map_err(|error| error.to_string())?;
+        let Some(why) = denied.values().next() else { return Ok(Checked::default()) };
+        let tasks = needs.names(|task| task.secrets.iter().any(|secret| denied.contains_key(secret)));
+        Ok(Checked::stops_runs(why.to_string(), tasks))
+    }
+}
+
+impl Probe for VaultProbe {
+    fn of(&self) -> Dependency {
+        Dependency::Vault
+    }
+
+    async fn check(&mut self, needs: &Arc<Needs>) -> Checked {
+        self.check_secrets(needs).await.unwrap_or_else(|why| stops_all_users(self.of(), why, needs))
+    }
+}
+
+/// Checks Terraform, and downloads it if it is missing. The program is started again only when its file has changed.
+pub(super) struct TerraformProbe {
+    runner: Arc<Runner>,
+    working: Option<(PathBuf, FileStamp)>,
+    /// When the last download that did not help has begun.
+    downloaded: Option<Instant>,
+}
+
+impl TerraformProbe {
+    pub(super) fn new(runner: Arc<Runner>) -> Self {
+        Self { runner, working: None, downloaded: None }
+    }
+}
+
+impl Probe for TerraformProbe {
+    fn of(&self) -> Dependency {
+        Dependency::Terraform
+    }
+
+    async fn check(&mut self, needs: &Arc<Needs>) -> Checked {
+        if let Some((path, known)) = &self.working
+            && stamp(path).await == Some(*known)
+        {
+            return Checked::default();
+        }
+        // A download may take long, so the loss is reported first.
+        let has_just_changed = self.working.take().is_some();
+        let may_download = !has_just_changed && self.downloaded.is_none_or(|at| at.elapsed() >= DOWNLOAD_PERIOD);
+        if may_download {
+            self.downloaded = Some(Instant::now());
+        }
+        match self.runner.terraform.check(&self.runner.environment.own, may_download).await {
+            Ok(path) => {
+                self.working = stamp(&path).await.map(|stamp| (path, stamp));
+                self.downloaded = None;
+                Checked::default()
+            }
+            Err(why) => stops_all_users(self.of(), why, needs),
+        }
+    }
+}
+
+fn stops_all_users(of: Dependency, why: String, needs: &Needs) -> Checked {
+    Checked::stops_runs(why, needs.names(|task| task.dependencies.contains(&of)))
+}
+
+/// The inode of a file, and the time of its last change.
+type FileStamp = (u64, i64, i64);
+
+async fn stamp(path: &Path) -> Option<FileStamp> {
+    let path = path.to_owned();
+    let file = tokio::task::spawn_blocking(move || std::fs::metadata(path)).await.ok()?.ok()?;
+    Some((file.ino(), file.ctime(), file.ctime_nsec()))
+}

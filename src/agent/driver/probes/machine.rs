@@ -1,0 +1,102 @@
+//! The regular check of this agent's `working_dir`, and of what each task needs from its machine and its files.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+use tracing::{info, warn};
+
+use super::needs::Needs;
+use super::{Checked, PERIOD, Probe};
+use crate::report::health::{Dependency, Findings};
+use crate::run::runner::Runner;
+use crate::run::runner::machine::{self, MachineCheck};
+use crate::task::TaskName;
+
+/// What this agent lacks for single tasks, for people.
+type Lacks = BTreeMap<TaskName, String>;
+
+/// Fails only for `working_dir`. What a single task lacks blocks that task alone.
+pub(super) struct MachineProbe {
+    runner: Arc<Runner>,
+    working_dir: PathBuf,
+    findings: watch::Sender<Findings>,
+    /// A check that has not ended in time. No other one begins, so a disk that hangs holds only one thread.
+    unfinished: Option<JoinHandle<(Checked, Lacks)>>,
+}
+
+impl MachineProbe {
+    pub(super) fn new(runner: Arc<Runner>, working_dir: PathBuf, findings: watch::Sender<Findings>) -> Self {
+        Self { runner, working_dir, findings, unfinished: None }
+    }
+
+    fn begin(&self, needs: Arc<Needs>) -> JoinHandle<(Checked, Lacks)> {
+        let runner = self.runner.clone();
+        let working_dir = self.working_dir.clone();
+        let delegates = self.findings.borrow().delegates;
+        tokio::task::spawn_blocking(move || check_tasks(&runner, &working_dir, &needs, delegates))
+    }
+
+    /// Logs what has changed, and keeps the reasons for `quorate status`.
+    fn publish(&self, lacks: Lacks) {
+        let before = self.findings.borrow().lacks.clone();
+        for (task, why) in lacks.iter().filter(|(task, _)| !before.contains_key(*task)) {
+            warn!(task = task.as_str(), "this agent is not ready for the task: {why}");
+        }
+        for task in before.keys().filter(|task| !lacks.contains_key(*task)) {
+            info!(task = task.as_str(), "this agent no longer lacks anything for the task");
+        }
+        if *before != lacks {
+            self.findings.send_modify(|findings| findings.lacks = lacks.into());
+        }
+    }
+}
+
+impl Probe for MachineProbe {
+    fn of(&self) -> Dependency {
+        Dependency::WorkingDir
+    }
+
+    async fn check(&mut self, needs: &Arc<Needs>) -> Checked {
+        let mut check = self.unfinished.take().unwrap_or_else(|| self.begin(needs.clone()));
+        let Ok(ended) = tokio::time::timeout(PERIOD, &mut check).await else {
+            self.unfinished = Some(check);
+            let why = format!("the files of its tasks cannot be checked within {} seconds", PERIOD.as_secs());
+            return Checked::stops_runs(why, needs.names(|task| task.runs_here));
+        };
+        let (checked, lacks) = ended.unwrap_or_default();
+        self.publish(lacks);
+        checked
+    }
+}
+
+/// Checks each task. `delegates`: members execute the runs. Blocks on the disk.
+fn check_tasks(runner: &Runner, working_dir: &Path, needs: &Needs, delegates: bool) -> (Checked, Lacks) {
+    let mut checked = Checked::default();
+    if let Err(why) = machine::writable(working_dir) {
+        let below = needs.names(|task| task.runs_here && task.spec.working_dir.starts_with(working_dir));
+        // The directory of a task may be a volume of its own, or may have been made for the agent.
+        let blocked =
+            needs.names(|task| below.contains(&task.spec.name) && machine::directory(&task.spec.working_dir).is_err());
+        if !blocked.is_empty() {
+            checked = Checked::stops_runs(why, blocked);
+        }
+    }
+    checked.blocked.as_leader = needs.names(|task| task.unsupplied.is_some());
+    let mut machine = MachineCheck::new(runner);
+    let mut lacks = Lacks::new();
+    for task in
+        needs.tasks.iter().filter(|task| task.runs_here && !checked.blocked.as_executor.contains(&task.spec.name))
+    {
+        let result = match &task.unsupplied {
+            // An executor gets the secrets of a task from the leader.
+            Some(what) if !delegates => Err(format!("its files do not have {what}")),
+            _ => machine::directory(&task.spec.working_dir).and_then(|()| machine.task(&task.spec)),
+        };
+        lacks.extend(result.err().map(|why| (task.spec.name.clone(), why)));
+    }
+    checked.blocked.as_executor.extend(lacks.keys().cloned());
+    (checked, lacks)
+}

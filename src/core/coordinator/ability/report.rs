@@ -1,0 +1,94 @@
+//! What an agent reports about its ability to work, and how such reports compare.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_proto::MemberId;
+use serde::{Deserialize, Serialize};
+
+use crate::task::TaskName;
+use crate::task::spec::Executors;
+
+/// The result of the checks that an agent must pass to lead.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Ability {
+    /// It has not checked yet, is not ready, or does not answer.
+    #[default]
+    Unknown,
+    /// No check fails, and its tasks need no source, Vault or Terraform.
+    Unneeded,
+    /// All checks pass.
+    Able,
+    /// A check fails.
+    Unable,
+}
+
+/// The tasks for which an agent lacks something.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BlockedTasks {
+    /// It could not start their runs on any member: it lacks a source, or a value that the revision names.
+    pub as_leader: BTreeSet<TaskName>,
+    /// It could not execute their runs.
+    pub as_executor: BTreeSet<TaskName>,
+    /// It has failed to prepare their modules ahead.
+    pub unprepared: BTreeSet<TaskName>,
+    /// It has tried to prepare each module, so it has all that are not `unprepared`.
+    pub has_tried_all: bool,
+}
+
+/// What one agent says about itself.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct AbilityReport {
+    /// The result of its checks.
+    pub ability: Ability,
+    /// `None`: its release does not report on single tasks.
+    pub blocked: Option<BlockedTasks>,
+}
+
+impl AbilityReport {
+    /// The tasks whose runs another member should execute.
+    pub(in crate::coordinator) fn tasks_to_avoid(&self) -> BTreeSet<TaskName> {
+        self.blocked.iter().flat_map(|blocked| blocked.as_executor.union(&blocked.unprepared)).cloned().collect()
+    }
+}
+
+/// How much work would stay undone if a voter led. Less is better, and the number of tasks decides first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Shortfall {
+    tasks: usize,
+    fails_check: bool,
+}
+
+/// The shortfall of each voter whose ability is known. Only tasks that exist are counted.
+pub(super) fn shortfalls<'a>(
+    reports: impl Iterator<Item = (&'a MemberId, &'a AbilityReport)>,
+    leader: &MemberId,
+    executors: Executors,
+    exists: impl Fn(&str) -> bool,
+) -> BTreeMap<&'a MemberId, Shortfall> {
+    let known: Vec<_> = reports.filter(|(_, report)| report.ability != Ability::Unknown).collect();
+    let lists: Vec<&BlockedTasks> = known.iter().filter_map(|(_, report)| report.blocked.as_ref()).collect();
+    // An older agent would seem to lack nothing, and as the leader it would hand back.
+    let compares_tasks = lists.len() == known.len();
+    // A broken module fails on all agents, but some take longer to find that out, or do not prepare at all.
+    let is_prepared_somewhere =
+        |task: &&TaskName| lists.iter().any(|it| it.has_tried_all && !it.unprepared.contains(*task));
+    let unprepared: BTreeSet<&TaskName> =
+        lists.iter().flat_map(|it| &it.unprepared).filter(is_prepared_somewhere).collect();
+    let count = |id: &MemberId, blocked: &BlockedTasks| {
+        let mut tasks: BTreeSet<&TaskName> = blocked.as_leader.iter().collect();
+        if executors == Executors::Leader {
+            tasks.extend(&blocked.as_executor);
+            // A follower that has not tried is no better than one that has failed.
+            let is_unproven = !blocked.has_tried_all && id != leader;
+            tasks.extend(unprepared.iter().copied().filter(|task| is_unproven || blocked.unprepared.contains(*task)));
+        }
+        tasks.into_iter().filter(|task| exists(task)).count()
+    };
+    let shortfall = |id: &MemberId, report: &AbilityReport| Shortfall {
+        tasks: if compares_tasks { report.blocked.as_ref().map_or(0, |blocked| count(id, blocked)) } else { 0 },
+        fails_check: report.ability == Ability::Unable,
+    };
+    known.iter().map(|(id, report)| (*id, shortfall(id, report))).collect()
+}

@@ -1,0 +1,186 @@
+use super::*;
+
+const NOW: Duration = Duration::from_secs(100);
+
+fn id(name: &str) -> MemberId {
+    MemberId::new(name).unwrap()
+}
+
+fn executor(capacity: usize, labels: &[(&str, &str)]) -> Executor {
+    let labels = labels.iter().map(|(label, value)| ((*label).to_owned(), (*value).to_owned())).collect();
+    Executor { labels, capacity }
+}
+
+fn shared(capacity: usize, others: &[&str]) -> Assigner {
+    let mut assigner = Assigner::new(id("a1"), executor(capacity, &[]));
+    assigner.handle_members(others.iter().map(|other| (id(other), executor(capacity, &[]))).collect());
+    assigner
+}
+
+fn run(n: u128) -> RunId {
+    RunId::from_u128(n)
+}
+
+#[test]
+fn tasks_are_shared_and_few_move_when_a_member_goes() {
+    let mut three = shared(1000, &["a2", "a3"]);
+    let tasks: Vec<String> = (0..300).map(|n| format!("task-{n}")).collect();
+    let place = |assigner: &mut Assigner, task: &str| assigner.find(task, &RunOn::default(), NOW).unwrap();
+    let before: Vec<MemberId> = tasks.iter().map(|task| place(&mut three, task)).collect();
+    for member in ["a1", "a2", "a3"] {
+        let share = before.iter().filter(|place| **place == id(member)).count();
+        assert!((70..=130).contains(&share), "{member} has {share} of 300");
+    }
+    three.handle_members(BTreeMap::from([(id("a2"), executor(1000, &[]))]));
+    for (task, before) in tasks.iter().zip(&before) {
+        let after = place(&mut three, task);
+        assert!(after == *before || *before == id("a3"), "{task} moved without need");
+    }
+}
+
+#[test]
+fn a_task_stays_where_it_ran_last_until_it_cannot() {
+    let mut three = shared(1, &["a2", "a3"]);
+    let other = |place: &MemberId| ["a1", "a2", "a3"].map(id).into_iter().find(|member| member != place).unwrap();
+    let first = three.find("t", &RunOn::default(), NOW).unwrap();
+    let home = other(&first);
+    three.assign("t", run(1), home.clone());
+    three.finished(run(1));
+    assert_eq!(three.find("t", &RunOn::default(), NOW), Ok(home.clone()), "warm beats the hash");
+    three.assign("u", run(2), home.clone());
+    assert!(
+        matches!(three.find("t", &RunOn::default(), NOW), Err(NoExecutor::Full(why)) if why.contains("ran it last"))
+    );
+    assert_eq!(three.poll_timeout(NOW), Some(NOW + AFFINITY_WAIT));
+    assert_ne!(three.find("t", &RunOn::default(), NOW + AFFINITY_WAIT), Ok(home.clone()), "full for too long");
+    three.finished(run(2));
+    three.drain(&home, true);
+    assert_ne!(three.find("t", &RunOn::default(), NOW).unwrap(), home);
+    three.drain(&home, false);
+    assert_eq!(three.find("t", &RunOn::default(), NOW), Ok(home));
+}
+
+#[test]
+fn a_new_leader_waits_a_moment_for_members_that_are_alive() {
+    let mut three = shared(8, &["a2", "a3"]);
+    let homes = BTreeMap::from([("here".into(), id("a1")), ("there".into(), id("a3"))]);
+    three.begin(homes, BTreeSet::new(), ["a1", "a2", "a3"].map(id).into(), NOW);
+    assert_eq!(three.find("here", &RunOn::default(), NOW), Ok(id("a1")), "its place is here");
+    assert!(matches!(three.find("there", &RunOn::default(), NOW), Err(NoExecutor::Arriving(_))));
+    assert!(matches!(three.find("new", &RunOn::default(), NOW), Err(NoExecutor::Arriving(_))));
+    assert_eq!(three.poll_timeout(NOW), Some(NOW + EXECUTORS_WAIT));
+    assert!(three.handle_members(BTreeMap::from([(id("a3"), executor(8, &[]))])));
+    assert_eq!(three.find("there", &RunOn::default(), NOW), Ok(id("a3")));
+    assert!(three.find("new", &RunOn::default(), NOW).is_err());
+    assert!(three.find("new", &RunOn::default(), NOW + EXECUTORS_WAIT).is_ok(), "a2 executes no runs");
+    assert_eq!(three.poll_timeout(NOW + EXECUTORS_WAIT), None, "nobody waits for it any more");
+}
+
+#[test]
+fn an_ineligible_member_is_not_asked_and_the_reason_is_reported() {
+    let mut three = shared(1, &[]);
+    let others = BTreeMap::from([(id("a2"), executor(1, &[])), (id("a3"), executor(1, &[("site", "fra")]))]);
+    three.handle_members(others.clone());
+    let fra = RunOn { labels: BTreeMap::from([("site".to_owned(), "fra".to_owned())]), ..RunOn::default() };
+    assert_eq!(three.find("t", &fra, NOW), Ok(id("a3")));
+    three.drain(&id("a3"), true);
+    assert_eq!(three.find("t", &fra, NOW), Err(NoExecutor::Drained("labels site=fra".to_owned())));
+    three.handle_members(BTreeMap::new());
+    let why = three.find("t", &fra, NOW).unwrap_err();
+    assert_eq!(why.to_string(), "waits for a member that may run it (labels site=fra): none is here");
+    assert!(why.is_for_good());
+    three.handle_members(others);
+    assert_eq!(
+        three.find("t", &fra, NOW),
+        Err(NoExecutor::Drained("labels site=fra".to_owned())),
+        "it is drained still"
+    );
+}
+
+#[test]
+fn spread_picks_the_least_loaded_member() {
+    let mut three = shared(10, &["a2", "a3"]);
+    let spread = RunOn { spread: true, ..RunOn::default() };
+    let mut counts = BTreeMap::new();
+    for n in 0..9 {
+        let place = three.find("t", &spread, NOW).unwrap();
+        *counts.entry(place.clone()).or_insert(0) += 1;
+        three.assign("t", run(n), place);
+    }
+    assert!(counts.values().all(|count| *count == 3), "{counts:?}");
+}
+
+#[test]
+fn a_member_that_refuses_a_task_is_skipped_for_a_while() {
+    let mut two = shared(4, &["a2"]);
+    let first = two.find("t", &RunOn::default(), NOW).unwrap();
+    let why = "a9 refuses the run: it has no provider";
+    two.refused("t", &first, why.to_owned(), NOW);
+    let second = two.find("t", &RunOn::default(), NOW).unwrap();
+    assert_ne!(second, first);
+    assert_eq!(two.find("u", &RunOn::default(), NOW), shared(4, &["a2"]).find("u", &RunOn::default(), NOW));
+    let only = RunOn { ids: [first.to_string()].into(), ..RunOn::default() };
+    assert_eq!(two.find("t", &only, NOW), Err(NoExecutor::Refused(why.to_owned())));
+    assert_eq!(two.poll_timeout(NOW), Some(NOW + REFUSAL_PAUSE));
+    assert_eq!(two.find("t", &only, NOW + REFUSAL_PAUSE), Ok(first.clone()));
+    two.refused("t", &first, why.to_owned(), NOW + REFUSAL_PAUSE);
+    assert!(two.find("t", &only, NOW + REFUSAL_PAUSE * 2).is_err(), "longer each time");
+    two.assign("t", run(1), first.clone());
+    two.taken("t", run(1));
+    assert!(two.refusal("t", &first, NOW).is_none());
+}
+
+#[test]
+fn a_full_cluster_takes_nothing_more() {
+    let mut two = shared(1, &["a2"]);
+    for (n, task) in ["t", "u"].into_iter().enumerate() {
+        let place = two.find(task, &RunOn::default(), NOW).unwrap();
+        two.assign(task, run(n as u128), place);
+    }
+    assert!(matches!(two.find("v", &RunOn::default(), NOW), Err(NoExecutor::Full(_))));
+    two.finished(run(0));
+    assert!(two.find("v", &RunOn::default(), NOW).is_ok());
+}
+
+#[test]
+fn after_a_change_of_the_members_all_waiting_tasks_are_tried_again() {
+    let mut two = shared(1, &["a2"]);
+    for (n, task) in ["t", "u"].into_iter().enumerate() {
+        let place = two.find(task, &RunOn::default(), NOW).unwrap();
+        two.assign(task, run(n as u128), place);
+    }
+    assert!(!two.is_full());
+    two.tried_all();
+    assert!(two.is_full());
+    two.drain(&id("a2"), true);
+    assert!(!two.is_full(), "the reason is another one now");
+}
+
+#[test]
+fn a_task_leaves_a_member_that_lacks_something_only_for_one_that_may_run_it() {
+    let any = RunOn::default();
+    let mut two = shared(4, &["a2"]);
+    two.assign("t", run(1), id("a2"));
+    two.assign("u", run(2), id("a2"));
+    assert!(two.set_unfit([(id("a2"), ["t".into()].into())].into()));
+    assert_eq!(two.find("t", &any, NOW), Ok(id("a1")));
+    assert_eq!(two.find("u", &any, NOW), Ok(id("a2")), "its other tasks stay");
+    let pinned = RunOn { ids: ["a2".to_owned()].into(), ..RunOn::default() };
+    assert_eq!(two.find("t", &pinned, NOW), Ok(id("a2")));
+    two.drain(&id("a1"), true);
+    assert_eq!(two.find("t", &any, NOW), Ok(id("a2")));
+    two.drain(&id("a1"), false);
+    two.set_unfit([(id("a1"), ["t".into()].into())].into());
+    assert_eq!(two.find("t", &any, NOW), Ok(id("a2")), "what all lack moves nothing");
+}
+
+#[test]
+fn the_last_member_has_no_substitute_and_so_must_try() {
+    let mut two = shared(4, &["a2"]);
+    let has_substitute = |two: &Assigner, now| two.has_substitute("t", &RunOn::default(), &id("a1"), now);
+    assert!(has_substitute(&two, NOW));
+    two.refused("t", &id("a2"), "no program".to_owned(), NOW);
+    assert!(!has_substitute(&two, NOW + REPORT_DELAY) && has_substitute(&two, NOW + REPORT_DELAY * 2));
+    two.set_unfit([(id("a2"), ["t".into()].into())].into());
+    assert!(!has_substitute(&two, NOW + REPORT_DELAY * 2));
+}
