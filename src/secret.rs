@@ -83,6 +83,38 @@ pub fn looks_like_secret(text: &str) -> bool {
     is_key || is_token || text.contains("-----BEGIN ")
 }
 
+/// Whether a command line seems to contain a secret: `--token=..`, `--password ..`, `Bearer ..`, an address with a password.
+/// An argument may be a script for a shell. A variable or a path only refers to a secret.
+pub fn has_secret_argument(arguments: &[String]) -> bool {
+    let words = arguments.iter().flat_map(|argument| argument.split_whitespace());
+    let words: Vec<&str> = words.map(|word| word.trim_matches(['"', '\''])).collect();
+    let is_literal =
+        |value: &str| !value.is_empty() && !value.starts_with(['-', '/', '.', '@']) && !value.contains(['$', '`']);
+    let is_secret = |word: &&str| match word.split_once("://") {
+        Some((_, rest)) => {
+            let user = rest.split('/').next().and_then(|host| host.rsplit_once('@'));
+            let password = user.and_then(|(user, _)| user.split_once(':'));
+            let mut parameters = rest.split(['?', '&']).skip(1).filter_map(|parameter| parameter.split_once('='));
+            password.is_some_and(|(_, it)| is_literal(it))
+                || parameters.any(|(name, it)| is_secret_name(name) && is_literal(it))
+        }
+        None => {
+            looks_like_secret(word)
+                || word.split_once('=').is_some_and(|(name, it)| is_secret_name(name) && is_literal(it))
+        }
+    };
+    let announces = |word: &str, next: &str| match word {
+        "Bearer" | "Basic" => true,
+        "-u" | "--user" => {
+            next.contains(':') && !next.starts_with(|first: char| first == '+' || first.is_ascii_digit())
+        }
+        _ => (word.starts_with('-') || word.ends_with(':')) && !word.contains('=') && is_secret_name(word),
+    };
+    arguments.iter().any(|argument| looks_like_secret(argument))
+        || words.iter().any(is_secret)
+        || words.windows(2).any(|pair| announces(pair[0], pair[1]) && is_literal(pair[1]))
+}
+
 /// An address for messages: without its user, password, query and fragment. It need not be a valid URL.
 pub fn without_credentials(address: &str) -> String {
     const QUERY: [char; 2] = ['?', '#'];
@@ -126,6 +158,35 @@ pub fn credentials_of(address: &str, is_secret: fn(&str) -> bool) -> Vec<String>
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_secret_among_arguments_is_told_from_a_reference_to_one() {
+        let has = |line: &str| has_secret_argument(&line.split('|').map(str::to_owned).collect::<Vec<_>>());
+        for line in [
+            "--password|hunter2",
+            "--api-key=abc",
+            "-c|TOKEN=abc push",
+            "-H|Authorization: Bearer abc",
+            "-H|X-Auth-Token: abc",
+            "-u|admin:pw",
+            "https://a:pw@lb.test/x",
+            "https://lb.test/?token=abc",
+        ] {
+            assert!(has(line), "{line}");
+        }
+        for line in [
+            "--token-file|t",
+            "--password|/run/pw",
+            "-c|push --token \"$TOKEN\"",
+            "--token=$T|now",
+            "rotate-secrets|now",
+            "ssh://git@lb.test/x",
+            "-u|1000:1000",
+            "--password-stdin|--quiet",
+        ] {
+            assert!(!has(line), "{line}");
+        }
+    }
 
     #[test]
     fn an_address_is_shown_without_its_credentials() {

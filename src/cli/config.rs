@@ -70,6 +70,7 @@ fn check(args: &CheckArgs) -> ExitCode {
         let uses = StartResources { data_dir: true, listens: true };
         let mut found = preflight::start_problems(settings, &world.env, uses);
         found.extend(preflight::stored_files(settings));
+        found.extend(preflight::stored_arguments(settings));
         found.extend(kept.map(StartProblem::note));
         let polled = if args.poll_inventories { inventories::poll(settings) } else { Vec::new() };
         check = check.on_machine(found.into_iter().map(StartProblem::finding).chain(polled).collect());

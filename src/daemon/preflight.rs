@@ -21,6 +21,7 @@ use crate::report::syslog::{Socket, Syslog};
 use crate::report::telemetry;
 use crate::revision::Definition;
 use crate::run::runner::machine::DEFAULT_PATH;
+use crate::secret::has_secret_argument;
 use crate::source::{consul, vault};
 use crate::task::spec::{TaskSpec, Work};
 use crate::terraform::revision::{Sources, VariableFiles};
@@ -135,6 +136,24 @@ pub(crate) fn stored_files(settings: &Settings) -> Vec<StartProblem> {
     };
     let directories: BTreeSet<String> = settings.tasks.iter().filter_map(directory).collect();
     directories.iter().flat_map(|path| sources.warnings(path)).map(StartProblem::note).collect()
+}
+
+/// Warnings about arguments that revisions will store, and that look like secrets. They do not repeat the argument.
+pub(crate) fn stored_arguments(settings: &Settings) -> Vec<StartProblem> {
+    let warning = |task: &TaskSpec| {
+        let (key, argv) = match &task.work {
+            Work::Command { argv } => ("command", argv),
+            Work::Terraform(_) => ("policy", &task.run.review.policy),
+        };
+        has_secret_argument(argv.get(1..)?).then(|| {
+            format!(
+                "task {:?}: an argument of `{key}` looks like a secret. Arguments are stored with the task, so all agents \
+                 and snapshots get them: pass a secret with `run_env {{ set }}`, whose values stay on this agent",
+                task.name
+            )
+        })
+    };
+    settings.tasks.iter().filter_map(warning).map(StartProblem::note).collect()
 }
 
 /// The runs of a task will fail, but the agent starts.
