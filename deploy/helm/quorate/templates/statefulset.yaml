@@ -33,7 +33,10 @@ spec:
         checksum/config: {{ print (include "quorate.settings" .) (.Values.settings | default "") $restartsFor | sha256sum | quote }}
         {{- with .Values.podAnnotations }}{{ toYaml . | nindent 8 }}{{- end }}
     spec:
-      automountServiceAccountToken: false
+      {{- if (.Values.rbac).create }}
+      serviceAccountName: {{ $name }}
+      {{- end }}
+      automountServiceAccountToken: {{ (.Values.rbac).create | default false }}
       terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
       securityContext:
         runAsNonRoot: true
