@@ -98,4 +98,6 @@ pub struct Health {
     pub waiting: usize,
     /// What an operator should know, although the tasks go on.
     pub warnings: Vec<String>,
+    /// What the source has said about its faults. It may hold secrets, so it is no part of them.
+    pub quote: String,
 }

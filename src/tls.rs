@@ -28,7 +28,7 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, InconsistentKeys, RootCertStore};
 
 pub use self::error_text::{TlsProblem, causes, client_refusal, explain, tls_problem};
-pub use self::files::{FILE_MAX, FileError, certificates, private_key};
+pub use self::files::{FILE_MAX, FileError, Pem, certificates, private_key};
 pub use self::names::{names, not_after};
 pub use self::probe::Probe;
 
@@ -58,14 +58,34 @@ impl Default for Client {
     }
 }
 
+/// Certificates and keys that have no file of their own, such as those in a kubeconfig.
+#[derive(Debug, Default)]
+pub struct Inline {
+    /// The trusted authorities.
+    pub authorities: Option<Pem>,
+    /// Certificate and key to show.
+    pub identity: Option<(Pem, Pem)>,
+}
+
 impl Client {
     /// Reads all files.
     pub fn config(&self) -> Result<ClientConfig, FileError> {
+        self.config_with(&Inline::default())
+    }
+
+    /// The same with `inline` for what has no file.
+    pub fn config_with(&self, inline: &Inline) -> Result<ClientConfig, FileError> {
         let provider = provider();
         let wrong = |path: &PathBuf, error: rustls::Error| FileError::new("cert", path, error.to_string());
         let verifier = match (&self.authorities, self.verify) {
             (_, false) => verify::Servers::any(&provider),
-            (None, true) => verify::Servers::of_system(&provider),
+            (None, true) => match &inline.authorities {
+                Some(pem) => {
+                    verify::Servers::of(trusted("ca_cert", &pem.origin, std::slice::from_ref(pem))?, &provider)
+                        .map_err(|error| FileError::new("ca_cert", &pem.origin, error.to_string()))?
+                }
+                None => verify::Servers::of_system(&provider),
+            },
             (Some(authorities), true) => verify::Servers::of(authorities.read()?, &provider)
                 .map_err(|error| FileError::new(authorities.key(), authorities.path(), error.to_string()))?,
         };
@@ -74,14 +94,19 @@ impl Client {
             .map_err(|error| FileError::new("cert", &PathBuf::new(), error.to_string()))?
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(verifier));
-        let mut config = match &self.identity {
+        let identity = match &self.identity {
+            Some((cert, key)) => Some((Pem::read("cert", cert)?, Pem::read("key", key)?)),
+            None => inline.identity.clone(),
+        };
+        let mut config = match &identity {
             None => builder.with_no_client_auth(),
             Some((cert, key)) => {
-                let chain = certificates("cert", cert)?;
+                let chain = cert.certificates("cert")?;
+                let cert = &cert.origin;
                 if chain.is_empty() {
                     return Err(FileError::new("cert", cert, "there is no certificate in PEM form in it".to_owned()));
                 }
-                let key = private_key(key)?;
+                let key = key.private_key()?;
                 match issued::old_key(&chain[0]) {
                     None => builder.with_client_auth_cert(chain, key).map_err(|error| wrong(cert, error))?,
                     Some(public) => {
@@ -124,19 +149,23 @@ impl Authorities {
     }
 
     fn read(&self) -> Result<verify::Trusted, FileError> {
-        let mut trusted = verify::Trusted { roots: RootCertStore::empty(), exact: std::collections::BTreeSet::new() };
-        for file in files::of(self)? {
-            for certificate in certificates(self.key(), &file)? {
-                let added = trusted.add(certificate);
-                added.map_err(|error| FileError::new(self.key(), &file, error.to_string()))?;
-            }
-        }
-        if trusted.exact.is_empty() {
-            let why = "there is no certificate in PEM form in it".to_owned();
-            return Err(FileError::new(self.key(), self.path(), why));
-        }
-        Ok(trusted)
+        let all: Result<Vec<_>, _> = files::of(self)?.iter().map(|file| Pem::read(self.key(), file)).collect();
+        trusted(self.key(), self.path(), &all?)
     }
+}
+
+/// The certificates in these texts, which `key` of the configuration names by `path`.
+fn trusted(key: &'static str, path: &std::path::Path, all: &[Pem]) -> Result<verify::Trusted, FileError> {
+    let mut trusted = verify::Trusted { roots: RootCertStore::empty(), exact: std::collections::BTreeSet::new() };
+    for pem in all {
+        for certificate in pem.certificates(key)? {
+            trusted.add(certificate).map_err(|error| FileError::new(key, &pem.origin, error.to_string()))?;
+        }
+    }
+    if trusted.exact.is_empty() {
+        return Err(FileError::new(key, path, "there is no certificate in PEM form in it".to_owned()));
+    }
+    Ok(trusted)
 }
 
 /// The cryptography of every connection.

@@ -36,8 +36,8 @@ class ApiServer:
         # The API server refuses to advertise a loopback address.
         run("ip", "address", "add", "10.0.0.1/32", "dev", "lo")
         start(work, "etcd", f"--data-dir={work}/etcd")
-        start(
-            work,
+        self.work = work
+        self.command = [
             "kube-apiserver",
             "--etcd-servers=http://127.0.0.1:2379",
             "--bind-address=127.0.0.1",
@@ -51,8 +51,16 @@ class ApiServer:
             f"--service-account-issuer={SERVER}",
             "--disable-admission-plugins=ServiceAccount",
             *flags,
-        )
+        ]
+        self.start()
+
+    def start(self) -> None:
+        self.process = start(self.work, *self.command)
         wait_until("the API server answers", lambda: self.ask("/api/v1/namespaces/default"))
+
+    def stop(self) -> None:
+        self.process.kill()
+        self.process.wait()
 
     def ask(self, path: str, body: object = None, method: str = "GET") -> Any:
         kind = "application/merge-patch+json" if method == "PATCH" else "application/json"

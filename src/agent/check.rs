@@ -54,7 +54,7 @@ pub fn runs(spec: &TaskSpec, path: &str) -> Vec<String> {
 /// The same for the program of an inventory, which has no directory.
 pub fn polls(inventory: &crate::source::inventory::Settings, path: &str) -> Vec<String> {
     let user = inventory.run.run_as.as_ref().and_then(|run_as| RunUser::find(run_as).err());
-    user.into_iter().chain(inventory.command.first().and_then(|name| program(name, path).err())).collect()
+    user.into_iter().chain(inventory.command().first().and_then(|name| program(name, path).err())).collect()
 }
 
 impl StartError {

@@ -42,7 +42,7 @@ pub use self::executors::{DrainWanted, Drained, ExecutorBody, Executors};
 pub use self::health::{Check, Health, Liveness, Readiness, Reason, StandbyBody};
 pub use self::holds::HoldBody;
 pub use self::inputs::InputsBody;
-pub use self::inventories::InventoryBody;
+pub use self::inventories::{InventoryBody, LeftOutBody, UnmatchedNameBody};
 pub use self::keyring::{Keyring, KeyringChanged, KeyringKey, KeyringMember, NamedKey};
 pub use self::leadership::{ClusterVersionBody, LeadershipBody, MemberHealthBody, WitnessBody};
 pub use self::manual::{DestroyResult, InspectResult, TerraformResult, TerraformWanted};
@@ -434,6 +434,9 @@ pub struct ClusterTaskBody {
     /// Its targets, windows and chain, if it has any and the request names the task (`?task=`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rollout: Option<RolloutBody>,
+    /// Its names of services that match nothing in their inventory, if the request names the task (`?task=`).
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unmatched_names: Vec<UnmatchedNameBody>,
     /// The module or the command.
     pub source: String,
     /// Provider ids.

@@ -35,7 +35,7 @@ pub(super) struct CheckArgs {
     /// Print JSON
     #[arg(long)]
     pub(super) json: bool,
-    /// Also run the program of each inventory once, and check what it prints
+    /// Also poll each inventory once, and check its answer
     #[arg(long)]
     poll_inventories: bool,
 }

@@ -1,7 +1,7 @@
 //! `quorate inventory`.
 
 use clap::{Args, Subcommand};
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 use super::address::Address;
 use super::client::Client;
@@ -9,7 +9,7 @@ use super::color::{Color, clean};
 use super::output::{Failure, pretty, print_stdout};
 use super::table::{Table, plain};
 use super::time;
-use crate::api::bodies::InventoryBody;
+use crate::api::bodies::{InventoryBody, UnmatchedNameBody};
 use crate::api::endpoints::{GET_INVENTORY, REFRESH_INVENTORY};
 use crate::clock;
 
@@ -61,7 +61,31 @@ fn text(body: &InventoryBody) -> String {
     if let Some(error) = &body.error {
         text.extend(["The last poll failed: ", &clean(error), "\n"]);
     }
-    let Some(instances) = body.instances.as_ref().filter(|all| !all.is_empty()) else { return text };
+    for warning in &body.warnings {
+        text.extend(["Warning: ", &clean(warning), "\n"]);
+    }
+    if let Some(instances) = body.instances.as_ref().filter(|all| !all.is_empty()) {
+        text.extend(["\n", &instance_table(instances)]);
+    }
+    if !body.left_out.is_empty() {
+        text.extend(["\n", &left_out_table(body)]);
+    }
+    text
+}
+
+fn left_out_table(body: &InventoryBody) -> String {
+    let mut table = Table::new(&["LEFT OUT", "REASON"]);
+    for it in &body.left_out {
+        table.row(vec![plain(&it.entry), plain(&it.reason)]);
+    }
+    let text = table.render(Color::detect());
+    match body.left_out_count.saturating_sub(body.left_out.len()) {
+        0 => text,
+        more => format!("{text}and {more} more\n"),
+    }
+}
+
+fn instance_table(instances: &[Map<String, Value>]) -> String {
     let mut table = Table::new(&["SERVICE", "ID", "ADDRESS", "PORT", "STATUS", "NODE"]);
     for instance in instances {
         let cells = ["name", "id", "address", "port", "status", "node"].map(|field| match instance.get(field) {
@@ -70,5 +94,14 @@ fn text(body: &InventoryBody) -> String {
         });
         table.row(cells.into());
     }
-    text + "\n" + &table.render(Color::detect())
+    table.render(Color::detect())
+}
+
+/// The warning of `task show` about names that match nothing; empty: there are none.
+pub(super) fn unmatched(names: &[UnmatchedNameBody]) -> String {
+    let sentence = |it: &UnmatchedNameBody| {
+        let nearest = it.nearest.as_ref().map(|name| format!(" (the nearest is {name:?})")).unwrap_or_default();
+        format!("{:?} matches nothing in inventory {:?}{nearest}", it.name, it.inventory)
+    };
+    names.iter().map(sentence).collect::<Vec<_>>().join("; ")
 }

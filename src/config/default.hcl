@@ -138,6 +138,17 @@ runs {
 #   timeout = "30s"
 # }
 
+# These need no program. Nomad and Kubernetes are also watched, and are found by their usual variables and files.
+# inventory "jobs" {
+#   nomad { namespace = "default" }
+# }
+# inventory "pods" {
+#   kubernetes { namespace = "shop" }
+# }
+# inventory "hosts" {
+#   http_sd { url = "https://cmdb.example.com/targets" }
+# }
+
 # A task waits after a trigger, so that one run serves several triggers: until no trigger came for `min`, but at most
 # `max` after the first. Short times react faster, long times need fewer runs. Does not apply to schedules.
 buffer_period {

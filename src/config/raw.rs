@@ -6,6 +6,7 @@
 pub(super) mod access;
 pub(super) mod cluster;
 pub(super) mod consul;
+pub(super) mod inventory;
 pub(super) mod task;
 
 use std::collections::BTreeMap;
@@ -92,16 +93,6 @@ raw! {
         ca_cert: String = "ca_cert",
         command: Vec<Spanned<String>> = "command",
         timeout: Duration = "timeout",
-    }
-    /// `inventory "<name>"`
-    RawInventory {
-        command: Value = "command",
-        every: Duration = "every",
-        timeout: Duration = "timeout",
-        run_env: task::RawRunEnv = "run_env",
-        run_as: String = "run_as",
-        no_new_privs: bool = "no_new_privs",
-        limits: task::RawLimits = "limits",
     }
     /// `telemetry`
     RawTelemetry { otlp: RawOtlp = "otlp" }

@@ -15,9 +15,9 @@ use super::read::nearest;
 use crate::plain_text::is_control;
 use crate::secret::{is_secret_name, looks_like_secret};
 
-/// Blocks in which any value may be a secret.
-const SECRET_BLOCKS: [&str; 8] =
-    ["auth", "backend", "headers", "provider", "set", "task_env", "terraform_provider", "variables"];
+/// Blocks and keys in which any value may be a secret.
+const SECRET_BLOCKS: [&str; 9] =
+    ["auth", "authorization", "backend", "headers", "provider", "set", "task_env", "terraform_provider", "variables"];
 /// Maps with free keys and without secrets.
 const PUBLIC_MAPS: [&str; 4] = ["cts_user_defined_meta", "labels", "node_meta", "required_providers"];
 /// Public keys that no raw block has: those of `driver "terraform-cloud"`, and switches named like secrets.
@@ -145,7 +145,8 @@ impl Scope {
 }
 
 fn is_known(key: &str) -> bool {
-    let keys = [raw::KEYS, raw::access::KEYS, raw::cluster::KEYS, raw::consul::KEYS, raw::task::KEYS];
+    let keys =
+        [raw::KEYS, raw::access::KEYS, raw::cluster::KEYS, raw::consul::KEYS, raw::inventory::KEYS, raw::task::KEYS];
     keys.into_iter().flatten().chain(&OTHER_PUBLIC_KEYS).any(|known| known.eq_ignore_ascii_case(key))
 }
 

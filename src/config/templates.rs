@@ -22,11 +22,14 @@ const AGENT_SECRET_KEYS: [&[&str]; 8] = [
     &["telemetry", "otlp", "headers", "*"],
 ];
 /// Blocks in which every text may be a template, filled in when a run starts. `task` checks its own texts.
-const RUN_TEMPLATE_KEYS: [&[&str]; 5] = [
+const RUN_TEMPLATE_KEYS: [&[&str]; 8] = [
     &["terraform_provider"],
     &["driver", "terraform", "backend"],
     &["run_env", "set"],
     &["inventory", "*", "run_env", "set"],
+    &["inventory", "*", "nomad", "token"],
+    &["inventory", "*", "kubernetes", "token"],
+    &["inventory", "*", "http_sd", "authorization"],
     &["task"],
 ];
 
@@ -73,7 +76,8 @@ fn text_at(text: &str, of: &Value, path: &[&str], names: &mut EnvNames, problems
         let message = "a template has no meaning here";
         problems.add(Diagnostic::error(message).at(&of.span, "a template").help(
             "write the value itself; file(\"PATH\"), env(\"NAME\") and templates are for secrets: `token` and `auth` of \
-             `consul`, `token` of `vault`, `encrypt`, `webhook` and `secret` of `notify`, `headers` of `telemetry`, and what stands in \
+             `consul`, `token` of `vault`, `encrypt`, `webhook` and `secret` of `notify`, `headers` of `telemetry`, \
+             `token` and `authorization` in an `inventory`, and what stands in \
              `terraform_provider`, in a `backend`, in `variables` of a task and in `set` of `run_env`",
         ));
     }

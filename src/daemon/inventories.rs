@@ -7,6 +7,7 @@ use super::providers::{self, AtRun, TemplateClients};
 use super::start_problem::StartProblem;
 use crate::config::{Finding, Settings};
 use crate::run::runner::{Environment, lister};
+use crate::source::inventory::Answer;
 
 /// A note for each inventory that answers, and an error for each other one.
 pub(crate) fn poll(settings: &Settings) -> Vec<Finding> {
@@ -28,15 +29,22 @@ async fn poll_all(mut settings: Settings) -> Result<Vec<Finding>, Box<dyn std::e
     };
     let mut found = Vec::new();
     for inventory in &settings.sources.inventories {
-        let (name, program) = (&inventory.name, lister(inventory, environment.clone(), std::env::current_exe()?));
-        found.push(match program.list().await {
-            Ok(all) => {
-                let text =
-                    format!("inventory {name:?} lists {} instance{}", all.len(), if all.len() == 1 { "" } else { "s" });
-                Finding { severity: "note", ..StartProblem::note(text).finding() }
-            }
-            Err(fault) => StartProblem::error(format!("inventory {name:?}: {fault}")).finding(),
-        });
+        let name = &inventory.name;
+        match lister(inventory, environment.clone(), std::env::current_exe()?).list(None).await {
+            Ok(listed) => found.extend(findings(name, &listed.answer)),
+            Err(failure) => found.push(StartProblem::error(format!("inventory {name:?}: {failure}")).finding()),
+        }
     }
     Ok(found)
+}
+
+fn findings(name: &str, answer: &Answer) -> Vec<Finding> {
+    let count = answer.instances.len();
+    let left_out = answer.left_out.first().map(|first| {
+        format!(", and leaves out {}, such as {:?}: {}", answer.left_out.len(), first.entry, first.reason)
+    });
+    let plural = if count == 1 { "" } else { "s" };
+    let text = format!("inventory {name:?} lists {count} instance{plural}{}", left_out.unwrap_or_default());
+    let warnings = answer.warnings.iter().map(|it| StartProblem::note(format!("inventory {name:?}: {it}")).finding());
+    warnings.chain([Finding { severity: "note", ..StartProblem::note(text).finding() }]).collect()
 }

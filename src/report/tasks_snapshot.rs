@@ -62,6 +62,8 @@ pub struct SourceReport {
 pub struct SourceFault {
     /// The error, for people.
     pub error: String,
+    /// The same without what the program or the server of an inventory has said, which may hold secrets.
+    pub summary: String,
     /// The queries, for people.
     pub queries: Vec<String>,
     /// The time of the first failure.

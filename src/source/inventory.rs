@@ -1,71 +1,73 @@
 //! An inventory: a named list of instances that the leader polls.
 //!
-//! A [`Lister`] fetches the list. `polls` decides when to poll and which answers count, whatever the lister is.
+//! A [`Lister`] fetches the list. If its source tells of changes, the leader also watches it from each poll to the
+//! next. `polls` decides when to poll and which answers count, whatever the lister is.
 
-pub mod output;
+mod client;
+mod http_sd;
+mod kubernetes;
+mod lister;
+mod nomad;
+mod output;
 mod polls;
+mod program;
+pub mod settings;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use chrono::{DateTime, Utc};
+use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
-use self::polls::Polls;
+pub use self::client::parse_address;
+pub use self::lister::{Answer, BYTES_MAX, Failure, Host, LeftOut, Listed, Lister, PollEnvironment, Printed, Watch};
+use self::polls::{Polls, Published, Schedule};
+use self::settings::Kind;
+pub use self::settings::Settings;
 use super::{Health, Resources, Source, Update};
 use crate::clock;
-use crate::task::spec::{RunOptions, TaskSpec, Work};
-use crate::task::{Fault, Instance, InventoryQuery, Query, Seen};
+use crate::task::{Fault, InventoryQuery, Query, Seen};
 
-/// `inventory "NAME" { .. }`.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Settings {
-    /// The label of the block.
-    pub name: String,
-    /// The time from the end of one poll to the next.
-    pub every: Duration,
-    /// The longest time for a poll.
-    pub timeout: Duration,
-    /// The program and its arguments.
-    pub command: Vec<String>,
-    /// The environment, user and limits of the program.
-    pub run: RunOptions,
-}
-
-impl Settings {
-    /// The task whose command would start as this program does.
-    pub fn as_task(&self) -> TaskSpec {
-        let work = Work::Command { argv: self.command.clone() };
-        TaskSpec { run: self.run.clone(), ..TaskSpec::new(&self.name, work) }
+/// What fetches the instances of an inventory with these settings.
+pub fn lister(settings: &Settings, host: Arc<dyn Host>) -> Arc<dyn Lister> {
+    let timeout = settings.timeout;
+    match settings.kind.clone() {
+        Kind::Program(argv) => Arc::new(program::Program { argv, host }),
+        Kind::Nomad(settings) => Arc::new(nomad::Nomad::new(settings, timeout, host)),
+        Kind::Kubernetes(settings) => Arc::new(kubernetes::Kubernetes::new(settings, timeout, host)),
+        Kind::HttpSd(settings) => Arc::new(http_sd::HttpSd { settings, timeout, host }),
     }
 }
 
-/// Fetches all instances of an inventory.
-pub trait Lister: Send + Sync {
-    /// Where it gets them, for people.
-    fn address(&self) -> String;
-
-    /// The whole list, in the form that [`output::parse`] gives it. Calls never overlap.
-    fn list(&self) -> BoxFuture<'_, Result<Vec<Instance>, Fault>>;
+/// The name among `known` that is most like `name`.
+pub fn nearest<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+    let name = name.to_lowercase();
+    known.min_by_key(|other| strsim::osa_distance(&name, &other.to_lowercase()))
 }
 
 /// What the polls of an inventory have found.
 #[derive(Debug, Clone)]
 pub struct Listing {
     /// The last valid answer.
-    pub instances: Arc<Vec<Instance>>,
+    pub answer: Arc<Answer>,
     /// Its time; `None`: this agent has had no answer.
     pub answered: Option<DateTime<Utc>>,
     /// Why the last poll has failed.
-    pub fault: Option<Fault>,
+    pub fault: Option<Failure>,
+    /// What an operator should know about the answer and the watch.
+    pub warnings: Vec<String>,
 }
 
 /// One inventory of this agent.
 pub struct Inventory {
     name: String,
+    /// For its watches, which must not keep it alive.
+    this: Weak<Self>,
     state: Mutex<State>,
     /// Held during a poll.
     polling: tokio::sync::Mutex<()>,
@@ -79,6 +81,8 @@ struct State {
     polls: Polls,
     lister: Arc<dyn Lister>,
     answered: Option<DateTime<Utc>>,
+    /// The watch of the last poll runs until this is dropped.
+    watch: Option<DropGuard>,
 }
 
 impl std::fmt::Debug for Inventory {
@@ -88,22 +92,28 @@ impl std::fmt::Debug for Inventory {
 }
 
 impl Inventory {
-    pub(super) fn new(settings: &Settings, lister: Arc<dyn Lister>, updates: mpsc::UnboundedSender<Update>) -> Self {
-        Self {
+    pub(super) fn new(
+        settings: &Settings,
+        lister: Arc<dyn Lister>,
+        updates: mpsc::UnboundedSender<Update>,
+    ) -> Arc<Self> {
+        Arc::new_cyclic(|this| Self {
             name: settings.name.clone(),
-            state: Mutex::new(State { polls: Polls::new(settings.every), lister, answered: None }),
+            this: Weak::clone(this),
+            state: Mutex::new(State { polls: Polls::new(Schedule::of(settings)), lister, answered: None, watch: None }),
             polling: tokio::sync::Mutex::default(),
             changed: Notify::new(),
             updates,
             began: Instant::now(),
-        }
+        })
     }
 
     /// Its block has changed. The tasks keep their data until the new lister answers.
     pub(super) fn configure(&self, settings: &Settings, lister: Arc<dyn Lister>) {
         let mut state = self.state();
-        state.polls.configure(settings.every, self.now());
+        state.polls.configure(Schedule::of(settings), self.now());
         state.lister = lister;
+        state.watch = None;
         self.changed.notify_one();
     }
 
@@ -124,15 +134,34 @@ impl Inventory {
         self.listing()
     }
 
+    /// Waits until the tasks have been sent answers that are not older than this call. For a service that has lost its
+    /// last instance, that takes a second poll.
+    pub async fn confirm(self: Arc<Self>) -> Result<(), Fault> {
+        let asked = self.now();
+        loop {
+            if let Some(failure) = Arc::clone(&self).refresh().await.fault {
+                return Err(failure.fault);
+            }
+            let Some(due) = self.state().polls.confirmation_due(asked) else { return Ok(()) };
+            tokio::time::sleep_until(self.began + due).await;
+        }
+    }
+
     /// The last answer. An inventory that no task uses is polled for this, at most once in its interval.
     pub async fn show(self: Arc<Self>) -> Listing {
         let is_outdated = self.state().polls.is_outdated(self.now());
         if is_outdated { self.refresh().await } else { self.listing() }
     }
 
-    fn listing(&self) -> Listing {
-        let state = self.state();
-        Listing { instances: state.polls.instances(), answered: state.answered, fault: state.polls.fault().cloned() }
+    /// The last answer, without a poll.
+    pub fn listing(&self) -> Listing {
+        let State { polls, answered, .. } = &*self.state();
+        Listing {
+            answer: polls.answer(),
+            answered: *answered,
+            fault: polls.failure().cloned(),
+            warnings: polls.warnings(),
+        }
     }
 
     async fn poll_if(&self, is_needed: impl Fn(&Polls, Duration) -> bool) {
@@ -142,11 +171,62 @@ impl Inventory {
             return;
         }
         let lister = Arc::clone(&self.state().lister);
-        let result = lister.list().await;
-        let (mut state, answered) = (self.state(), Instant::now());
-        state.answered = result.is_ok().then(clock::utc).or(state.answered);
-        let changed = state.polls.handle_result(result, started, self.now()).into_iter();
-        let updates = changed.map(|(query, data)| Update::Data { query: Query::Inventory(query), data, answered });
+        let last_watch = self.state().watch.take();
+        let result = lister.list(last_watch).await;
+        let mut state = self.state();
+        match result {
+            Ok(Listed { answer, watch }) => {
+                state.answered = Some(clock::utc());
+                self.publish(state.polls.handle_answer(answer, started, self.now()));
+                if state.polls.is_used() {
+                    state.watch = watch.map(|watch| self.start_watch(watch));
+                }
+            }
+            Err(failure) => {
+                // The agent logs the faults of its watched queries. A follower's report lacks the quote.
+                if !state.polls.is_used() && state.polls.failure().is_none() {
+                    tracing::warn!(inventory = self.name, "the poll has failed: {failure}");
+                }
+                state.polls.handle_failure(failure, started, self.now());
+                self.publish(Published::new());
+            }
+        }
+    }
+
+    /// Follows a watch until it fails, or until the result is dropped.
+    fn start_watch(&self, mut watch: Watch) -> DropGuard {
+        let stop = CancellationToken::new();
+        let guard = stop.clone().drop_guard();
+        let this = Weak::clone(&self.this);
+        tokio::spawn(async move {
+            while let Some(Some(result)) = stop.run_until_cancelled(watch.next()).await {
+                let Some(this) = this.upgrade() else { return };
+                let mut state = this.state();
+                // Checked under the lock, so that nothing of this watch follows the answer of the next poll.
+                if stop.is_cancelled() {
+                    return;
+                }
+                match result {
+                    Ok(answer) => {
+                        state.answered = Some(clock::utc());
+                        this.publish(state.polls.handle_change(answer, this.now()));
+                    }
+                    Err(failure) => {
+                        state.polls.handle_broken_watch(failure.fault, this.now());
+                        this.publish(Published::new());
+                        return;
+                    }
+                }
+            }
+        });
+        guard
+    }
+
+    /// Sends changed answers and the health. The caller holds the state, which keeps them in order.
+    fn publish(&self, changed: Published) {
+        let answered = Instant::now();
+        let updates =
+            changed.into_iter().map(|(query, data)| Update::Data { query: Query::Inventory(query), data, answered });
         // This fails only when the agent ends.
         updates.chain([Update::Health]).for_each(|update| drop(self.updates.send(update)));
         self.changed.notify_one();
@@ -163,7 +243,11 @@ impl Inventory {
 
 impl Source for Inventory {
     fn watch(&self, queries: &BTreeSet<Query>, _: &Arc<dyn Resources>) {
-        self.state().polls.set_queries(&queries.iter().filter_map(own).collect(), self.now());
+        let mut state = self.state();
+        state.polls.set_queries(&queries.iter().filter_map(own).collect(), self.now());
+        if !state.polls.is_used() {
+            state.watch = None;
+        }
         self.changed.notify_one();
     }
 
@@ -180,7 +264,8 @@ impl Source for Inventory {
             address: state.lister.address(),
             faults: faults.collect(),
             waiting: state.polls.waiting(),
-            warnings: Vec::new(),
+            warnings: state.polls.warnings(),
+            quote: state.polls.failure().map(|failure| failure.quote.clone()).unwrap_or_default(),
         }
     }
 

@@ -56,7 +56,7 @@ impl Registry {
         known.retain(|name, _| all.iter().any(|settings| settings.name == *name));
         for settings in all {
             let polled = known.entry(settings.name.clone()).or_insert_with(|| {
-                let inventory = Arc::new(Inventory::new(settings, lister(settings), updates.clone()));
+                let inventory = Inventory::new(settings, lister(settings), updates.clone());
                 let task = tokio::spawn(Arc::clone(&inventory).run()).abort_handle();
                 Polled { settings: settings.clone(), inventory, task }
             });

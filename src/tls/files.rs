@@ -9,6 +9,7 @@ use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::Authorities;
+use crate::secret::SecretString;
 use crate::text_file::{self, ReadError};
 
 /// Largest file that is read: the bundle of all public authorities has a quarter of a megabyte.
@@ -53,27 +54,51 @@ pub(super) fn of(authorities: &Authorities) -> Result<Vec<PathBuf>, FileError> {
 
 /// All certificates of a file. Other contents are skipped. `key` is the configuration key that names the file.
 pub fn certificates(key: &'static str, path: &Path) -> Result<Vec<CertificateDer<'static>>, FileError> {
-    let text = read(key, path)?;
-    let all: Result<_, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
-    all.map_err(|error| FileError::new(key, path, why_not_pem(&error, &text).to_owned()))
+    Pem::read(key, path)?.certificates(key)
 }
 
 /// The private key of a file, which is of a supported kind.
 pub fn private_key(path: &Path) -> Result<PrivateKeyDer<'static>, FileError> {
-    let text = read("key", path)?;
-    let key = PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|error| {
-        let why = match error {
-            _ if text.contains("ENCRYPTED") => {
-                "the key needs a passphrase; store it without one, readable to the agent only"
-            }
-            pem::Error::NoItemsFound => "there is no private key in PEM form in it",
-            error => why_not_pem(&error, &text),
-        };
-        FileError::new("key", path, why.to_owned())
-    })?;
-    match super::provider().key_provider.load_private_key(key.clone_key()) {
-        Ok(_) => Ok(key),
-        Err(_) => Err(FileError::new("key", path, UNSUPPORTED.to_owned())),
+    Pem::read("key", path)?.private_key()
+}
+
+/// A text with certificates or a key.
+#[derive(Debug, Clone)]
+pub struct Pem {
+    /// Where it is from, for errors.
+    pub origin: PathBuf,
+    /// The text.
+    pub text: SecretString,
+}
+
+impl Pem {
+    pub(super) fn read(key: &'static str, path: &Path) -> Result<Self, FileError> {
+        Ok(Self { origin: path.to_owned(), text: read(key, path)?.into() })
+    }
+
+    pub(super) fn certificates(&self, key: &'static str) -> Result<Vec<CertificateDer<'static>>, FileError> {
+        let text = self.text.expose();
+        let all: Result<_, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
+        all.map_err(|error| FileError::new(key, &self.origin, why_not_pem(&error, text).to_owned()))
+    }
+
+    pub(super) fn private_key(&self) -> Result<PrivateKeyDer<'static>, FileError> {
+        let path = &self.origin;
+        let text = self.text.expose();
+        let key = PrivateKeyDer::from_pem_slice(text.as_bytes()).map_err(|error| {
+            let why = match error {
+                _ if text.contains("ENCRYPTED") => {
+                    "the key needs a passphrase; store it without one, readable to the agent only"
+                }
+                pem::Error::NoItemsFound => "there is no private key in PEM form in it",
+                error => why_not_pem(&error, text),
+            };
+            FileError::new("key", path, why.to_owned())
+        })?;
+        match super::provider().key_provider.load_private_key(key.clone_key()) {
+            Ok(_) => Ok(key),
+            Err(_) => Err(FileError::new("key", path, UNSUPPORTED.to_owned())),
+        }
     }
 }
 

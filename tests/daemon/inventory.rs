@@ -1,5 +1,7 @@
 //! Instances that a program lists.
 
+mod built_in;
+
 use std::fs;
 use std::process::Output;
 
@@ -36,6 +38,7 @@ fn a_task_follows_the_content_and_keeps_it_through_failures() {
     for (script, expected) in [
         ("echo []; echo denied $PASSWORD >&2; exit 3", "sh ended with exit code 3: denied (sensitive value)"),
         ("head -c 20 output", "at line 1 column 20"),
+        ("cat output\r\n", "the script has CRLF line ends"),
         ("true", "it is empty"),
     ] {
         sandbox.file("list", script);
@@ -57,6 +60,36 @@ fn a_task_follows_the_content_and_keeps_it_through_failures() {
     assert_eq!(runs(&sandbox), [2, 1]);
     until("it is in sync again", || sync()["state"] == "in-sync");
     assert!(!agent.log().contains("hunter2") && agent.json("/v1/cluster/tasks").get("consul").is_none());
+}
+
+#[test]
+fn a_name_that_matches_nothing_and_a_field_that_stands_twice_are_shown() {
+    let sandbox = Sandbox::new();
+    sandbox.file("list", "cat output");
+    sandbox
+        .file("output", r#"[{"id":1,"name":"web\r","address":"x"},{"id":2,"name":"x","name":"cache","address":"x"}]"#);
+    let agent = sandbox.start(&CONFIG.replace(r#"["web"]"#, r#"["web", "cahce"]"#));
+    until("the first run", || runs(&sandbox) == [1]);
+    let shown = stdout(&quorate(&sandbox, &agent, &["task", "show", "t"]));
+    assert!(shown.contains(r#""cahce" matches nothing in inventory "site" (the nearest is "cache")"#), "{shown}");
+    assert_eq!(shown.matches("matches nothing").count(), 1);
+    agent.wait_log("twice; the last one counts");
+    let shown = stdout(&quorate(&sandbox, &agent, &["inventory", "show", "site"]));
+    assert!(shown.contains(r#"instance 2 has the field "name" twice"#), "{shown}");
+}
+
+#[test]
+fn a_reader_learns_that_a_program_fails_but_not_what_it_prints() {
+    let sandbox = Sandbox::new();
+    sandbox.file("list", r#"echo '["k3y in the output"]'; echo k3y in the error >&2"#);
+    let agent = sandbox.start(&format!("{CONFIG}access {{ default = \"read\" }}"));
+    agent.wait_log("k3y in the error");
+    for words in [&["status", "-json"][..], &["task", "show", "-json", "t"]] {
+        let said = wait_for("the failure is shown", || {
+            Some(stdout(&quorate(&sandbox, &agent, words))).filter(|said| said.contains("printed no valid list"))
+        });
+        assert!(!said.contains("k3y"), "{said}");
+    }
 }
 
 #[test]

@@ -119,7 +119,7 @@ impl Sources {
     pub(super) fn changed_faults(&mut self) -> Option<BTreeMap<Query, Fault>> {
         let mut all = BTreeMap::new();
         for (id, queries) in &self.watched {
-            let Health { address, faults, waiting, warnings } = match self.registry.get(id) {
+            let Health { address, faults, waiting, warnings, quote } = match self.registry.get(id) {
                 Ok(source) => source.health(),
                 Err(fault) => Health {
                     faults: queries.iter().map(|query| (query.clone(), fault.clone())).collect(),
@@ -131,7 +131,7 @@ impl Sources {
                 address,
                 watched: queries.len(),
                 waiting,
-                faults: by_text(&faults, &before.faults),
+                faults: by_text(&faults, &quote, &before.faults),
                 warnings,
             };
             if report != *before {
@@ -171,7 +171,7 @@ fn log_changes(source: &SourceId, before: &SourceReport, now: &SourceReport) {
 }
 
 /// Combines faults with the same text, because every query has the same one when its source is away.
-fn by_text(faults: &BTreeMap<Query, Fault>, before: &[SourceFault]) -> Vec<SourceFault> {
+fn by_text(faults: &BTreeMap<Query, Fault>, quote: &str, before: &[SourceFault]) -> Vec<SourceFault> {
     let mut all: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for (query, fault) in faults {
         all.entry(fault.text.clone()).or_default().push(query.to_string());
@@ -183,5 +183,9 @@ fn by_text(faults: &BTreeMap<Query, Fault>, before: &[SourceFault]) -> Vec<Sourc
             .find(|fault| fault.error == error || fault.queries == queries)
             .map_or_else(clock::utc, |fault| fault.since)
     };
-    all.into_iter().map(|(error, queries)| SourceFault { since: since(&error, &queries), error, queries }).collect()
+    let fault = |(summary, queries): (String, Vec<String>)| {
+        let error = if quote.is_empty() { summary.clone() } else { format!("{summary}: {quote}") };
+        SourceFault { since: since(&error, &queries), error, summary, queries }
+    };
+    all.into_iter().map(fault).collect()
 }

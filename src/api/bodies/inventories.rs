@@ -24,7 +24,39 @@ pub struct InventoryBody {
     /// One page of them in the shape of `services`, sorted by name, node and id. Absent in the answer to a refresh.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub instances: Option<Vec<Map<String, Value>>>,
+    /// What an operator should know, although the answer counts.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
+    /// The number of the source's entries that make no instance.
+    #[serde(default)]
+    pub left_out_count: usize,
+    /// The first 1,000 of them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub left_out: Vec<LeftOutBody>,
     /// The value of `after` for the next page; absent: this is the last.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<String>,
+}
+
+/// An entry of the source that makes no instance.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(inline))]
+pub struct LeftOutBody {
+    /// What the source calls it.
+    pub entry: String,
+    /// Why it is left out.
+    pub reason: String,
+}
+
+/// A name in `names` of a task that no instance of its inventory has.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(inline))]
+pub struct UnmatchedNameBody {
+    /// The name of the inventory.
+    pub inventory: String,
+    /// The name in the task.
+    pub name: String,
+    /// The most similar name in the inventory; absent: it is empty, or the caller may not read it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub nearest: Option<String>,
 }

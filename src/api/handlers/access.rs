@@ -10,6 +10,7 @@ use actix_web::http::StatusCode;
 use super::error::ApiError;
 use crate::access::{Identity, Need, Role, Scope, ScopedRoles, Unknown};
 use crate::agent::handle::TasksSnapshot;
+use crate::report::tasks_snapshot::SourceReport;
 use crate::task::report::TaskReport;
 use crate::task::resource_changes::ResourceChanges;
 
@@ -100,7 +101,11 @@ pub(crate) fn visible<'a>(tasks: &'a TasksSnapshot, roles: &ScopedRoles) -> Cow<
             .filter(|(_, differs): &(_, std::collections::BTreeMap<_, _>)| !differs.is_empty())
             .collect(),
         // The state of a source names the queries of all tasks.
-        sources: if roles.allow(&Need::new(Role::Read, Scope::Whole)) { tasks.sources.clone() } else { [].into() },
+        sources: if roles.allow(&Need::new(Role::Read, Scope::Whole)) {
+            tasks.sources.iter().map(|(id, report)| (id.clone(), without_quotes(report))).collect()
+        } else {
+            [].into()
+        },
         trials: tasks.trials.clone(),
         // It is read only for the tasks above.
         revisions: tasks.revisions.clone(),
@@ -112,6 +117,15 @@ pub(crate) fn visible<'a>(tasks: &'a TasksSnapshot, roles: &ScopedRoles) -> Cow<
             tasks.changed.iter().filter(|(task, _)| sees(task)).map(|(t, by)| (t.clone(), by.clone())).collect(),
         ),
     })
+}
+
+/// Removes what an inventory has said about its fault. That needs the same role as the inventory.
+fn without_quotes(report: &SourceReport) -> SourceReport {
+    let mut report = report.clone();
+    for fault in &mut report.faults {
+        fault.error.clone_from(&fault.summary);
+    }
+    report
 }
 
 fn without_outputs(task: &TaskReport) -> TaskReport {

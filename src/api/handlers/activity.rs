@@ -78,6 +78,7 @@ pub(super) fn now_body(task: &TaskReport, tasks: &TasksSnapshot) -> ClusterTaskB
         next_retry: task.next_retry.map(nanos),
         schedule: None,
         rollout: None,
+        unmatched_names: Vec::new(),
         source: task.source.clone(),
         providers: task.providers.clone(),
         timeout: task.timeout.map(duration::show),

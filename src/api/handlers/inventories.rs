@@ -1,6 +1,6 @@
 //! `/v1/inventories/{inventory}`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use actix_web::http::StatusCode;
@@ -10,12 +10,14 @@ use super::call::{AtLeader, Call};
 use super::error::{ApiError, ApiResult, json};
 use super::path::percent_decode;
 use super::time::rfc3339;
-use crate::api::bodies::InventoryBody;
-use crate::source::inventory::{Inventory, Listing};
-use crate::task::Instance;
+use crate::api::bodies::{InventoryBody, LeftOutBody, UnmatchedNameBody};
+use crate::source::inventory::{Inventory, Listing, nearest};
+use crate::task::{Instance, InventoryQuery, Query, Selector};
 
 /// A page ends after about this many bytes, so that a follower can forward it.
 const PAGE_BYTES: usize = 2 << 20;
+/// Each page has at most this many of the entries that are left out.
+const LEFT_OUT_MAX: usize = 1000;
 
 /// One page of the last valid answer.
 pub(crate) async fn show(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
@@ -23,8 +25,9 @@ pub(crate) async fn show(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
     let after = call.value("after").map(|text| serde_json::from_str::<[String; 3]>(&text)).transpose();
     let after = after.map_err(|_| ApiError::invalid("`after` must be the value of `next` in the page before"))?;
     let listing = inventory.show().await;
-    let first = after.map_or(0, |after| listing.instances.partition_point(|it| position(it) <= after.each_ref()));
-    let (rest, mut bytes) = (&listing.instances[first..], 0);
+    let first =
+        after.map_or(0, |after| listing.answer.instances.partition_point(|it| position(it) <= after.each_ref()));
+    let (rest, mut bytes) = (&listing.answer.instances[first..], 0);
     let has_room = |it: &&Instance| {
         let before = bytes;
         bytes += serde_json::to_vec(it).map_or(0, |text| text.len());
@@ -41,12 +44,32 @@ pub(crate) async fn refresh(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
     let (name, inventory) = find(at, call)?;
     let listing = inventory.refresh().await;
     match &listing.fault {
-        Some(fault) => Err(ApiError::new(
+        Some(failure) => Err(ApiError::new(
             StatusCode::INTERNAL_SERVER_ERROR,
-            format!("inventory {name:?} keeps its last data: {fault}"),
+            format!("inventory {name:?} keeps its last data: {failure}"),
         )),
         None => Ok(json(StatusCode::OK, &summary(name, &listing, at, call))),
     }
+}
+
+/// The names of a task that no instance has in the last answer of their inventory.
+pub(super) fn unmatched_names(task: &str, at: &AtLeader<'_>) -> Vec<UnmatchedNameBody> {
+    let mut unmatched = Vec::new();
+    for query in at.tasks.specs.iter().filter(|spec| spec.name.as_str() == task).flat_map(|spec| spec.queries()) {
+        let Query::Inventory(InventoryQuery { inventory, services: Selector::Names(names) }) = query else { continue };
+        let listing = at.handle.sources.inventory(&inventory).map(|it| it.listing());
+        let Some(Listing { answer, answered: Some(_), .. }) = listing else { continue };
+        let known: BTreeSet<&str> = answer.instances.iter().map(|it| it.name.as_str()).collect();
+        for name in names.into_iter().filter(|name| !known.contains(name.as_str())) {
+            let nearest = if at.roles.see_all() { nearest(&name, known.iter().copied()) } else { None };
+            unmatched.push(UnmatchedNameBody {
+                inventory: inventory.clone(),
+                name,
+                nearest: nearest.map(str::to_owned),
+            });
+        }
+    }
+    unmatched
 }
 
 fn find(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult<(String, Arc<Inventory>)> {
@@ -60,14 +83,18 @@ fn find(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult<(String, Arc<Inventory>
 }
 
 fn summary(name: String, listing: &Listing, at: &AtLeader<'_>, call: &Call<'_>) -> InventoryBody {
+    let left_out = listing.answer.left_out.iter().take(LEFT_OUT_MAX);
     InventoryBody {
         request_id: call.id(),
         name,
         answered_by: at.cluster.view.observer.to_string(),
         last_answer: listing.answered.map(rfc3339),
         error: listing.fault.as_ref().map(ToString::to_string),
-        count: listing.instances.len(),
+        count: listing.answer.instances.len(),
         instances: None,
+        warnings: listing.warnings.clone(),
+        left_out_count: listing.answer.left_out.len(),
+        left_out: left_out.map(|it| LeftOutBody { entry: it.entry.clone(), reason: it.reason.clone() }).collect(),
         next: None,
     }
 }

@@ -29,6 +29,7 @@ pub(crate) fn cluster_tasks(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
         if !wanted.is_empty() {
             body.schedule = super::activity::schedule_body(&task.name, tasks);
             body.rollout = super::rollout::body(&task.name, tasks);
+            body.unmatched_names = super::inventories::unmatched_names(&task.name, at);
         }
         body
     });

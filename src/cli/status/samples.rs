@@ -97,6 +97,7 @@ pub(in crate::cli) fn sample_tasks() -> ClusterTasksBody {
         next_retry: None,
         schedule: None,
         rollout: None,
+        unmatched_names: Vec::new(),
         source: format!("./{name}"),
         providers: vec!["local".to_owned()],
         timeout: Some("10m".to_owned()),

@@ -1,19 +1,24 @@
 //! `inventory "<name>"`, and the tasks that name one.
 
+mod built_in;
+
 use std::time::Duration;
 
 use super::{ConfigContext, run_options, work};
 use crate::config::diagnostic::{Diagnostic, Problems};
+use crate::config::raw::RawRoot;
+use crate::config::raw::inventory::RawInventory;
 use crate::config::raw::task::{RawServices, RawTask};
-use crate::config::raw::{RawInventory, RawRoot};
 use crate::config::read::{Read, Spanned, nearest};
 use crate::config::tree::Entry;
-use crate::source::inventory::Settings;
+use crate::source::inventory::settings::{Kind, Settings};
 use crate::task::spec::{RunOptions, Services};
 use crate::task::{InventoryQuery, Selector, duration};
 
 /// The default of `every` and `timeout`.
 const DEFAULT: Duration = Duration::from_secs(30);
+/// The default of `every` for Nomad, where only a poll finds a failing check.
+const NOMAD_EVERY: Duration = Duration::from_secs(10);
 /// Their minimum.
 const MINIMUM: Duration = Duration::from_millis(100);
 
@@ -41,26 +46,51 @@ fn one(entry: &Entry, world: &ConfigContext<'_>, problems: &mut Problems) -> Opt
         let diagnostic = Diagnostic::error(format!("{name:?} cannot name an inventory"));
         problems.add(diagnostic.at(&entry.key_span, "expected letters, digits, `_`, `-`; at most 64"));
     }
-    let [every, timeout] = [("every", &raw.every), ("timeout", &raw.timeout)].map(|(key, given)| {
-        if let Some(given) = given.as_ref().filter(|given| given.value < MINIMUM) {
-            let message = format!("`{key}` of an inventory must be at least {}", duration::show(MINIMUM));
-            problems.add(Diagnostic::error(message).at(&given.span, "too short").help("leave it out for 30s"));
-        }
-        given.as_ref().map_or(DEFAULT, |given| given.value)
-    });
-    let run = RunOptions {
+    let usual_every = if raw.nomad.is_some() { NOMAD_EVERY } else { DEFAULT };
+    let [every, timeout] =
+        [("every", &raw.every, usual_every), ("timeout", &raw.timeout, DEFAULT)].map(|(key, given, default)| {
+            if let Some(given) = given.as_ref().filter(|given| given.value < MINIMUM) {
+                let message = format!("`{key}` of an inventory must be at least {}", duration::show(MINIMUM));
+                let help = format!("leave it out for {}", duration::show(default));
+                problems.add(Diagnostic::error(message).at(&given.span, "too short").help(help));
+            }
+            given.as_ref().map_or(default, |given| given.value)
+        });
+    let mut run = RunOptions {
         env: run_options::run_env(raw.run_env.as_ref(), problems),
         run_as: raw.run_as.as_ref().and_then(|raw| run_options::run_as(raw, problems)),
-        no_new_privs: raw.no_new_privs.is_some_and(|it| it.value),
-        limits: raw.limits.map(|raw| run_options::limits(&raw.value, problems)).unwrap_or_default(),
+        no_new_privs: raw.no_new_privs.as_ref().is_some_and(|it| it.value),
+        limits: raw.limits.as_ref().map(|raw| run_options::limits(&raw.value, problems)).unwrap_or_default(),
         ..RunOptions::default()
     };
-    let Some(command) = raw.command else {
-        let diagnostic = Diagnostic::error("an inventory needs a `command`").at(&entry.key_span, "no `command` here");
-        problems.add(diagnostic.help("for example command = [\"/usr/local/bin/list-services\"]"));
-        return None;
-    };
-    Some(Settings { name, every, timeout, command: work::argv(&command.value, world, problems), run })
+    if raw.command.is_none() {
+        run.env = Some(built_in::environment(&raw, run.env.unwrap_or_default()));
+    }
+    Some(Settings { name, every, timeout, kind: kind(entry, &raw, world, problems)?, run })
+}
+
+/// The one way in which an inventory gets its list.
+fn kind(entry: &Entry, raw: &RawInventory, world: &ConfigContext<'_>, problems: &mut Problems) -> Option<Kind> {
+    let kinds = [
+        raw.command.as_ref().map(|it| (&it.key, Kind::Program(work::argv(&it.value, world, problems)))),
+        raw.nomad.as_ref().map(|it| (&it.key, Kind::Nomad(built_in::nomad(&it.value, world, problems)))),
+        raw.kubernetes.as_ref().map(|it| (&it.key, Kind::Kubernetes(built_in::kubernetes(&it.value, world, problems)))),
+        raw.http_sd.as_ref().map(|it| (&it.key, Kind::HttpSd(built_in::http_sd(it, world, problems)))),
+    ];
+    let mut given = kinds.into_iter().flatten();
+    let first = given.next();
+    if let Some((key, _)) = given.next() {
+        let diagnostic =
+            Diagnostic::error("an inventory has only one of `command`, `nomad`, `kubernetes` and `http_sd`");
+        problems.add(diagnostic.at(key, "a second one").help("write an inventory for each"));
+    }
+    if first.is_none() && raw.broken.is_empty() {
+        let diagnostic =
+            Diagnostic::error("an inventory needs a `command`, or a block `nomad`, `kubernetes` or `http_sd`");
+        let help = "for example command = [\"/usr/local/bin/list-services\"]";
+        problems.add(diagnostic.at(&entry.key_span, "none of them here").help(help));
+    }
+    first.map(|(_, kind)| kind)
 }
 
 /// The services of a block that has `inventory`, and one of `names` and `regexp`.
@@ -68,8 +98,7 @@ pub(super) fn services(inventory: &Spanned<String>, raw: &RawServices, problems:
     for (key, value) in [("datacenter", &raw.datacenter), ("namespace", &raw.namespace), ("filter", &raw.filter)] {
         if let Some(value) = super::given(value.as_ref()) {
             let diagnostic = Diagnostic::error(format!("`{key}` is for Consul, and cannot be used with `inventory`"));
-            problems
-                .add(diagnostic.at(&value.key, "remove it").help("let the inventory's program select the instances"));
+            problems.add(diagnostic.at(&value.key, "remove it").help("let the inventory select the instances"));
         }
     }
     let services = match &raw.names {

@@ -1,9 +1,11 @@
-//! Runs the program of an inventory, with the environment, secrets, user and limits of a command.
+//! Gives the polls of an inventory their environment and secrets, and runs their programs as a command is run.
 //!
 //! A poll is no run: it needs no lease, and has no log or journal entry. Each inventory has a guardian of its own, which
 //! ends the program at its timeout and when the agent dies. The guardian of the runs would list each poll on disk, and
 //! would wait for it before it releases the tasks of a dead agent.
 
+use std::collections::BTreeMap;
+use std::ffi::{OsStr, OsString};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,27 +17,37 @@ use super::output_tail::OutputTail;
 use super::secrets::{Environment, RunSecrets};
 use crate::clock;
 use crate::guardian::{Cause, Exit, Guardian, GuardianError, GuardianEvent, RunKey, Spawn, Stream};
-use crate::source::inventory::output::{self, BYTES_MAX, OutputError};
-use crate::source::inventory::{Lister, Settings};
-use crate::task::{Fault, Instance, TaskSpec, duration};
-
-/// How many bytes a fault has of an error, and of the end of the program's standard error.
-const TEXT_MAX: usize = 512;
+use crate::source::inventory::settings::TOKEN_VARIABLE;
+use crate::source::inventory::{self, BYTES_MAX, Failure, Host, Lister, PollEnvironment, Printed, Settings};
+use crate::task::{TaskSpec, duration};
 
 /// What fetches the instances of an inventory with these settings. `exe`: the agent's own program.
 pub(crate) fn lister(settings: &Settings, environment: Environment, exe: PathBuf) -> Arc<dyn Lister> {
-    let (task, settings) = (settings.as_task(), settings.clone());
-    Arc::new(InventoryProgram { task, settings, environment, exe, guardian: Mutex::default() })
+    let launcher = Arc::new(Launcher { timeout: settings.timeout, exe, guardian: Mutex::default() });
+    inventory::lister(settings, Arc::new(InventoryHost { task: settings.as_task(), environment, launcher }))
 }
 
-/// The program of one inventory.
-struct InventoryProgram {
+/// Reads the secrets of one inventory.
+struct InventoryHost {
     task: TaskSpec,
-    settings: Settings,
     environment: Environment,
+    launcher: Arc<Launcher>,
+}
+
+/// Starts the programs of one inventory.
+struct Launcher {
+    timeout: Duration,
     exe: PathBuf,
     /// A poll takes it, and puts it back when the program has ended. A guardian that is dropped ends its program.
     guardian: Mutex<Option<(Guardian, mpsc::Receiver<GuardianEvent>)>>,
+}
+
+/// The variables and secrets of one poll.
+struct Poll<L> {
+    variables: BTreeMap<OsString, OsString>,
+    secrets: RunSecrets,
+    launcher: Arc<Launcher>,
+    _leases: L,
 }
 
 /// Each text follows the name of the program.
@@ -53,46 +65,70 @@ enum PollError {
     Exit(Exit),
     #[error("printed more than the limit of {} MiB", BYTES_MAX >> 20)]
     TooLong,
-    #[error("printed no valid list: {0}")]
-    Output(#[from] OutputError),
 }
 
-impl InventoryProgram {
-    async fn poll(&self) -> Result<Vec<Instance>, Fault> {
-        let program = self.address();
-        let unready = |why: &str| Fault::new(format_args!("{program} cannot start: {why}"));
-        let read = tokio::time::timeout(self.settings.timeout, self.environment.read_for_inventory(&self.task)).await;
-        let read = read.map_err(|_| unready("its secrets were not read within its `timeout`"))?;
-        let (secrets, _leases) = read.map_err(|stopped| unready(stopped.text()))?;
-        let mut stderr = OutputTail::default();
-        let result = match self.execute(&secrets, &mut stderr).await {
-            Ok(stdout) => tokio::task::spawn_blocking(move || Ok(output::parse(&stdout)?)).await.map_err(Fault::new)?,
-            Err(error) => Err(error),
-        };
-        result.map_err(|error| {
-            let shown = |bytes: &[u8]| {
-                String::from_utf8_lossy(&secrets.mask.hide(bytes)).split_whitespace().collect::<Vec<_>>().join(" ")
+impl Host for InventoryHost {
+    fn environment(&self) -> BoxFuture<'_, Result<Arc<dyn PollEnvironment>, Failure>> {
+        Box::pin(async {
+            let unready = |why: &str| {
+                let why = why.replace(&format!("run_env.set.{TOKEN_VARIABLE}"), "its token");
+                Failure::new(format_args!("the poll cannot start: {why}"))
             };
-            let error = error.to_string();
-            let (error, said) = (shown(error.as_bytes()), shown(stderr.printed(&secrets.mask)));
-            let error = &error[..error.floor_char_boundary(TEXT_MAX)];
-            let said = &said[said.ceil_char_boundary(said.len().saturating_sub(TEXT_MAX))..];
-            Fault::new(format_args!("{program} {error}{}{said}", if said.is_empty() { "" } else { ": " }))
+            let read =
+                tokio::time::timeout(self.launcher.timeout, self.environment.read_for_inventory(&self.task)).await;
+            let read = read.map_err(|_| unready("its secrets were not read within its `timeout`"))?;
+            let (secrets, leases) = read.map_err(|stopped| unready(stopped.text()))?;
+            if secrets.set.get(TOKEN_VARIABLE).is_some_and(|token| token.trim().is_empty()) {
+                return Err(unready("its token is empty"));
+            }
+            let mut variables = BTreeMap::from_iter(self.environment.of_run(&self.task, &secrets));
+            variables.insert("QUORATE_INVENTORY".into(), self.task.name.to_string().into());
+            let poll = Poll { variables, secrets, launcher: Arc::clone(&self.launcher), _leases: leases };
+            Ok(Arc::new(poll) as Arc<dyn PollEnvironment>)
         })
     }
+}
 
+impl<L: Send + Sync> PollEnvironment for Poll<L> {
+    fn variable(&self, name: &str) -> Option<String> {
+        let value = self.variables.get(OsStr::new(name))?.to_str()?.trim();
+        (!value.is_empty()).then(|| value.to_owned())
+    }
+
+    fn hide(&self, text: &str) -> String {
+        String::from_utf8_lossy(&self.secrets.mask.hide(text.as_bytes())).into_owned()
+    }
+
+    fn run<'a>(&'a self, argv: &'a [String], more: &'a [(String, String)]) -> BoxFuture<'a, Result<Printed, Failure>> {
+        let mut variables = self.variables.clone();
+        variables.extend(more.iter().map(|(name, value)| (name.into(), value.into())));
+        let mut spawn = Spawn::new(RunKey::new("", uuid::Uuid::new_v4()), argv, ".");
+        spawn.env = variables.into_iter().collect();
+        spawn.launch = self.secrets.launch();
+        spawn.grace = Duration::ZERO;
+        spawn.lossless = true;
+        Box::pin(async move {
+            let mut tail = OutputTail::default();
+            let result = self.launcher.execute(spawn, &mut tail).await;
+            let stderr = self.hide(&String::from_utf8_lossy(tail.printed(&self.secrets.mask)));
+            let program = argv.first().map_or("", String::as_str);
+            match result {
+                Ok(stdout) => Ok(Printed { stdout, stderr }),
+                Err(error) => Err(Failure::new(format_args!("{program} {error}")).quoting_end(&stderr)),
+            }
+        })
+    }
+}
+
+impl Launcher {
     /// The standard output of a program that succeeds.
-    async fn execute(&self, secrets: &RunSecrets, stderr: &mut OutputTail) -> Result<Vec<u8>, PollError> {
+    async fn execute(&self, spawn: Spawn, stderr: &mut OutputTail) -> Result<Vec<u8>, PollError> {
         let mut idle = self.guardian.lock().await;
         let (guardian, mut events) = match idle.take().filter(|(_, events)| !events.is_closed()) {
             Some(started) => started,
             None => Guardian::start_reaped(&self.exe).map_err(|error| PollError::Start(error.to_string()))?,
         };
-        let mut spawn = Spawn::new(RunKey::new("", uuid::Uuid::new_v4()), &self.settings.command, ".");
-        spawn.env = self.environment.of_run(&self.task, secrets);
-        spawn.env.push(("QUORATE_INVENTORY".into(), self.settings.name.clone().into()));
-        (spawn.launch, spawn.grace, spawn.lossless) = (secrets.launch(), Duration::ZERO, true);
-        guardian.spawn_for(spawn, self.settings.timeout, clock::now()).await.map_err(|error| match error {
+        guardian.spawn_for(spawn, self.timeout, clock::now()).await.map_err(|error| match error {
             GuardianError::Refused(why) => PollError::Start(why.to_string()),
             other => PollError::Start(other.to_string()),
         })?;
@@ -105,7 +141,7 @@ impl InventoryProgram {
                 }
                 Some(GuardianEvent::Output { bytes, .. }) => stdout.extend(bytes),
                 Some(GuardianEvent::Exited { by: Cause::Deadline, .. }) => {
-                    break Err(PollError::Timeout(self.settings.timeout));
+                    break Err(PollError::Timeout(self.timeout));
                 }
                 // A part of a pipeline may have been killed, whatever the exit code is.
                 Some(GuardianEvent::Exited { out_of_memory: true, .. }) => break Err(PollError::Memory),
@@ -117,15 +153,5 @@ impl InventoryProgram {
         };
         *idle = Some((guardian, events));
         result
-    }
-}
-
-impl Lister for InventoryProgram {
-    fn address(&self) -> String {
-        self.settings.command.first().cloned().unwrap_or_default()
-    }
-
-    fn list(&self) -> BoxFuture<'_, Result<Vec<Instance>, Fault>> {
-        Box::pin(self.poll())
     }
 }

@@ -220,7 +220,10 @@ impl Environment {
     }
 
     /// Reads the secrets for one poll of an inventory. Their leases end when the second value is dropped.
-    pub(super) async fn read_for_inventory(&self, spec: &TaskSpec) -> Result<(RunSecrets, impl Send + use<>), Stopped> {
+    pub(super) async fn read_for_inventory(
+        &self,
+        spec: &TaskSpec,
+    ) -> Result<(RunSecrets, impl Send + Sync + use<>), Stopped> {
         let run_as = spec.run.run_as.clone();
         let account = super::stopped::blocking(move || run_as.as_ref().map(RunUser::find).transpose()).await?;
         let texts = self.texts(spec, &terraform::Settings::default());

@@ -65,6 +65,7 @@ impl Source for Consul {
             )
         };
         Health {
+            quote: String::new(),
             address: self.address.clone(),
             faults: faults.into_iter().map(fault).collect(),
             waiting,

@@ -3,27 +3,28 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::net::Ipv6Addr;
 
-use serde::de::{Deserializer as _, Error as _, SeqAccess, Visitor};
+use serde::de::{Deserialize, Deserializer, Error as _, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
 
+use super::lister::{Answer, CRITICAL, INSTANCES_MAX, PASSING};
 use crate::task::Instance;
+use crate::text_file::{self, ReadError};
 
-/// The limits of one answer.
-pub const BYTES_MAX: usize = 256 << 20;
-const INSTANCES_MAX: usize = 250_000;
-
-/// The default status, and the only one with which an instance reaches a task.
-pub(super) const PASSING: &str = "passing";
-const STATUSES: [&str; 4] = [PASSING, "warning", "critical", "maintenance"];
+const STATUSES: [&str; 4] = [PASSING, "warning", CRITICAL, "maintenance"];
 
 /// Why an output is not used.
 #[derive(Debug, thiserror::Error)]
-pub enum OutputError {
+pub(super) enum OutputError {
     /// A program that fails often prints nothing.
     #[error("it is empty; print [] if there are no instances")]
     Empty,
+    #[error("it is HTML, not JSON: perhaps a login page or an error page")]
+    Html,
+    #[error("it looks like CSV, not JSON: make an object of each row")]
+    Csv,
+    #[error("it {0}")]
+    Encoding(#[from] ReadError),
     /// The text names line and column.
     #[error(transparent)]
     Json(#[from] serde_json::Error),
@@ -51,19 +52,39 @@ enum FieldError {
     Unknown(String),
 }
 
-/// The instances, sorted by service, node and id.
-pub fn parse(output: &[u8]) -> Result<Vec<Instance>, OutputError> {
-    let output = output.strip_prefix("\u{feff}".as_bytes()).unwrap_or(output);
-    if output.trim_ascii().is_empty() {
-        return Err(OutputError::Empty);
-    }
-    let mut reader = serde_json::Deserializer::from_slice(output);
-    let mut instances = reader.deserialize_seq(List)?;
+/// Reads the whole output.
+pub(super) fn parse(output: Vec<u8>) -> Result<Answer, OutputError> {
+    let text = text(output)?;
+    let mut reader = serde_json::Deserializer::from_str(&text);
+    let mut warning = None;
+    let instances = reader.deserialize_seq(List { warning: &mut warning })?;
     reader.end()?;
     require_unique("id", instances.iter().map(|instance| instance.id.clone()))?;
     require_unique("key", instances.iter().map(Instance::key))?;
-    instances.sort_unstable_by(|a, b| (&a.name, &a.node, &a.id).cmp(&(&b.name, &b.node, &b.id)));
-    Ok(instances)
+    Ok(Answer { warnings: warning.into_iter().collect(), ..Answer::new(instances).map_err(serde_json::Error::custom)? })
+}
+
+/// Decodes what should be JSON, and names the formats that people give by mistake.
+pub(super) fn text(bytes: Vec<u8>) -> Result<String, OutputError> {
+    // JSON begins with ASCII, which shows the byte order of UTF-16 without a mark.
+    let bytes = match bytes[..] {
+        [1..=0x7f, 0, ..] => [&[0xff, 0xfe], &bytes[..]].concat(),
+        [0, 1..=0x7f, ..] => [&[0xfe, 0xff], &bytes[..]].concat(),
+        _ => bytes,
+    };
+    let text = text_file::decode(bytes)?;
+    match text.trim_start().chars().next() {
+        None => Err(OutputError::Empty),
+        Some('<') => Err(OutputError::Html),
+        Some(first) if !"[{".contains(first) && is_table(text.trim()) => Err(OutputError::Csv),
+        Some(_) => Ok(text),
+    }
+}
+
+/// Whether each of the first lines has the same separator of columns, and none begins JSON.
+fn is_table(text: &str) -> bool {
+    let separates = |sign| text.lines().take(3).all(|line| line.contains(sign) && !line.starts_with(['[', '{']));
+    [',', ';', '\t'].into_iter().any(separates)
 }
 
 fn require_unique(what: &'static str, values: impl Iterator<Item = String>) -> Result<(), OutputError> {
@@ -78,9 +99,12 @@ fn require_unique(what: &'static str, values: impl Iterator<Item = String>) -> R
 }
 
 /// Converts one object at a time: a tree of the whole output would take several times its memory.
-struct List;
+struct List<'a> {
+    /// Gets the first one.
+    warning: &'a mut Option<String>,
+}
 
-impl<'de> Visitor<'de> for List {
+impl<'de> Visitor<'de> for List<'_> {
     type Value = Vec<Instance>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -89,47 +113,82 @@ impl<'de> Visitor<'de> for List {
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Self::Value, A::Error> {
         let mut all = Vec::new();
-        while let Some(fields) = list.next_element()? {
+        while let Some(fields) = list.next_element::<Fields>()? {
             let number = all.len() + 1;
             if number > INSTANCES_MAX {
                 return Err(A::Error::custom(format_args!("it passes the limit of {INSTANCES_MAX} instances")));
             }
-            all.push(
-                Fields(fields).instance().map_err(|why| A::Error::custom(format_args!("instance {number}: {why}")))?,
-            );
+            if let Some(name) = &fields.repeated {
+                self.warning.get_or_insert_with(|| {
+                    format!("instance {number} has the field {name:?} twice; the last one counts")
+                });
+            }
+            all.push(fields.instance().map_err(|why| A::Error::custom(format_args!("instance {number}: {why}")))?);
         }
         Ok(all)
     }
 }
 
-/// The fields of an object that are not read yet.
-struct Fields(Map<String, Value>);
+/// The fields of an object.
+#[derive(Default)]
+struct Fields {
+    unread: Map<String, Value>,
+    /// One that stood twice.
+    repeated: Option<String>,
+}
+
+impl<'de> Deserialize<'de> for Fields {
+    fn deserialize<D: Deserializer<'de>>(reader: D) -> Result<Self, D::Error> {
+        reader.deserialize_map(Self::default())
+    }
+}
+
+impl<'de> Visitor<'de> for Fields {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object with the fields of an instance")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(mut self, mut object: A) -> Result<Self, A::Error> {
+        while let Some((name, value)) = object.next_entry::<String, Value>()? {
+            if self.unread.contains_key(&name) {
+                self.repeated = Some(name.clone());
+            }
+            self.unread.insert(name, value);
+        }
+        Ok(self)
+    }
+}
 
 impl Fields {
     fn instance(mut self) -> Result<Instance, FieldError> {
-        let (id, name, address) = (self.required("id")?, self.required("name")?, canonical(self.required("address")?));
+        let id = self.required("id")?;
+        let name = self.required("name")?;
+        let address = self.required("address")?;
         let status = self.take("status", "passing, warning, critical or maintenance", |value| {
-            text(value).filter(|it| STATUSES.contains(&it.as_str()))
+            let given = scalar(value)?;
+            STATUSES.into_iter().find(|status| *status == given.trim()).map(str::to_owned)
         })?;
-        let mut tags: Vec<String> = self.take("tags", "a list of strings", |value| match value {
-            Value::Array(tags) => tags.into_iter().map(text).collect(),
+        let tags: Vec<String> = self.take("tags", "a list of strings", |value| match value {
+            Value::Array(tags) => tags.into_iter().map(scalar).collect(),
             _ => None,
         })?;
-        tags.sort_unstable();
         let instance = Instance {
             id,
             name,
             kind: self.text("kind")?,
             address,
-            port: self
-                .take("port", "a number from 0 to 65535", |value| text(value)?.trim_end_matches(".0").parse().ok())?,
+            port: self.take("port", "a number from 0 to 65535", |value| {
+                scalar(value)?.trim().trim_end_matches(".0").parse().ok()
+            })?,
             meta: self.map("meta")?,
             tags,
             namespace: self.text("namespace")?,
             status: if status.is_empty() { PASSING.to_owned() } else { status },
             node: self.text("node")?,
             node_id: self.text("node_id")?,
-            node_address: canonical(self.text("node_address")?),
+            node_address: self.text("node_address")?,
             node_datacenter: self.text("node_datacenter")?,
             node_tagged_addresses: self.map("node_tagged_addresses")?,
             node_meta: self.map("node_meta")?,
@@ -137,7 +196,7 @@ impl Fields {
         };
         // It is part of the shape of `services`, but each task sets its own.
         self.map("cts_user_defined_meta")?;
-        self.0.into_iter().next().map_or(Ok(instance), |(name, _)| Err(FieldError::Unknown(name)))
+        self.unread.into_iter().next().map_or(Ok(instance), |(name, _)| Err(FieldError::Unknown(name)))
     }
 
     fn required(&mut self, name: &'static str) -> Result<String, FieldError> {
@@ -145,7 +204,7 @@ impl Fields {
     }
 
     fn text(&mut self, name: &'static str) -> Result<String, FieldError> {
-        self.take(name, "a string", text)
+        self.take(name, "a string", scalar)
     }
 
     fn map(&mut self, name: &'static str) -> Result<BTreeMap<String, String>, FieldError> {
@@ -153,7 +212,7 @@ impl Fields {
             Value::Object(pairs) => pairs
                 .into_iter()
                 .filter(|(_, value)| !value.is_null())
-                .map(|(key, value)| Some((key, text(value)?)))
+                .map(|(key, value)| Some((key, scalar(value)?)))
                 .collect(),
             _ => None,
         })
@@ -165,7 +224,7 @@ impl Fields {
         expected: &'static str,
         read: impl FnOnce(Value) -> Option<T>,
     ) -> Result<T, FieldError> {
-        match self.0.remove(name) {
+        match self.unread.remove(name) {
             None | Some(Value::Null) => Ok(T::default()),
             Some(value) => read(value).ok_or(FieldError::Invalid(name, expected)),
         }
@@ -173,17 +232,12 @@ impl Fields {
 }
 
 /// Numbers and booleans become strings, as in Terraform.
-fn text(value: Value) -> Option<String> {
+pub(super) fn scalar(value: Value) -> Option<String> {
     match value {
         Value::String(text) => Some(text),
         Value::Number(_) | Value::Bool(_) => Some(value.to_string()),
         Value::Null | Value::Array(_) | Value::Object(_) => None,
     }
-}
-
-/// An IPv6 address has many spellings.
-fn canonical(address: String) -> String {
-    address.parse::<Ipv6Addr>().map_or(address, |it| it.to_string())
 }
 
 #[cfg(test)]
@@ -195,8 +249,20 @@ mod tests {
         let one = br#"[{"id":"1","name":"web","address":"fd00::a","port":80,"tags":["a","b"]},{"id":"2","name":"db","address":"x"}]"#;
         let other = br#" [{"address":"\u0078","name":"db","id":2,"port":0,"meta":null,"status":"passing","tags":[]},
             {"id":"1","name":"web","address":"FD00:0::000A","port":80.0,"tags":["b","a"],"cts_user_defined_meta":{}}] "#;
-        assert_eq!(parse(one).unwrap(), parse(other).unwrap());
-        assert_eq!(parse(one).unwrap()[1].port, 80);
+        assert_eq!(parse(one.into()).unwrap(), parse(other.into()).unwrap());
+        assert_eq!(parse(one.into()).unwrap().instances[1].port, 80);
+    }
+
+    #[test]
+    fn white_space_and_utf_16_are_no_change() {
+        let plain = parse(br#"[{"id":"1","name":"web","address":"fd00::a","port":80}]"#.into()).unwrap();
+        let text = r#"[{"id":"1","name":"web\r","address":" FD00::A\t","port":"80\r","status":"passing\u00a0"}]"#;
+        assert_eq!(parse(text.into()).unwrap(), plain);
+        for text in [text.to_owned(), format!("\u{feff}{text}")] {
+            for bytes in [u16::to_le_bytes, u16::to_be_bytes] {
+                assert_eq!(parse(text.encode_utf16().flat_map(bytes).collect()).unwrap(), plain);
+            }
+        }
     }
 
     #[test]
@@ -205,6 +271,9 @@ mod tests {
         let second = |fields: &str| format!("[{good},\n{{\"name\":\"db\",\"address\":\"x\",{fields}}}]");
         for (output, expected) in [
             (" \n".to_owned(), "it is empty"),
+            ("\n<!DOCTYPE html>".to_owned(), "it is HTML"),
+            ("\"id\";\"name\"\r\n1;web\r\n".to_owned(), "looks like CSV"),
+            (format!("Hello, world\n[{good}]"), "expected value at line 1"),
             ("null".to_owned(), "expected a list of instances at line 1"),
             (format!("[{good}"), "EOF while parsing a list at line 1 column 40"),
             (format!("[]\n[{good}]"), "trailing characters at line 2"),
@@ -216,7 +285,7 @@ mod tests {
             (second(r#""id":"c","status":"up""#), "`status` must be passing"),
             (second(r#""id":"c","prot":80"#), "the field \"prot\" is unknown"),
         ] {
-            let error = parse(output.as_bytes()).unwrap_err().to_string();
+            let error = parse(output.clone().into()).unwrap_err().to_string();
             assert!(error.contains(expected), "{output}: {error}");
         }
     }

@@ -3,17 +3,26 @@
 //! - A query gets only answers of polls that started while it was watched. So a new leader polls before it runs.
 //! - A failure changes no answer.
 //! - An empty answer, and one in which a service has lost all its instances, counts when a second poll confirms it.
+//! - A watch brings changes between polls, and confirms nothing. When it breaks, the next poll comes early.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::output::PASSING;
+use super::lister::{Answer, Failure, PASSING};
+use super::settings::{Kind, Settings};
 use crate::source::{SETTLE, SETTLE_UNSTABLE, UNSTABLE_WINDOW, regexp};
-use crate::task::{Data, Fault, Instance, InventoryQuery, Selector};
+use crate::task::{Data, Fault, Instance, InventoryQuery, Selector, duration};
 
 /// The longest wait after a failure.
 const RETRY_MAX: Duration = Duration::from_secs(30);
+/// The same for a source that can be watched: this many times as long as the failed poll took, within these bounds.
+const RECONNECT_FACTOR: u32 = 10;
+const RECONNECT_MIN: Duration = Duration::from_secs(1);
+const RECONNECT_MAX: Duration = Duration::from_secs(5);
+/// The wait after a broken watch. It doubles while watches break within `WATCH_STABLE`.
+const REWATCH: Duration = Duration::from_millis(250);
+const WATCH_STABLE: Duration = Duration::from_secs(5);
 /// A follower polls once for this many polls of the leader, within these bounds, and never more often than the leader.
 const PROBE_FACTOR: u32 = 10;
 const PROBE_MIN: Duration = Duration::from_secs(30);
@@ -21,20 +30,46 @@ const PROBE_MAX: Duration = Duration::from_mins(5);
 /// A follower looks this often whether its poll is due.
 const PROBE_DELAY: Duration = Duration::from_secs(5);
 
-/// See the module.
+/// The queries whose answers have changed, with the new ones.
+pub(super) type Published = Vec<(InventoryQuery, Arc<Data>)>;
+
+/// The settings that decide when to poll.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Schedule {
+    every: Duration,
+    can_watch: bool,
+}
+
+impl Schedule {
+    pub(super) fn of(settings: &Settings) -> Self {
+        Self { every: settings.every, can_watch: matches!(settings.kind, Kind::Nomad(_) | Kind::Kubernetes(_)) }
+    }
+}
+
+/// The polls of one inventory, and what each query has got of them.
 #[derive(Debug, Default)]
 pub(super) struct Polls {
-    every: Duration,
+    schedule: Schedule,
     /// When the settings last changed.
     configured: Duration,
     topics: BTreeMap<InventoryQuery, Topic>,
     /// The services of the last runs, for queries that are not watched yet.
     expected: BTreeMap<InventoryQuery, BTreeSet<String>>,
-    /// The last valid answer, sorted by service.
-    instances: Arc<Vec<Instance>>,
+    /// The last valid answer.
+    answer: Arc<Answer>,
     last: Option<Poll>,
     /// The end of the last poll that failed.
     failed: Option<Duration>,
+    broken_watch: Option<BrokenWatch>,
+}
+
+/// The last watch that has failed, until another one has lasted from one poll to the next or brought a change.
+#[derive(Debug)]
+struct BrokenWatch {
+    fault: Fault,
+    at: Duration,
+    /// The time until the next poll.
+    wait: Duration,
 }
 
 #[derive(Debug)]
@@ -42,7 +77,7 @@ struct Poll {
     started: Duration,
     ended: Duration,
     /// Why it failed, and since when all polls have.
-    failure: Option<(Fault, Duration)>,
+    failure: Option<(Failure, Duration)>,
 }
 
 /// A watched query.
@@ -50,6 +85,8 @@ struct Poll {
 struct Topic {
     since: Duration,
     published: Option<Arc<Data>>,
+    /// The start of the last poll whose answer has counted.
+    current_at: Duration,
     /// The services that the tasks have instances of.
     services: BTreeSet<String>,
     loss: Option<Loss>,
@@ -63,12 +100,14 @@ struct Loss {
 }
 
 impl Polls {
-    pub(super) fn new(every: Duration) -> Self {
-        Self { every, ..Self::default() }
+    pub(super) fn new(schedule: Schedule) -> Self {
+        Self { schedule, ..Self::default() }
     }
 
-    pub(super) fn configure(&mut self, every: Duration, now: Duration) {
-        (self.every, self.configured) = (every, now);
+    pub(super) fn configure(&mut self, schedule: Schedule, now: Duration) {
+        self.schedule = schedule;
+        self.configured = now;
+        self.broken_watch = None;
     }
 
     pub(super) fn expect(&mut self, query: InventoryQuery, services: BTreeSet<String>) {
@@ -83,24 +122,56 @@ impl Polls {
         }
     }
 
-    /// Handles the end of a poll. Returns the answers that have changed.
-    pub(super) fn handle_result(
-        &mut self,
-        result: Result<Vec<Instance>, Fault>,
-        started: Duration,
-        now: Duration,
-    ) -> Vec<(InventoryQuery, Arc<Data>)> {
-        let failing_since = self.last.take().and_then(|last| last.failure).map_or(now, |(_, since)| since);
-        let failure = result.as_ref().err().map(|fault| (fault.clone(), failing_since));
-        self.last = Some(Poll { started, ended: now, failure });
-        let Ok(instances) = result else {
-            self.failed = Some(now);
-            self.topics.values_mut().for_each(|topic| topic.loss = None);
-            return Vec::new();
+    /// Whether a query is watched.
+    pub(super) fn is_used(&self) -> bool {
+        !self.topics.is_empty()
+    }
+
+    /// Handles a poll that has failed.
+    pub(super) fn handle_failure(&mut self, failure: Failure, started: Duration, now: Duration) {
+        let since = self.last.take().and_then(|last| last.failure).map_or(now, |(_, since)| since);
+        self.last = Some(Poll { started, ended: now, failure: Some((failure, since)) });
+        self.failed = Some(now);
+        self.broken_watch = None;
+        self.topics.values_mut().for_each(|topic| topic.loss = None);
+    }
+
+    /// Handles a poll that has succeeded.
+    pub(super) fn handle_answer(&mut self, answer: Answer, started: Duration, now: Duration) -> Published {
+        if self.rewatch_due().is_none() {
+            self.broken_watch = None;
+        }
+        self.last = Some(Poll { started, ended: now, failure: None });
+        self.publish(answer, started, now)
+    }
+
+    /// Handles a list from the watch of the last poll.
+    pub(super) fn handle_change(&mut self, answer: Answer, now: Duration) -> Published {
+        self.broken_watch = None;
+        let started = self.last.as_ref().map(|last| last.started).unwrap_or_default();
+        self.publish(answer, started, now)
+    }
+
+    /// Handles the failure of that watch. The next poll shows whether the source has failed too.
+    pub(super) fn handle_broken_watch(&mut self, fault: Fault, now: Duration) {
+        let was_stable = self.last.as_ref().is_some_and(|last| now >= last.ended + WATCH_STABLE);
+        let wait = match &self.broken_watch {
+            Some(before) if !was_stable => before.wait.saturating_mul(2),
+            _ => REWATCH,
         };
-        self.instances = Arc::new(instances);
-        let services =
-            self.instances.chunk_by(|a, b| a.name == b.name).map(|all| (all[0].name.as_str(), all)).collect();
+        self.broken_watch = Some(BrokenWatch { fault, at: now, wait });
+    }
+
+    /// When a poll must replace the watch of the last one; `None`: that has not failed.
+    fn rewatch_due(&self) -> Option<Duration> {
+        let broken = self.broken_watch.as_ref()?;
+        (broken.at >= self.last.as_ref()?.ended).then(|| broken.at.saturating_add(broken.wait))
+    }
+
+    fn publish(&mut self, answer: Answer, started: Duration, now: Duration) -> Published {
+        self.answer = Arc::new(answer);
+        let services = self.answer.instances.chunk_by(|a, b| a.name == b.name);
+        let services = services.map(|all| (all[0].name.as_str(), all)).collect();
         let is_unstable = self.failed.is_some_and(|failed| now.saturating_sub(failed) < UNSTABLE_WINDOW + RETRY_MAX);
         let settled = now + if is_unstable { SETTLE_UNSTABLE } else { SETTLE };
         let topics = self.topics.iter_mut().filter(|(_, topic)| topic.since <= started);
@@ -114,8 +185,19 @@ impl Polls {
     /// When the watched queries need the next poll.
     pub(super) fn poll_timeout(&self) -> Option<Duration> {
         let newest = self.topics.values().map(|topic| topic.since).max()?;
-        let regular = if self.has_polled_since(newest) { self.due(self.every) } else { newest };
-        self.topics.values().filter_map(|topic| Some(topic.loss?.until)).chain([regular]).min()
+        let regular = if self.has_polled_since(newest) { self.due(self.schedule.every) } else { newest };
+        self.topics
+            .values()
+            .filter_map(|topic| Some(topic.loss?.until))
+            .chain([regular])
+            .chain(self.rewatch_due())
+            .min()
+    }
+
+    /// When a poll can give an answer to the queries whose last one is older than `asked`; `None`: there are none.
+    pub(super) fn confirmation_due(&self, asked: Duration) -> Option<Duration> {
+        let outdated = self.topics.values().filter(|topic| topic.since <= asked && topic.current_at < asked);
+        outdated.map(|topic| topic.loss.map_or(asked + SETTLE, |loss| loss.until)).max()
     }
 
     pub(super) fn has_polled_since(&self, time: Duration) -> bool {
@@ -124,7 +206,7 @@ impl Polls {
 
     /// Whether no task keeps the list current, and it is older than its interval.
     pub(super) fn is_outdated(&self, now: Duration) -> bool {
-        self.topics.is_empty() && self.due(self.every) <= now
+        self.topics.is_empty() && self.due(self.schedule.every) <= now
     }
 
     /// Whether this agent must poll to know if it could lead.
@@ -136,25 +218,37 @@ impl Polls {
     /// the program too. Otherwise each outage of the inventory would hand the leadership to an agent without data.
     pub(super) fn inability(&self, now: Duration) -> Option<&Fault> {
         let Poll { started, ended, failure } = self.last.as_ref()?;
-        let (fault, since) = failure.as_ref()?;
+        let (failure, since) = failure.as_ref()?;
         let noticed = self.probe_period().saturating_add(ended.saturating_sub(*started) + PROBE_DELAY);
         let has_data = self.waiting() < self.topics.len();
-        (!has_data || now.saturating_sub(*since) >= noticed).then_some(fault)
+        (!has_data || now.saturating_sub(*since) >= noticed).then_some(&failure.fault)
     }
 
-    pub(super) fn instances(&self) -> Arc<Vec<Instance>> {
-        Arc::clone(&self.instances)
+    pub(super) fn answer(&self) -> Arc<Answer> {
+        Arc::clone(&self.answer)
+    }
+
+    /// Those of the answer, and one if watches keep failing.
+    pub(super) fn warnings(&self) -> Vec<String> {
+        let unwatched = self.broken_watch.iter().filter(|broken| broken.wait > REWATCH).map(|broken| {
+            format!(
+                "it is polled every {}, because it cannot be watched: {}",
+                duration::show(self.schedule.every),
+                broken.fault
+            )
+        });
+        self.answer.warnings.iter().cloned().chain(unwatched).collect()
     }
 
     /// Why the last poll has failed.
-    pub(super) fn fault(&self) -> Option<&Fault> {
-        self.last.as_ref()?.failure.as_ref().map(|(fault, _)| fault)
+    pub(super) fn failure(&self) -> Option<&Failure> {
+        self.last.as_ref()?.failure.as_ref().map(|(failure, _)| failure)
     }
 
     /// The same for each query that was watched then.
     pub(super) fn faults(&self) -> impl Iterator<Item = (&InventoryQuery, &Fault)> {
         let polled = self.topics.iter().filter(|(_, topic)| self.has_polled_since(topic.since));
-        polled.filter_map(|(query, _)| Some((query, self.fault()?)))
+        polled.filter_map(|(query, _)| Some((query, &self.failure()?.fault)))
     }
 
     /// The number of queries without a first answer.
@@ -166,11 +260,19 @@ impl Polls {
         let Some(last) = self.last.as_ref().filter(|last| last.started >= self.configured) else {
             return self.configured;
         };
-        last.ended.saturating_add(if last.failure.is_some() { self.every.min(RETRY_MAX) } else { period })
+        if last.failure.is_none() {
+            return last.ended.saturating_add(period);
+        }
+        let retry = if self.schedule.can_watch {
+            (last.ended.saturating_sub(last.started) * RECONNECT_FACTOR).clamp(RECONNECT_MIN, RECONNECT_MAX)
+        } else {
+            RETRY_MAX
+        };
+        last.ended + retry.min(self.schedule.every)
     }
 
     fn probe_period(&self) -> Duration {
-        self.every.saturating_mul(PROBE_FACTOR).clamp(PROBE_MIN, PROBE_MAX).max(self.every)
+        self.schedule.every.saturating_mul(PROBE_FACTOR).clamp(PROBE_MIN, PROBE_MAX).max(self.schedule.every)
     }
 }
 
@@ -179,6 +281,7 @@ impl Topic {
     fn accept(&mut self, found: &[&Instance], started: Duration, settled: Duration) -> Option<Arc<Data>> {
         let earlier = self.loss.take();
         if self.published.as_ref().is_some_and(|data| data.instances().iter().eq(found.iter().copied())) {
+            self.current_at = started;
             return None;
         }
         let services: BTreeSet<String> =
@@ -192,6 +295,7 @@ impl Topic {
             }
         }
         self.services = services;
+        self.current_at = started;
         self.published = Some(Arc::new(Data::Services(Arc::new(found.iter().copied().cloned().collect()))));
         self.published.clone()
     }
@@ -214,6 +318,7 @@ mod tests {
     use super::*;
 
     const EVERY: Duration = Duration::from_secs(30);
+    const POLLED: Schedule = Schedule { every: EVERY, can_watch: false };
 
     #[test]
     fn only_a_change_is_published_and_a_failure_is_none() {
@@ -239,25 +344,65 @@ mod tests {
 
     #[test]
     fn a_new_leader_polls_again_and_compares_with_the_last_run() {
-        let mut polls = Polls::new(EVERY);
+        let mut polls = Polls::new(POLLED);
         assert_eq!(polls.poll_timeout(), None);
         polls.expect(query(), ["db".to_owned()].into());
         polls.set_queries(&[query()].into(), EVERY);
-        assert_eq!(polls.handle_result(Ok(list(&["db"])), Duration::ZERO, EVERY), [], "it began as a follower's");
+        assert_eq!(polls.handle_answer(list(&["db"]), Duration::ZERO, EVERY), [], "it began as a follower's");
         assert_eq!(next(&mut polls, Some(&["web"])), (30_000, None));
         assert_eq!(next(&mut polls, Some(&["web"])), (30_500, Some(1)));
     }
 
     #[test]
     fn followers_notice_an_outage_before_a_leader_with_data_gives_up() {
-        let (mut leader, mut follower) = (leading(), Polls::new(EVERY));
+        let (mut leader, mut follower) = (leading(), Polls::new(POLLED));
         next(&mut leader, Some(&["web"]));
-        follower.handle_result(Ok(list(&["web"])), EVERY, EVERY);
+        follower.handle_answer(list(&["web"]), EVERY, EVERY);
         next(&mut leader, None);
         assert!(!follower.is_probe_due(EVERY * 10) && follower.is_probe_due(EVERY * 11));
-        follower.handle_result(Err(Fault::new("down")), EVERY * 11, EVERY * 11);
+        follower.handle_failure(Failure::new("down"), EVERY * 11, EVERY * 11);
         assert!(follower.inability(EVERY * 11).is_some() && leader.inability(EVERY * 11).is_none());
         assert!(leader.inability(EVERY * 12).is_some());
+    }
+
+    #[test]
+    fn a_watch_publishes_at_once_but_only_a_poll_confirms_a_loss() {
+        let second = Duration::from_secs(1);
+        let mut polls = leading();
+        next(&mut polls, Some(&["web"]));
+        assert_eq!(polls.handle_change(list(&["db", "web"]), second).len(), 1);
+        assert_eq!(polls.handle_change(list(&["web"]), second * 2), []);
+        assert_eq!(polls.handle_change(list(&["web"]), second * 3), []);
+        assert_eq!(polls.confirmation_due(second * 2), Some(second * 2 + SETTLE));
+        assert_eq!(next(&mut polls, Some(&["web"])), (2500, Some(1)));
+        assert_eq!(polls.confirmation_due(second * 2), None);
+    }
+
+    #[test]
+    fn a_watch_that_keeps_failing_leaves_the_regular_polls_and_a_warning() {
+        let mut polls = leading();
+        let mut times = Vec::new();
+        for _ in 0..100 {
+            let due = polls.poll_timeout().unwrap();
+            times.push(next(&mut polls, Some(&["web"])).0);
+            polls.handle_broken_watch(Fault::new("forbidden"), due);
+        }
+        assert_eq!(times[..4], [0, 250, 750, 1750]);
+        assert_eq!(times[99] - times[98], EVERY.as_millis());
+        assert_eq!(polls.warnings(), ["it is polled every 30s, because it cannot be watched: forbidden"]);
+        assert_eq!(polls.faults().count(), 0);
+        next(&mut polls, Some(&["web"]));
+        next(&mut polls, Some(&["web"]));
+        assert!(polls.warnings().is_empty());
+    }
+
+    #[test]
+    fn a_watched_source_is_tried_each_second_however_long_it_is_away() {
+        let mut polls = leading();
+        polls.configure(Schedule { can_watch: true, ..POLLED }, Duration::ZERO);
+        for second in 0..1000 {
+            assert_eq!(next(&mut polls, None).0, second * 1000);
+        }
     }
 
     fn query() -> InventoryQuery {
@@ -265,22 +410,24 @@ mod tests {
     }
 
     fn leading() -> Polls {
-        let mut polls = Polls::new(EVERY);
+        let mut polls = Polls::new(POLLED);
         polls.set_queries(&[query()].into(), Duration::ZERO);
         polls
     }
 
-    fn list(names: &[&str]) -> Vec<Instance> {
-        names
-            .iter()
-            .map(|name| Instance { name: (*name).into(), status: PASSING.into(), ..Instance::default() })
-            .collect()
+    fn list(names: &[&str]) -> Answer {
+        let instance = |name: &&str| Instance { name: (*name).into(), status: PASSING.into(), ..Instance::default() };
+        Answer::new(names.iter().map(instance).collect()).unwrap()
     }
 
     /// Answers the next poll, or fails it. Returns its time in milliseconds, and the size of what was published.
     fn next(polls: &mut Polls, names: Option<&[&str]>) -> (u128, Option<usize>) {
         let due = polls.poll_timeout().unwrap();
-        let published = polls.handle_result(names.map(list).ok_or(Fault::new("down")), due, due);
+        let Some(names) = names else {
+            polls.handle_failure(Failure::new("down"), due, due);
+            return (due.as_millis(), None);
+        };
+        let published = polls.handle_answer(list(names), due, due);
         (due.as_millis(), published.first().map(|(_, data)| data.len()))
     }
 }

@@ -1,0 +1,164 @@
+"""`kubernetes`, its sample and the roles of the chart, against a real API server."""
+
+import base64
+import json
+import shutil
+from pathlib import Path
+from typing import Any
+
+from lib.inventory.agents import agents, fails, poll_once, sample
+from lib.isolated import REPO, attempt, check, run, wait_until
+from lib.kubernetes import SERVER, ApiServer
+
+SLICES = "/apis/discovery.k8s.io/v1/namespaces/shop/endpointslices"
+PORTS = [{"name": "http", "port": 80}, {"name": "metrics", "port": 9100}]
+ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
+POD = {"KUBERNETES_SERVICE_HOST": "127.0.0.1", "KUBERNETES_SERVICE_PORT": "6443"}
+KUBECONFIG = """
+apiVersion: v1
+kind: Config
+current-context: test
+contexts:
+- name: test
+  context: {{cluster: test, user: test, namespace: shop}}
+clusters:
+- name: test
+  cluster:
+    server: {server}
+    certificate-authority-data: {authority}
+users:
+- name: test
+  user: {user}
+"""
+
+
+def endpoints(ready: dict[str, bool | None]) -> list[dict[str, Any]]:
+    return [{"addresses": [address], "conditions": {"ready": it}, "nodeName": "n1"} for address, it in ready.items()]
+
+
+def create_slice(server: ApiServer, name: str, service: str = "web", **fields: object) -> None:
+    metadata = {"name": name, "labels": {"kubernetes.io/service-name": service}}
+    server.ask(SLICES, {"metadata": metadata, "addressType": "IPv4", **fields}, "POST")
+
+
+def move_pod(server: ApiServer, address: str) -> list[str]:
+    """Returns what the task must get then."""
+    server.ask(f"{SLICES}/web-a", {"endpoints": endpoints({address: True})}, "PATCH")
+    return sorted([f"{address}:80", "10.1.0.3:80"])
+
+
+def encoded(file: Path) -> str:
+    return base64.b64encode(file.read_bytes()).decode()
+
+
+def kubeconfig(work: Path, user: dict[str, Any]) -> str:
+    text = KUBECONFIG.format(server=SERVER, authority=encoded(work / "certificate.pem"), user=json.dumps(user))
+    (work / "limited").write_text(text)
+    return str(work / "limited")
+
+
+def grant(verb: str, resource: str) -> None:
+    run("kubectl", "-n=shop", "create", "role", resource, f"--verb={verb}", f"--resource={resource}")
+    run("kubectl", "-n=shop", "create", "rolebinding", resource, f"--role={resource}", "--user=quorate")
+    can = ["kubectl", "-n=shop", "--as=quorate", "auth", "can-i", verb, resource]
+    wait_until("the right counts", lambda: attempt(*can)[0])
+
+
+def the_rights_of_the_sample_suffice(server: ApiServer, work: Path) -> None:
+    def both_fail(what: str, reason: str, namespace: str, file: str) -> None:
+        built_in = {"kubernetes": {"namespace": namespace, "kubeconfig": file}}
+        fails(what, reason, sample("kubernetes", namespace, KUBECONFIG=file), built_in)
+
+    limited = kubeconfig(work, {"token": server.token, "as": "quorate"})
+    both_fail("a mistyped namespace", "not found", "shpo", str(work / "kubeconfig"))
+    both_fail("an account without rights", "Forbidden", "shop", limited)
+    grant("get", "namespaces")
+    both_fail("one that may not list", "endpointslices", "shop", limited)
+    grant("list", "endpointslices")
+    with agents(sample("kubernetes", "shop", "--port=http", KUBECONFIG=limited), env={"KUBECONFIG": limited}) as site:
+        site.task_gets("each ready endpoint reaches the task once", ["10.1.0.1:80", "10.1.0.3:80"])
+        site.move_to({"kubernetes": {"port": "http"}, "every": "1s"})
+        site.shows("it says that it may not watch", "the right to `watch`")
+        site.task_gets("a poll finds a change", move_pod(server, "10.1.0.2"))
+
+
+def credentials_of_a_kubeconfig_work(server: ApiServer, work: Path) -> None:
+    user = {"client-certificate-data": encoded(work / "client.pem"), "client-key": "client.key"}
+    succeeded, said = poll_once({"kubernetes": {"kubeconfig": kubeconfig(work, user)}})
+    check(succeeded, "a client certificate is accepted", said)
+
+    # The first token of this program is no longer valid.
+    answer = """printf '{"status": {"token": "%s"}}' "$TOKEN" """
+    (work / "login").write_text(f"#!/bin/sh\n[ -e calls ] || TOKEN=revoked\necho >> calls\n{answer}\n")
+    (work / "login").chmod(0o755)
+    program = {"command": "./login", "env": [{"name": "TOKEN", "value": server.token}]}
+    with agents({"kubernetes": {"kubeconfig": kubeconfig(work, {"exec": program}), "port": "http"}}) as site:
+        site.task_gets("a credential program is run", ["10.1.0.2:80", "10.1.0.3:80"])
+        site.poll()
+        check((site.work / "calls").read_text() == "\n\n", "it is run again only for a token that is refused")
+
+
+def mount_account(work: Path) -> None:
+    """Installs the chart, and does what a kubelet does for its pods. Only this test sees the mount."""
+    values = "rbac.create=true,rbac.nodePorts=true,rbac.namespaces={shop}"
+    run("helm", "install", "edge", REPO / "deploy/helm/quorate", "--set", values)
+    pod = json.loads(run("kubectl", "get", "statefulset", "edge", "-o=json"))["spec"]["template"]["spec"]
+    check(pod["automountServiceAccountToken"], "the chart mounts a token")
+    run("mount", "-t", "tmpfs", "none", "/var/run")
+    ACCOUNT.mkdir(parents=True)
+    shutil.copy(work / "certificate.pem", ACCOUNT / "ca.crt")
+    (ACCOUNT / "token").write_text(run("kubectl", "create", "token", pod["serviceAccountName"]))
+
+
+def a_cluster_follows(server: ApiServer) -> None:
+    with agents({"kubernetes": {"namespace": "shop", "port": "http"}, "every": "1h"}, 3, POD) as site:
+        site.task_gets("agents in pods have the instances", ["10.1.0.2:80", "10.1.0.3:80"])
+        site.task_gets("the watch brings a change", move_pod(server, "10.1.0.4"))
+        site.kill_leader()
+        site.task_gets("the next leader watches", move_pod(server, "10.1.0.5"))
+        # The tokens of the deleted account are void.
+        run("kubectl", "delete", "serviceaccount", "edge")
+        run("kubectl", "create", "serviceaccount", "edge")
+        (ACCOUNT / "token").write_text(run("kubectl", "create", "token", "edge"))
+        server.stop()
+        site.shows("the outage of the server is shown", "does not answer")
+        server.start()
+        site.task_gets("the task follows again, with the rotated token", move_pod(server, "10.1.0.6"))
+        site.task_gets("the watch goes on", move_pod(server, "10.1.0.7"))
+        check(all(len(it) == 2 for it in site.runs()), "no run has lacked an instance", site.runs())
+
+
+def node_ports_are_listed(server: ApiServer) -> None:
+    def add_node(number: int) -> None:
+        addresses = [{"type": "InternalIP", "address": f"10.0.1.{number}"}]
+        status = {"addresses": addresses, "conditions": [{"type": "Ready", "status": "True"}]}
+        server.ask("/api/v1/nodes", {"metadata": {"name": f"n{number}"}, "status": status}, "POST")
+
+    services = "/api/v1/namespaces/shop/services"
+    spec = {"type": "NodePort", "ports": [{"name": "http", "port": 80, "nodePort": 30080}]}
+    server.ask(services, {"metadata": {"name": "web"}, "spec": spec}, "POST")
+    add_node(1)
+    with agents({"kubernetes": {"namespace": "shop", "node_port": True}, "every": "1h"}, env=POD) as site:
+        site.task_gets("a node is listed with the node port", ["10.0.1.1:30080"])
+        add_node(2)
+        site.task_gets("a new node arrives", ["10.0.1.1:30080", "10.0.1.2:30080"])
+        server.ask(f"{services}/web", {"spec": {"externalTrafficPolicy": "Local"}}, "PATCH")
+        site.task_gets("with the policy Local, only nodes with a pod count", ["10.0.1.1:30080"])
+        server.ask(f"{services}/web", method="DELETE")
+        site.task_gets("a deleted service leaves", [])
+
+
+def test(work: Path) -> None:
+    files = ["-keyout", f"{work}/client.key", "-out", f"{work}/client.pem"]
+    run("openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=quorate", *files)
+    server = ApiServer(work, "--authorization-mode=RBAC", f"--client-ca-file={work}/client.pem")
+    server.ask("/api/v1/namespaces", {"metadata": {"name": "shop"}}, "POST")
+    create_slice(server, "web-a", ports=PORTS, endpoints=endpoints({"10.1.0.1": True, "10.1.0.2": False}))
+    create_slice(server, "web-b", ports=PORTS, endpoints=endpoints({"10.1.0.1": False, "10.1.0.3": None}))
+    create_slice(server, "web-empty")
+    the_rights_of_the_sample_suffice(server, work)
+    credentials_of_a_kubeconfig_work(server, work)
+    mount_account(work)
+    a_cluster_follows(server)
+    node_ports_are_listed(server)
+    server.stop()

@@ -1,0 +1,108 @@
+//! `nomad`, `kubernetes` and `http_sd` in an inventory.
+
+use crate::config::diagnostic::{Diagnostic, Problems};
+use crate::config::raw::inventory::{RawHttpSd, RawInventory, RawKubernetes, RawNomad, RawTls};
+use crate::config::read::Spanned;
+use crate::config::resolve::{ConfigContext, choice, given};
+use crate::secret::SecretString;
+use crate::source::inventory::parse_address;
+use crate::source::inventory::settings::{HttpSd, Kubernetes, Nomad, TOKEN_VARIABLE, Tls};
+use crate::task::spec::{Inherit, RunEnv};
+
+/// Completes the `run_env` of a built-in inventory: it sees the variables of the agent, and the token of its block.
+pub(super) fn environment(raw: &RawInventory, mut env: RunEnv) -> RunEnv {
+    let token = [
+        raw.nomad.as_ref().map(|it| &it.value.token),
+        raw.kubernetes.as_ref().map(|it| &it.value.token),
+        raw.http_sd.as_ref().map(|it| &it.value.authorization),
+    ];
+    env.set.extend(text(token.into_iter().flatten().flatten().next()).map(|it| (TOKEN_VARIABLE.to_owned(), it)));
+    env.inherit.get_or_insert(Inherit::All);
+    env
+}
+
+pub(super) fn nomad(raw: &RawNomad, world: &ConfigContext<'_>, problems: &mut Problems) -> Nomad {
+    Nomad {
+        address: address(raw.address.as_ref(), problems),
+        namespace: namespace(raw.namespace.as_ref(), problems),
+        region: text(raw.region.as_ref()),
+        tls: tls(raw.tls.as_ref(), world, problems),
+    }
+}
+
+pub(super) fn kubernetes(raw: &RawKubernetes, world: &ConfigContext<'_>, problems: &mut Problems) -> Kubernetes {
+    let lists_nodes = raw.node_port.as_ref().is_some_and(|it| it.value);
+    if !lists_nodes && let Some(kind) = &raw.node_address {
+        let diagnostic = Diagnostic::error("`node_address` needs `node_port`").at(&kind.key, "pods are listed");
+        problems.add(diagnostic.help("add node_port = true"));
+    }
+    if let Some(port) = raw.port.as_ref().filter(|port| port.value.parse::<u16>().is_ok()) {
+        let diagnostic = Diagnostic::warning("`port` selects a port by its name").at(&port.span, "a number");
+        problems.add(diagnostic.help("for example port = \"http\""));
+    }
+    let kinds = ["InternalIP", "ExternalIP"].map(|kind| (kind, kind));
+    Kubernetes {
+        address: address(raw.address.as_ref(), problems),
+        namespace: namespace(raw.namespace.as_ref(), problems),
+        kubeconfig: text(raw.kubeconfig.as_ref()).map(|file| world.path(&file)),
+        context: text(raw.context.as_ref()),
+        port: raw.port.as_ref().map(|name| name.value.clone()),
+        node_address: lists_nodes
+            .then(|| choice(raw.node_address.as_ref(), "node_address", &kinds, "InternalIP", problems)),
+        tls: tls(raw.tls.as_ref(), world, problems),
+    }
+}
+
+pub(super) fn http_sd(block: &Spanned<RawHttpSd>, world: &ConfigContext<'_>, problems: &mut Problems) -> HttpSd {
+    let raw = &block.value;
+    let url = address(raw.url.as_ref(), problems);
+    if url.is_none() && !raw.broken.contains(&"url") {
+        let diagnostic = Diagnostic::error("`http_sd` needs a `url`").at(&block.key, "no `url` here");
+        problems.add(diagnostic.help("for example url = \"https://cmdb.example.com/targets\""));
+    }
+    HttpSd {
+        url: url.unwrap_or_default(),
+        name_label: text(raw.name_label.as_ref()).unwrap_or_else(|| "job".to_owned()),
+        address_label: text(raw.address_label.as_ref()),
+        tls: tls(raw.tls.as_ref(), world, problems),
+    }
+}
+
+fn text(raw: Option<&Spanned<String>>) -> Option<String> {
+    given(raw).map(|raw| raw.value.clone())
+}
+
+fn address(raw: Option<&Spanned<String>>, problems: &mut Problems) -> Option<SecretString> {
+    let raw = given(raw)?;
+    if let Err(why) = parse_address(&raw.value) {
+        problems.add(Diagnostic::error(why).at(&raw.span, "expected https://HOST:PORT"));
+    }
+    Some(raw.value.as_str().into())
+}
+
+fn namespace(raw: Option<&Spanned<String>>, problems: &mut Problems) -> Option<String> {
+    let raw = raw?;
+    if raw.value.is_empty() || !raw.value.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c)) {
+        let diagnostic = Diagnostic::error(format!("{:?} is not the name of one namespace", raw.value));
+        let help = "write an inventory for each namespace: in a list of all, a missing right can look like no services";
+        problems.add(diagnostic.at(&raw.span, "expected letters, digits and `-`").help(help));
+    }
+    Some(raw.value.clone())
+}
+
+fn tls(block: Option<&Spanned<RawTls>>, world: &ConfigContext<'_>, problems: &mut Problems) -> Tls {
+    let Some(block) = block else { return Tls::default() };
+    let raw = &block.value;
+    let path = |raw: &Option<Spanned<String>>| text(raw.as_ref()).map(|file| world.path(&file));
+    if path(&raw.cert).is_some() != path(&raw.key).is_some() && raw.broken.is_empty() {
+        problems.add(Diagnostic::error("`cert` and `key` of `tls` need each other").at(&block.key, "one is missing"));
+    }
+    Tls {
+        verify: raw.verify.as_ref().map(|it| it.value),
+        ca_cert: path(&raw.ca_cert),
+        ca_path: path(&raw.ca_path),
+        cert: path(&raw.cert),
+        key: path(&raw.key),
+        server_name: text(raw.server_name.as_ref()),
+    }
+}

@@ -1,0 +1,211 @@
+//! Asks the server of a built-in inventory for JSON.
+//!
+//! Each poll has a client of its own. So it uses the present token and certificates, and no connection that has died.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use reqwest::header::{ACCEPT, HeaderMap, HeaderValue};
+use reqwest::{Response, Url};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Deserializer};
+
+use super::lister::{BYTES_MAX, Failure, PollEnvironment, blocking};
+use super::output;
+use super::settings::Tls;
+use crate::http_client::{self, Alias};
+use crate::secret::without_credentials;
+use crate::source::http::socket_of;
+use crate::tls::{self, Authorities};
+
+/// A longer wait would delay the first poll after an outage.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// A larger answer is parsed on a thread that may block.
+const INLINE_BYTES_MAX: usize = 16 << 10;
+
+/// How to reach a server.
+#[derive(Default)]
+pub(super) struct Connection {
+    /// A URL, or `unix://` with a path.
+    pub(super) address: String,
+    pub(super) tls: Tls,
+    /// Used where `tls` names no file.
+    pub(super) inline: tls::Inline,
+    /// Replaces the proxies of the environment.
+    pub(super) proxy: Option<String>,
+    /// The credentials.
+    pub(super) headers: Vec<(&'static str, String)>,
+    /// A redirect to another host drops `Authorization`, but no other header.
+    pub(super) follows_redirects: bool,
+}
+
+/// A client of one server.
+pub(super) struct Client {
+    /// The server in messages.
+    pub(super) name: String,
+    http: reqwest::Client,
+    server: Url,
+    /// `server` with the name in its certificate.
+    base: Url,
+    headers: HeaderMap,
+    environment: Arc<dyn PollEnvironment>,
+}
+
+impl Client {
+    /// Reads the certificates, and asks nothing yet. `product` names the server in messages.
+    pub(super) async fn new(
+        product: &str,
+        connection: Connection,
+        environment: Arc<dyn PollEnvironment>,
+    ) -> Result<Self, Failure> {
+        let name = format!("{product} at {}", without_credentials(&connection.address));
+        let unusable = |why| Failure::new(format_args!("{name} cannot be asked: {why}"));
+        let server = parse_address(&connection.address).map_err(unusable)?;
+        let headers = connection.header_map().map_err(unusable)?;
+        let base = server.clone();
+        let (http, base) = blocking(move || Ok(connection.http_client(base))).await?.map_err(unusable)?;
+        Ok(Self { name, http, server, base, headers, environment })
+    }
+
+    /// Gets the JSON at a path below the address.
+    pub(super) async fn get<T: DeserializeOwned + Send + 'static>(
+        &self,
+        path: &[&str],
+        query: &[(&str, &str)],
+    ) -> Result<T, Failure> {
+        self.json(self.send(path, query).await?).await
+    }
+
+    /// Sends a request, and fails unless its status is a success.
+    pub(super) async fn send(&self, path: &[&str], query: &[(&str, &str)]) -> Result<Response, Failure> {
+        let mut url = self.base.clone();
+        if !path.is_empty()
+            && let Ok(mut segments) = url.path_segments_mut()
+        {
+            segments.pop_if_empty().extend(path);
+        }
+        let request = self.http.get(url).query(query).headers(self.headers.clone());
+        let response = http_client::send_to(Some(&self.server), request).await.map_err(|error| self.broken(&error))?;
+        let status = response.status();
+        if status.is_success() {
+            return Ok(response);
+        }
+        let asked = if path.is_empty() { String::new() } else { format!(" for /{}", path.join("/")) };
+        let failure = Failure::new(format_args!("{} answers {status}{asked}", self.name));
+        let body = self.body(response).await.unwrap_or_default();
+        Err(Failure { status: Some(status.as_u16()), ..failure }.quoting(&self.hide(&message(&body))))
+    }
+
+    /// Reads the body of a response.
+    pub(super) async fn json<T: DeserializeOwned + Send + 'static>(&self, response: Response) -> Result<T, Failure> {
+        let body = self.body(response).await?;
+        let is_small = body.len() <= INLINE_BYTES_MAX;
+        let parse = move || output::text(body).and_then(|text| Ok(serde_json::from_str(&text)?));
+        let parsed = if is_small { parse() } else { blocking(|| Ok(parse())).await? };
+        parsed.map_err(|error| self.invalid(&error.to_string()))
+    }
+
+    /// Appends the next part of a body to `buffer`. Returns false at its end.
+    pub(super) async fn read_more(&self, response: &mut Response, buffer: &mut Vec<u8>) -> Result<bool, Failure> {
+        let Some(chunk) = response.chunk().await.map_err(|error| self.broken(&error))? else { return Ok(false) };
+        if buffer.len() + chunk.len() > BYTES_MAX {
+            return Err(Failure::new(format_args!(
+                "{} sent more than the limit of {} MiB",
+                self.name,
+                BYTES_MAX >> 20
+            )));
+        }
+        buffer.extend_from_slice(&chunk);
+        Ok(true)
+    }
+
+    /// The failure for an answer that we cannot use.
+    pub(super) fn invalid(&self, why: &str) -> Failure {
+        Failure::new(format_args!("{} gave no valid answer", self.name)).quoting(&self.hide(why))
+    }
+
+    async fn body(&self, mut response: Response) -> Result<Vec<u8>, Failure> {
+        let mut body = Vec::new();
+        while self.read_more(&mut response, &mut body).await? {}
+        Ok(body)
+    }
+
+    fn broken(&self, error: &reqwest::Error) -> Failure {
+        Failure::new(format_args!("{} does not answer: {}", self.name, http_client::reason(error)))
+    }
+
+    /// Replaces the secrets of the poll, and our credentials, which a server may repeat.
+    fn hide(&self, text: &str) -> String {
+        let credentials = self.headers.values().filter(|value| value.is_sensitive());
+        let tokens = credentials.filter_map(|value| value.to_str().ok()?.split_whitespace().last());
+        tokens.fold(self.environment.hide(text), |text, token| text.replace(token, crate::task::spec::HIDDEN))
+    }
+}
+
+impl Connection {
+    fn header_map(&self) -> Result<HeaderMap, String> {
+        let mut headers = HeaderMap::from_iter([(ACCEPT, HeaderValue::from_static("application/json"))]);
+        for (name, text) in &self.headers {
+            let mut value = HeaderValue::from_str(text)
+                .map_err(|_| format!("the value for the header {name} has a line end or a control character"))?;
+            value.set_sensitive(!name.starts_with("impersonate-"));
+            headers.append(*name, value);
+        }
+        Ok(headers)
+    }
+
+    /// Builds a client for the server at `base`. Also returns the URL by which requests must call it.
+    fn http_client(self, mut base: Url) -> Result<(reqwest::Client, Url), String> {
+        let Tls { verify, ca_cert, ca_path, cert, key, server_name } = self.tls;
+        if cert.is_some() != key.is_some() {
+            return Err("a client certificate and its key must be given together".to_owned());
+        }
+        let authorities = ca_cert.map(Authorities::File).or(ca_path.map(Authorities::Directory));
+        let trust = tls::Client { verify: verify.unwrap_or(true), authorities, identity: cert.zip(key) };
+        let config = trust.config_with(&self.inline).map_err(|error| error.to_string())?;
+        let mut builder = match server_name {
+            Some(name) if base.scheme() == "https" => {
+                let host = base.host_str().unwrap_or_default().to_owned();
+                base.set_host(Some(&name)).map_err(|why| format!("the TLS server name {name:?}: {why}"))?;
+                http_client::aliased(config, &Alias { name, host })
+            }
+            _ => http_client::builder(config),
+        };
+        if let Some(socket) = socket_of(&self.address) {
+            builder = builder.unix_socket(socket);
+        }
+        if let Some(proxy) = self.proxy {
+            builder = builder.no_proxy().proxy(reqwest::Proxy::all(proxy).map_err(|_| "its proxy is no URL")?);
+        }
+        if !self.follows_redirects {
+            builder = builder.redirect(reqwest::redirect::Policy::none());
+        }
+        Ok((builder.connect_timeout(CONNECT_TIMEOUT).build().map_err(|error| tls::causes(&error))?, base))
+    }
+}
+
+/// The URL for requests to an address. The error does not repeat the address, which may hold a password.
+pub fn parse_address(address: &str) -> Result<Url, String> {
+    let address = if socket_of(address).is_some() { "http://localhost" } else { address };
+    if !["http://", "https://"].iter().any(|scheme| address.to_ascii_lowercase().starts_with(scheme)) {
+        return Err("the address must begin with https://, http:// or unix://".to_owned());
+    }
+    Url::parse(address).map_err(|why| format!("the address is no URL: {why}"))
+}
+
+/// The value of `Authorization` for `user:password`.
+pub(super) fn basic(credentials: &str) -> String {
+    use base64::Engine as _;
+    format!("Basic {}", base64::engine::general_purpose::STANDARD.encode(credentials))
+}
+
+/// The sentence in the body of a refusal, or else the whole body.
+fn message(body: &[u8]) -> String {
+    let object: serde_json::Value = serde_json::from_slice(body).unwrap_or_default();
+    object["message"].as_str().map_or_else(|| String::from_utf8_lossy(body).into_owned(), str::to_owned)
+}
+
+/// Reads `null` as the default. Programs in Go write it for an empty list or map.
+pub(super) fn nullable<'de, D: Deserializer<'de>, T: Default + Deserialize<'de>>(reader: D) -> Result<T, D::Error> {
+    Ok(Option::deserialize(reader)?.unwrap_or_default())
+}

@@ -1,0 +1,199 @@
+//! Lists the targets of Prometheus' HTTP service discovery, which NetBox serves with a plug-in.
+//!
+//! People edit such lists, so one incomplete entry is left out and stops no other.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use serde::Deserialize;
+use serde_json::Value;
+use tokio_util::sync::DropGuard;
+
+use super::client::{Client, Connection, nullable};
+use super::lister::{Answer, Failure, Host, LeftOut, Listed, Lister, PASSING, blocking, within};
+use super::output::scalar;
+use super::settings::{self, TOKEN_VARIABLE};
+use crate::secret::without_credentials;
+use crate::task::Instance;
+
+/// The list at one URL.
+pub(super) struct HttpSd {
+    pub(super) settings: settings::HttpSd,
+    pub(super) timeout: Duration,
+    pub(super) host: Arc<dyn Host>,
+}
+
+#[derive(Deserialize)]
+#[serde(expecting = "a group with `targets` and `labels`")]
+struct Group {
+    /// NetBox gives `null` for a device without a name.
+    #[serde(deserialize_with = "nullable")]
+    targets: Vec<Option<String>>,
+    #[serde(default, deserialize_with = "nullable")]
+    labels: BTreeMap<String, Value>,
+}
+
+/// One target with the labels of its group.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Entry {
+    target: String,
+    labels: BTreeMap<String, String>,
+}
+
+impl Lister for HttpSd {
+    fn address(&self) -> String {
+        without_credentials(self.settings.url.expose())
+    }
+
+    fn list(&self, _: Option<DropGuard>) -> BoxFuture<'_, Result<Listed, Failure>> {
+        Box::pin(async {
+            let environment = self.host.environment().await?;
+            let authorization =
+                environment.variable(TOKEN_VARIABLE).or_else(|| environment.variable("HTTP_SD_AUTHORIZATION"));
+            let connection = Connection {
+                address: self.settings.url.expose().to_owned(),
+                tls: self.settings.tls.clone(),
+                headers: authorization.into_iter().map(|value| ("authorization", value)).collect(),
+                follows_redirects: true,
+                ..Connection::default()
+            };
+            let client = Client::new("the server", connection, environment).await?;
+            let groups = within(self.timeout, &client.name, client.get(&[], &[])).await?;
+            let settings = self.settings.clone();
+            Ok(Listed { answer: blocking(move || answer(groups, &settings)).await?, watch: None })
+        })
+    }
+}
+
+fn answer(groups: Vec<Group>, settings: &settings::HttpSd) -> Result<Answer, Failure> {
+    let entries = entries(groups);
+    require_label(&entries, "name_label", &settings.name_label)?;
+    if let Some(label) = &settings.address_label {
+        require_label(&entries, "address_label", label)?;
+    }
+    let mut left_out = Vec::new();
+    let mut complete = Vec::new();
+    let mut addresses = BTreeMap::<String, BTreeSet<String>>::new();
+    for entry in entries {
+        match entry.instance(settings) {
+            Ok(instance) => {
+                addresses.entry(instance.id.clone()).or_default().insert(instance.address.clone());
+                complete.push((entry.target, instance));
+            }
+            Err(reason) => left_out.push(LeftOut { entry: entry.target, reason }),
+        }
+    }
+    let mut ids = BTreeSet::new();
+    let mut instances = Vec::new();
+    for (target, mut instance) in complete {
+        if addresses[&instance.id].len() > 1 {
+            instance.id = format!("{}-{}", instance.id, instance.address);
+        }
+        if ids.insert(instance.id.clone()) {
+            instances.push(instance);
+        } else {
+            left_out.push(LeftOut { entry: target, reason: "another entry has the same id and address".to_owned() });
+        }
+    }
+    Ok(Answer { left_out, ..Answer::new(instances)? })
+}
+
+/// The different entries, in an order that does not depend on the server's.
+fn entries(groups: Vec<Group>) -> BTreeSet<Entry> {
+    let mut entries = BTreeSet::new();
+    for Group { targets, labels } in groups {
+        let labels: BTreeMap<_, _> =
+            labels.into_iter().filter_map(|(key, value)| Some((key, scalar(value)?))).collect();
+        entries.extend(targets.into_iter().map(|it| Entry { target: it.unwrap_or_default(), labels: labels.clone() }));
+    }
+    entries
+}
+
+/// Fails for a label that no entry has. It is mistyped, and the list would look empty.
+fn require_label(entries: &BTreeSet<Entry>, key: &str, label: &str) -> Result<(), Failure> {
+    if entries.is_empty() || entries.iter().any(|entry| entry.label(label).is_ok()) {
+        return Ok(());
+    }
+    let failure = Failure::new(format_args!("no entry of the list has the label {label:?} of `{key}`"));
+    let known: BTreeSet<&str> = entries.iter().flat_map(|entry| entry.labels.keys()).map(String::as_str).collect();
+    Err(match super::nearest(label, known.into_iter().filter(|other| *other != label)) {
+        Some(other) => failure.quoting(&format!("the nearest is {other:?}")),
+        None => failure,
+    })
+}
+
+impl Entry {
+    /// The error is the reason to leave it out.
+    fn instance(&self, settings: &settings::HttpSd) -> Result<Instance, String> {
+        let name = self.label(&settings.name_label)?;
+        let (host, port) = host_and_port(self.target.trim()).ok_or("its port is no number from 0 to 65535")?;
+        let address = match &settings.address_label {
+            Some(label) => self.label(label)?.trim(),
+            None if host.is_empty() => return Err("it has no host".to_owned()),
+            None => host,
+        };
+        Ok(Instance {
+            id: format!("{name}-{}", self.target),
+            name: name.to_owned(),
+            address: address.to_owned(),
+            port,
+            meta: self.labels.clone(),
+            status: PASSING.to_owned(),
+            ..Instance::default()
+        })
+    }
+
+    fn label(&self, label: &str) -> Result<&str, String> {
+        let value = self.labels.get(label).filter(|value| !value.trim().is_empty());
+        value.map(String::as_str).ok_or_else(|| format!("it has no label {label}"))
+    }
+}
+
+/// Splits a target. An IPv6 address has a port only behind brackets.
+fn host_and_port(target: &str) -> Option<(&str, u16)> {
+    let (host, port) = match target.rsplit_once(':') {
+        Some((host, port)) if !host.contains(':') || host.ends_with(']') => (host, port.parse().ok()?),
+        _ => (target, 0),
+    };
+    Some((host.trim_matches(['[', ']']), port))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn incomplete_entries_are_left_out_and_only_ids_that_collide_get_their_address() {
+        let mut groups = vec![
+            json!({"targets": ["a", "b:80", "c:http"], "labels": {"role": "web", "ip": "10.0.0.1"}}),
+            json!({"targets": ["a"], "labels": {"role": "web", "ip": "10.0.0.2"}}),
+            json!({"targets": ["b:80"], "labels": {"role": "web", "ip": "10.0.0.1", "site": 7}}),
+            json!({"targets": ["new"], "labels": {"role": "web", "ip": " "}}),
+            json!({"targets": [null], "labels": null}),
+        ];
+        let found = read(&groups).unwrap();
+        let ids: Vec<&str> = found.instances.iter().map(|it| it.id.as_str()).collect();
+        assert_eq!(ids, ["web-a-10.0.0.1", "web-a-10.0.0.2", "web-b:80"]);
+        let left_out: Vec<&str> = found.left_out.iter().map(|it| it.entry.as_str()).collect();
+        assert_eq!(left_out, ["", "c:http", "new", "b:80"]);
+        groups.reverse();
+        assert_eq!(read(&groups).unwrap(), found);
+    }
+
+    #[test]
+    fn a_label_that_no_entry_has_is_no_empty_list() {
+        assert_eq!(read(&[json!({"targets": []})]), Ok(Answer::default()));
+        let failure = read(&[json!({"targets": ["a"], "labels": {"role": "web", "ip4": "10.0.0.1"}})]).unwrap_err();
+        assert!(failure.to_string().ends_with("\"ip\" of `address_label`: the nearest is \"ip4\""), "{failure}");
+    }
+
+    fn read(groups: &[Value]) -> Result<Answer, Failure> {
+        let settings =
+            settings::HttpSd { name_label: "role".into(), address_label: Some("ip".into()), ..Default::default() };
+        answer(serde_json::from_value(json!(groups)).unwrap(), &settings)
+    }
+}

@@ -1,0 +1,169 @@
+//! Kubernetes' protocol for one kind of objects: a list in pages, then a stream of events.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::stream::{self, BoxStream, StreamExt as _};
+use reqwest::Response;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use serde_json::value::RawValue;
+use tokio::time::{Instant, sleep_until, timeout};
+
+use super::objects::{Event, Object};
+use crate::source::inventory::client::{Client, nullable};
+use crate::source::inventory::lister::Failure;
+
+/// The objects in one page.
+const PAGE: &str = "500";
+/// The server ends each watch after so many seconds. That is its only sure sign of life.
+const WATCH_SECONDS: &str = "50";
+const SILENCE_MAX: Duration = Duration::from_mins(1);
+/// The least time from one request of a watch to the next.
+const REOPEN_PAUSE: Duration = Duration::from_millis(500);
+
+/// The objects at one path.
+pub(super) struct Collection {
+    client: Arc<Client>,
+    path: Vec<String>,
+    /// Only objects with this label.
+    label: Option<&'static str>,
+}
+
+#[derive(Deserialize)]
+#[serde(bound = "T: DeserializeOwned")]
+struct Page<T> {
+    metadata: Position,
+    #[serde(deserialize_with = "nullable")]
+    items: Vec<T>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Position {
+    resource_version: String,
+    #[serde(rename = "continue", deserialize_with = "nullable")]
+    next_page: String,
+}
+
+/// One line of a watch.
+#[derive(Deserialize)]
+struct Line<'a> {
+    #[serde(rename = "type")]
+    kind: String,
+    #[serde(borrow)]
+    object: &'a RawValue,
+}
+
+/// What we read of the object in any line.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Head {
+    metadata: Position,
+    /// Of an error.
+    message: String,
+}
+
+/// Reads the events after a version.
+struct Events {
+    collection: Collection,
+    version: String,
+    response: Option<Response>,
+    may_reopen: Instant,
+    buffer: Vec<u8>,
+}
+
+impl Collection {
+    pub(super) fn new(client: &Arc<Client>, path: &[&str], label: Option<&'static str>) -> Self {
+        Self { client: Arc::clone(client), path: path.iter().map(|part| (*part).to_owned()).collect(), label }
+    }
+
+    /// Puts the current objects into `all`, by their names. Returns the events after them.
+    pub(super) async fn list<T: Object>(
+        self,
+        all: &mut BTreeMap<String, T>,
+    ) -> Result<BoxStream<'static, Result<Event<T>, Failure>>, Failure> {
+        let mut position = Position::default();
+        loop {
+            // Without a version, the answer comes from no outdated cache.
+            let response = self.send("list", &[("limit", PAGE), ("continue", &position.next_page)]).await?;
+            let page: Page<T> = self.client.json(response).await?;
+            all.extend(page.items.into_iter().map(|object| (object.name().to_owned(), object)));
+            position = page.metadata;
+            if position.next_page.is_empty() {
+                break;
+            }
+        }
+        let version = position.resource_version;
+        let events =
+            Events { collection: self, version, response: None, may_reopen: Instant::now(), buffer: Vec::new() };
+        Ok(stream::try_unfold(events, |mut events| async { Ok(Some((events.next().await?, events))) }).boxed())
+    }
+
+    /// Sends a request without the parameters that are empty. `verb`: the right that it needs.
+    async fn send(&self, verb: &str, parameters: &[(&str, &str)]) -> Result<Response, Failure> {
+        let path: Vec<&str> = self.path.iter().map(String::as_str).collect();
+        let mut query = parameters.to_vec();
+        query.retain(|(_, value)| !value.is_empty());
+        query.extend(self.label.map(|label| ("labelSelector", label)));
+        self.client.send(&path, &query).await.map_err(|failure| match failure.status {
+            Some(403) => failure.advising(&format!("the account needs the right to `{verb}` them")),
+            _ => failure,
+        })
+    }
+}
+
+impl Events {
+    async fn next<T: Object>(&mut self) -> Result<Event<T>, Failure> {
+        let client = Arc::clone(&self.collection.client);
+        let invalid = |error: serde_json::Error| client.invalid(&error.to_string());
+        loop {
+            let silent = |_| Failure::new(format_args!("{} has become silent", client.name));
+            let line = timeout(SILENCE_MAX, self.next_line()).await.map_err(silent)??;
+            if line.trim_ascii().is_empty() {
+                continue;
+            }
+            let Line { kind, object } = serde_json::from_slice(&line).map_err(invalid)?;
+            let Head { metadata, message } = serde_json::from_str(object.get()).map_err(invalid)?;
+            self.version = metadata.resource_version;
+            match kind.as_str() {
+                "ADDED" | "MODIFIED" => return serde_json::from_str(object.get()).map(Event::Set).map_err(invalid),
+                "DELETED" => return serde_json::from_str(object.get()).map(Event::Deleted).map_err(invalid),
+                "BOOKMARK" => {}
+                _ => return Err(Failure::new(format_args!("{} has ended the watch", client.name)).quoting(&message)),
+            }
+        }
+    }
+
+    /// Returns the next line, or an empty one at the end of a response. The call after that asks again.
+    async fn next_line(&mut self) -> Result<Vec<u8>, Failure> {
+        let mut response = match self.response.take() {
+            Some(response) => response,
+            None => self.open().await?,
+        };
+        let mut searched = 0;
+        loop {
+            if let Some(length) = self.buffer[searched..].iter().position(|byte| *byte == b'\n') {
+                self.response = Some(response);
+                return Ok(self.buffer.drain(..=searched + length).collect());
+            }
+            searched = self.buffer.len();
+            if !self.collection.client.read_more(&mut response, &mut self.buffer).await? {
+                return Ok(std::mem::take(&mut self.buffer));
+            }
+        }
+    }
+
+    async fn open(&mut self) -> Result<Response, Failure> {
+        sleep_until(self.may_reopen).await;
+        self.may_reopen = Instant::now() + REOPEN_PAUSE;
+        let query = [
+            ("watch", "true"),
+            ("resourceVersion", self.version.as_str()),
+            ("allowWatchBookmarks", "true"),
+            ("timeoutSeconds", WATCH_SECONDS),
+        ];
+        self.collection.send("watch", &query).await
+    }
+}

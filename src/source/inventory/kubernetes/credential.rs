@@ -1,0 +1,89 @@
+//! Runs the credential program of a kubeconfig, and keeps its answer until that expires or is refused.
+
+use std::path::PathBuf;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use chrono::{DateTime, TimeDelta, Utc};
+use serde::Deserialize;
+
+use super::access::{Access, bearer};
+use crate::clock;
+use crate::source::inventory::lister::{Failure, PollEnvironment};
+use crate::tls::Pem;
+
+/// A credential is replaced this long before it expires, so that it lasts for a poll.
+const MARGIN: TimeDelta = TimeDelta::seconds(30);
+
+/// One call of a credential program.
+#[derive(PartialEq, Eq)]
+pub(super) struct Program {
+    pub(super) argv: Vec<String>,
+    pub(super) variables: Vec<(String, String)>,
+    /// Whom the credential is for.
+    pub(super) server: String,
+}
+
+/// The last answer of a program.
+#[derive(Default)]
+pub(super) struct Credentials(Mutex<Option<(Program, Credential)>>);
+
+#[derive(Deserialize)]
+struct ExecCredential {
+    status: Credential,
+}
+
+#[derive(Clone, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Credential {
+    token: Option<String>,
+    client_certificate_data: Option<String>,
+    client_key_data: Option<String>,
+    expiration_timestamp: Option<String>,
+}
+
+impl Credentials {
+    pub(super) async fn get(&self, program: Program, environment: &dyn PollEnvironment) -> Result<Credential, Failure> {
+        if let Some((known, credential)) = &*self.last()
+            && *known == program
+            && credential.is_valid(clock::utc())
+        {
+            return Ok(credential.clone());
+        }
+        let explained = |failure: Failure| failure.advising("it is the credential program of the kubeconfig");
+        let printed = environment.run(&program.argv, &program.variables).await.map_err(explained)?;
+        // The error of the parser could repeat the token.
+        let credential = serde_json::from_slice(&printed.stdout).ok().map(|it: ExecCredential| it.status);
+        let Some(credential) = credential.filter(|it| it.token.is_some() || it.client_key_data.is_some()) else {
+            let text = format!("{} printed no ExecCredential with a token or a certificate", program.argv[0]);
+            return Err(explained(Failure::new(text).quoting_end(&printed.stderr)));
+        };
+        *self.last() = Some((program, credential.clone()));
+        Ok(credential)
+    }
+
+    /// Drops the last answer. Returns whether there was one.
+    pub(super) fn forget(&self) -> bool {
+        self.last().take().is_some()
+    }
+
+    fn last(&self) -> MutexGuard<'_, Option<(Program, Credential)>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Credential {
+    pub(super) fn add_to(self, access: &mut Access) {
+        let pem = |text: String| Pem { origin: PathBuf::from("of the credential program"), text: text.into() };
+        access.authorization = self.token.as_deref().filter(|token| !token.is_empty()).map(bearer);
+        if let Some((certificate, key)) = self.client_certificate_data.zip(self.client_key_data)
+            && !key.is_empty()
+        {
+            access.connection.inline.identity = Some((pem(certificate), pem(key)));
+        }
+    }
+
+    fn is_valid(&self, now: DateTime<Utc>) -> bool {
+        let is_ahead = |text: &str| DateTime::parse_from_rfc3339(text).is_ok_and(|end| now + MARGIN < end);
+        self.expiration_timestamp.as_deref().is_none_or(is_ahead)
+    }
+}

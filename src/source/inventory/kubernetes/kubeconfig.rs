@@ -1,0 +1,266 @@
+//! Reads kubeconfig files. As in `kubectl`, the first file that defines a name wins, and a relative path begins in the
+//! directory of its file. No error repeats a value, because most are secrets.
+
+use std::path::{Path, PathBuf};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+use serde_json::{Value, json};
+
+use super::access::{self, Access, bearer, read_pem};
+use super::credential::Program;
+use crate::source::inventory::client::{Connection, basic, nullable};
+use crate::source::inventory::lister::Failure;
+use crate::source::inventory::settings::Tls;
+use crate::tls::{Inline, Pem};
+
+/// The extension of a cluster that is meant for credential programs.
+const EXEC_EXTENSION: &str = "client.authentication.k8s.io/exec";
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+struct File {
+    #[serde(skip)]
+    path: PathBuf,
+    #[serde(deserialize_with = "nullable")]
+    current_context: String,
+    #[serde(deserialize_with = "nullable")]
+    contexts: Vec<Named<Context>>,
+    #[serde(deserialize_with = "nullable")]
+    clusters: Vec<Named<Cluster>>,
+    #[serde(deserialize_with = "nullable")]
+    users: Vec<Named<User>>,
+}
+
+#[derive(Deserialize)]
+struct Named<T> {
+    name: String,
+    #[serde(default, alias = "context", alias = "cluster", alias = "user", alias = "extension")]
+    value: T,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Context {
+    cluster: String,
+    user: String,
+    namespace: String,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+struct Cluster {
+    server: String,
+    tls_server_name: String,
+    insecure_skip_tls_verify: bool,
+    certificate_authority: String,
+    certificate_authority_data: String,
+    proxy_url: String,
+    #[serde(deserialize_with = "nullable")]
+    extensions: Vec<Named<Value>>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+struct User {
+    token: String,
+    #[serde(rename = "tokenFile")]
+    token_file: String,
+    client_certificate: String,
+    client_certificate_data: String,
+    client_key: String,
+    client_key_data: String,
+    username: String,
+    password: String,
+    #[serde(rename = "as")]
+    as_name: String,
+    as_uid: String,
+    #[serde(deserialize_with = "nullable")]
+    as_groups: Vec<String>,
+    exec: Option<Exec>,
+    auth_provider: Option<IgnoredAny>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Exec {
+    api_version: String,
+    command: String,
+    #[serde(deserialize_with = "nullable")]
+    args: Vec<String>,
+    #[serde(deserialize_with = "nullable")]
+    env: Vec<Named<String>>,
+    provide_cluster_info: bool,
+}
+
+/// The access of this context, or else of the current one.
+pub(super) fn read(paths: &[PathBuf], context: Option<&str>) -> Result<Access, Failure> {
+    let files = paths.iter().map(|path| File::read(path)).collect::<Result<Vec<_>, _>>()?;
+    let current = files.iter().map(|file| file.current_context.as_str()).find(|name| !name.is_empty());
+    let Some(name) = context.or(current) else {
+        return Err(Failure::new("the kubeconfig has no current context").advising("set `context`"));
+    };
+    let (_, context) = find(&files, "context", name, |file| &file.contexts)?;
+    let (file, cluster) = find(&files, "cluster", &context.cluster, |file| &file.clusters)?;
+    let connection = file.connection(cluster)?;
+    let mut access = Access { connection, namespace: given(&context.namespace), ..Access::default() };
+    if !context.user.is_empty() {
+        let (file, user) = find(&files, "user", &context.user, |file| &file.users)?;
+        file.add_user(user, cluster, &mut access)?;
+    }
+    Ok(access)
+}
+
+fn find<'a, T>(
+    files: &'a [File],
+    kind: &str,
+    name: &str,
+    list: impl Fn(&'a File) -> &'a Vec<Named<T>>,
+) -> Result<(&'a File, &'a T), Failure> {
+    let found = files.iter().find_map(|file| Some((file, &list(file).iter().find(|it| it.name == name)?.value)));
+    found.ok_or_else(|| Failure::new(format_args!("no kubeconfig has the {kind} {name:?}")))
+}
+
+fn given(text: &str) -> Option<String> {
+    (!text.is_empty()).then(|| text.to_owned())
+}
+
+impl File {
+    fn read(path: &Path) -> Result<Self, Failure> {
+        let file: Self = yaml_serde::from_str(&access::read(path)?).map_err(|error| {
+            let place = error.location().map(|at| format!(" at line {} column {}", at.line(), at.column()));
+            Failure::new(format_args!("the kubeconfig {} has a mistake{}", path.display(), place.unwrap_or_default()))
+        })?;
+        Ok(Self { path: path.to_owned(), ..file })
+    }
+
+    fn connection(&self, cluster: &Cluster) -> Result<Connection, Failure> {
+        let authorities = self.pem(&cluster.certificate_authority_data, &cluster.certificate_authority)?;
+        let scheme = if cluster.server.contains("://") { "" } else { "https://" };
+        Ok(Connection {
+            address: format!("{scheme}{}", cluster.server),
+            tls: Tls {
+                verify: Some(!cluster.insecure_skip_tls_verify),
+                server_name: given(&cluster.tls_server_name),
+                ..Tls::default()
+            },
+            inline: Inline { authorities, identity: None },
+            proxy: given(&cluster.proxy_url),
+            ..Connection::default()
+        })
+    }
+
+    fn add_user(&self, user: &User, cluster: &Cluster, access: &mut Access) -> Result<(), Failure> {
+        if user.auth_provider.is_some() {
+            return Err(self.mistake("has `auth-provider`, which is not supported").advising("use `exec`"));
+        }
+        let certificate = self.pem(&user.client_certificate_data, &user.client_certificate)?;
+        let key = self.pem(&user.client_key_data, &user.client_key)?;
+        if certificate.is_some() && key.is_none() {
+            return Err(self.mistake("has a client certificate without its key"));
+        }
+        let connection = &mut access.connection;
+        connection.inline.identity = certificate.zip(key);
+        connection.headers.extend(given(&user.as_name).map(|name| ("impersonate-user", name)));
+        connection.headers.extend(given(&user.as_uid).map(|uid| ("impersonate-uid", uid)));
+        connection.headers.extend(user.as_groups.iter().map(|group| ("impersonate-group", group.clone())));
+        if !user.token_file.is_empty() {
+            access.authorization = Some(bearer(&access::read(&self.beside(&user.token_file))?));
+        } else if !user.token.is_empty() {
+            access.authorization = Some(bearer(&user.token));
+        } else if !user.username.is_empty() {
+            access.authorization = Some(basic(&format!("{}:{}", user.username, user.password)));
+        } else if let Some(exec) = &user.exec {
+            access.program = Some(self.program(exec, cluster, connection.inline.authorities.as_ref()));
+        }
+        Ok(())
+    }
+
+    fn program(&self, exec: &Exec, cluster: &Cluster, authorities: Option<&Pem>) -> Program {
+        let mut request =
+            json!({"apiVersion": exec.api_version, "kind": "ExecCredential", "spec": {"interactive": false}});
+        if exec.provide_cluster_info {
+            request["spec"]["cluster"] = json!({
+                "server": cluster.server,
+                "tls-server-name": cluster.tls_server_name,
+                "insecure-skip-tls-verify": cluster.insecure_skip_tls_verify,
+                "certificate-authority-data": authorities.map(|pem| STANDARD.encode(pem.text.expose())),
+                "proxy-url": cluster.proxy_url,
+                "config": cluster.extensions.iter().find(|it| it.name == EXEC_EXTENSION).map(|it| &it.value),
+            });
+        }
+        let command =
+            if exec.command.contains('/') { self.beside(&exec.command) } else { PathBuf::from(&exec.command) };
+        let own = exec.env.iter().map(|it| (it.name.clone(), it.value.clone()));
+        Program {
+            argv: [command.display().to_string()].into_iter().chain(exec.args.iter().cloned()).collect(),
+            variables: own.chain([("KUBERNETES_EXEC_INFO".to_owned(), request.to_string())]).collect(),
+            server: cluster.server.clone(),
+        }
+    }
+
+    /// A certificate or key that is given in base64, or else as a file.
+    fn pem(&self, encoded: &str, file: &str) -> Result<Option<Pem>, Failure> {
+        if encoded.is_empty() {
+            return given(file).map(|file| read_pem(&self.beside(&file))).transpose();
+        }
+        let bytes = STANDARD.decode(encoded.split_whitespace().collect::<String>());
+        let bytes = bytes.map_err(|_| self.mistake("has a certificate or key that is not base64"))?;
+        Ok(Some(Pem { origin: self.path.clone(), text: String::from_utf8_lossy(&bytes).as_ref().into() }))
+    }
+
+    fn beside(&self, path: &str) -> PathBuf {
+        self.path.with_file_name("").join(path)
+    }
+
+    fn mistake(&self, what: &str) -> Failure {
+        Failure::new(format_args!("the kubeconfig {} {what}", self.path.display()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FIRST: &str = "
+current-context: shop
+clusters: null
+contexts:
+- {name: shop, context: {cluster: east, user: robot, namespace: shop}}
+- {name: login, context: {cluster: east, user: person}}
+users:
+- name: robot
+  user:
+    tokenFile: token
+";
+    const SECOND: &str = "
+current-context: login
+clusters:
+- name: east
+  cluster: {server: 'https://east.example.com', certificate-authority-data: UEVN}
+users:
+- {name: robot, user: {token: other}}
+- {name: person, user: {exec: {command: bin/login, args: [--port, 8000], env: null}}}
+";
+
+    #[test]
+    fn the_first_definition_wins_and_paths_begin_at_their_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let files = [("first", FIRST), ("second", SECOND), ("token", "hunter2\n")].map(|(name, text)| {
+            std::fs::write(dir.path().join(name), text).unwrap();
+            dir.path().join(name)
+        });
+        let access = read(&files[..2], None).unwrap();
+        assert_eq!(access.authorization.as_deref(), Some("Bearer hunter2"));
+        assert_eq!(access.namespace.as_deref(), Some("shop"));
+        assert_eq!(access.connection.inline.authorities.unwrap().text.expose(), "PEM");
+        let program = read(&files[..2], Some("login")).unwrap().program.unwrap();
+        assert_eq!(program.argv, [dir.path().join("bin/login").to_str().unwrap(), "--port", "8000"]);
+
+        let error = |files: &[PathBuf]| read(files, None).err().unwrap().to_string();
+        assert_eq!(error(&files[..1]), "no kubeconfig has the cluster \"east\"");
+        assert!(error(&files[2..]).ends_with("token has a mistake at line 1 column 1"));
+    }
+}

@@ -1,0 +1,384 @@
+//! The objects of Kubernetes with the fields that we need, and the instances that they make. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+
+use crate::source::inventory::client::nullable;
+use crate::source::inventory::lister::{Answer, Failure, LeftOut, status};
+use crate::source::inventory::settings::Kubernetes;
+use crate::task::Instance;
+
+/// The label by which a slice names its service.
+pub(super) const SERVICE_LABEL: &str = "kubernetes.io/service-name";
+const MANAGER_LABEL: &str = "endpointslice.kubernetes.io/managed-by";
+const CONTROLLERS: [&str; 2] = ["endpointslice-controller.k8s.io", "endpointslicemirroring-controller.k8s.io"];
+const EXCLUDED_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
+
+/// Changes within this time count as one: an endpoint that moves changes two slices.
+const BATCH: Duration = Duration::from_millis(100);
+/// A controller waits a second before it makes a slice again that somebody has deleted.
+const RECREATION: Duration = Duration::from_secs(2);
+
+/// The objects by their names. Services and nodes are read only for node ports.
+#[derive(Default)]
+pub(super) struct Objects {
+    pub(super) slices: BTreeMap<String, Slice>,
+    pub(super) services: BTreeMap<String, Service>,
+    pub(super) nodes: BTreeMap<String, Node>,
+}
+
+pub(super) enum Change {
+    Slice(Event<Slice>),
+    Service(Event<Service>),
+    Node(Event<Node>),
+}
+
+pub(super) enum Event<T> {
+    Set(T),
+    Deleted(T),
+}
+
+pub(super) trait Object: DeserializeOwned + PartialEq + Send + 'static {
+    fn name(&self) -> &str;
+}
+
+impl Objects {
+    /// Applies a change. Returns how long to wait for others that belong to it; `None`: it changes nothing for us.
+    pub(super) fn apply(&mut self, change: Change) -> Option<Duration> {
+        let may_return = matches!(&change, Change::Slice(Event::Deleted(slice)) if slice.may_be_recreated());
+        let has_changed = match change {
+            Change::Slice(event) => event.apply(&mut self.slices),
+            Change::Service(event) => event.apply(&mut self.services),
+            Change::Node(event) => event.apply(&mut self.nodes),
+        };
+        has_changed.then_some(if may_return { RECREATION } else { BATCH })
+    }
+
+    pub(super) fn answer(&self, settings: &Kubernetes, namespace: &str) -> Result<Answer, Failure> {
+        let mut found = Found { namespace, port_name: settings.port.as_deref(), ..Found::default() };
+        match settings.node_address {
+            Some(kind) => self.add_nodes(kind, &mut found)?,
+            None => self.add_pods(&mut found),
+        }
+        Ok(Answer {
+            left_out: found.left_out.into_iter().collect(),
+            ..Answer::new(found.by_id.into_values().collect())?
+        })
+    }
+
+    fn add_pods(&self, found: &mut Found<'_>) {
+        let no_port = [Port::default()];
+        for slice in self.slices.values() {
+            let Some(service) = slice.service() else { continue };
+            let ports = if slice.ports.is_empty() { &no_port[..] } else { &slice.ports };
+            for endpoint in &slice.endpoints {
+                let Some(address) = endpoint.addresses.first() else { continue };
+                let backend = Backend { service, address, node: &endpoint.node_name, is_ready: endpoint.is_ready() };
+                for port in ports {
+                    found.add(&backend, port, port.number);
+                }
+            }
+        }
+    }
+
+    /// Adds each node for each node port, with its address of the type `kind`.
+    fn add_nodes(&self, kind: &str, found: &mut Found<'_>) -> Result<(), Failure> {
+        if !self.nodes.is_empty() && self.nodes.values().all(|node| node.address(kind, false).is_none()) {
+            return Err(Failure::new(format_args!("no node has an {kind}")).advising("check `node_address`"));
+        }
+        let mut with_ready_pod = BTreeSet::new();
+        for slice in self.slices.values() {
+            let ready = slice.endpoints.iter().filter(|endpoint| endpoint.is_ready());
+            with_ready_pod.extend(ready.filter_map(|endpoint| Some((slice.service()?, endpoint.node_name.as_str()))));
+        }
+        for (service, Service { spec, .. }) in &self.services {
+            let ports: Vec<&Port> = spec.ports.iter().filter(|port| port.on_nodes != 0).collect();
+            if ports.is_empty() {
+                found.leave_out(format!("service {service}"), "it has no node port".to_owned());
+                continue;
+            }
+            for (name, node) in &self.nodes {
+                if node.metadata.labels.contains_key(EXCLUDED_LABEL) {
+                    found.leave_out(format!("node {name}"), format!("it has the label {EXCLUDED_LABEL}"));
+                } else if let Some(address) =
+                    node.address(kind, spec.ip_families.first().is_some_and(|it| it == "IPv6"))
+                {
+                    let forwards = spec.external_traffic_policy != "Local"
+                        || with_ready_pod.contains(&(service.as_str(), name.as_str()));
+                    let backend = Backend { service, address, node: name, is_ready: node.is_ready() && forwards };
+                    for port in &ports {
+                        found.add(&backend, port, port.on_nodes);
+                    }
+                } else {
+                    found.leave_out(format!("node {name}"), format!("it has no {kind}"));
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+impl<T: Object> Event<T> {
+    /// Returns whether `all` has changed.
+    fn apply(self, all: &mut BTreeMap<String, T>) -> bool {
+        match self {
+            Self::Deleted(object) => all.remove(object.name()).is_some(),
+            Self::Set(object) => {
+                let has_changed = all.get(object.name()) != Some(&object);
+                all.insert(object.name().to_owned(), object);
+                has_changed
+            }
+        }
+    }
+}
+
+/// A pod or a node that takes the traffic of a service.
+struct Backend<'a> {
+    service: &'a str,
+    address: &'a str,
+    node: &'a str,
+    is_ready: bool,
+}
+
+/// Collects instances.
+#[derive(Default)]
+struct Found<'a> {
+    namespace: &'a str,
+    port_name: Option<&'a str>,
+    by_id: BTreeMap<String, Instance>,
+    left_out: BTreeSet<LeftOut>,
+}
+
+impl Found<'_> {
+    fn add(&mut self, backend: &Backend<'_>, port: &Port, number: u16) {
+        if self.port_name.is_some_and(|wanted| wanted != port.name) {
+            return;
+        }
+        let Backend { service, address, node, is_ready } = *backend;
+        let protocol = port.protocol.as_deref().unwrap_or("TCP");
+        let id = format!("{service}-{address}-{number}-{}", protocol.to_lowercase());
+        // An endpoint that moves is in two slices for a moment.
+        if !is_ready && self.by_id.contains_key(&id) {
+            return;
+        }
+        let instance = Instance {
+            id: id.clone(),
+            name: service.to_owned(),
+            address: address.to_owned(),
+            port: number,
+            status: status(is_ready),
+            meta: [("port_name".to_owned(), port.name.clone()), ("protocol".to_owned(), protocol.to_owned())].into(),
+            namespace: self.namespace.to_owned(),
+            node: node.to_owned(),
+            ..Instance::default()
+        };
+        self.by_id.insert(id, instance);
+    }
+
+    fn leave_out(&mut self, entry: String, reason: String) {
+        self.left_out.insert(LeftOut { entry, reason });
+    }
+}
+
+#[derive(PartialEq, Deserialize)]
+struct Metadata {
+    name: String,
+    #[serde(default, deserialize_with = "nullable")]
+    labels: BTreeMap<String, String>,
+}
+
+/// An `EndpointSlice`.
+#[derive(PartialEq, Deserialize)]
+pub(super) struct Slice {
+    metadata: Metadata,
+    #[serde(default, deserialize_with = "nullable")]
+    ports: Vec<Port>,
+    #[serde(default, deserialize_with = "nullable")]
+    endpoints: Vec<Endpoint>,
+}
+
+impl Slice {
+    fn service(&self) -> Option<&str> {
+        self.metadata.labels.get(SERVICE_LABEL).map(String::as_str).filter(|name| !name.is_empty())
+    }
+
+    fn may_be_recreated(&self) -> bool {
+        let is_managed = self.metadata.labels.get(MANAGER_LABEL).is_some_and(|it| CONTROLLERS.contains(&it.as_str()));
+        is_managed && self.endpoints.iter().any(Endpoint::is_ready)
+    }
+}
+
+/// A port of a slice or a service. A missing number is 0.
+#[derive(Default, PartialEq, Deserialize)]
+#[serde(default)]
+struct Port {
+    #[serde(deserialize_with = "nullable")]
+    name: String,
+    #[serde(rename = "port", deserialize_with = "port_number")]
+    number: u16,
+    #[serde(rename = "nodePort")]
+    on_nodes: u16,
+    protocol: Option<String>,
+}
+
+/// Reads a number that is no port as a missing one. The server accepts it in a slice, and it must not stop the others.
+fn port_number<'de, D: serde::Deserializer<'de>>(reader: D) -> Result<u16, D::Error> {
+    Ok(u16::try_from(nullable::<_, i64>(reader)?).unwrap_or_default())
+}
+
+#[derive(Default, PartialEq, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Endpoint {
+    #[serde(deserialize_with = "nullable")]
+    addresses: Vec<String>,
+    #[serde(deserialize_with = "nullable")]
+    conditions: EndpointConditions,
+    #[serde(deserialize_with = "nullable")]
+    node_name: String,
+}
+
+#[derive(Default, PartialEq, Deserialize)]
+struct EndpointConditions {
+    ready: Option<bool>,
+}
+
+impl Endpoint {
+    fn is_ready(&self) -> bool {
+        self.conditions.ready.unwrap_or(true)
+    }
+}
+
+#[derive(PartialEq, Deserialize)]
+pub(super) struct Service {
+    metadata: Metadata,
+    spec: ServiceSpec,
+}
+
+#[derive(Default, PartialEq, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct ServiceSpec {
+    ports: Vec<Port>,
+    external_traffic_policy: String,
+    ip_families: Vec<String>,
+}
+
+#[derive(PartialEq, Deserialize)]
+pub(super) struct Node {
+    metadata: Metadata,
+    #[serde(default)]
+    status: NodeStatus,
+}
+
+#[derive(Default, PartialEq, Deserialize)]
+#[serde(default)]
+struct NodeStatus {
+    addresses: Vec<NodeAddress>,
+    conditions: Vec<NodeCondition>,
+}
+
+#[derive(PartialEq, Deserialize)]
+struct NodeAddress {
+    #[serde(rename = "type")]
+    kind: String,
+    address: String,
+}
+
+#[derive(PartialEq, Deserialize)]
+struct NodeCondition {
+    #[serde(rename = "type")]
+    kind: String,
+    status: String,
+}
+
+impl Node {
+    /// Its first address of this type, in the preferred family if it has one.
+    fn address(&self, kind: &str, prefers_ipv6: bool) -> Option<&str> {
+        let all = self.status.addresses.iter().filter(|it| it.kind == kind).map(|it| it.address.as_str());
+        all.min_by_key(|address| address.contains(':') != prefers_ipv6)
+    }
+
+    fn is_ready(&self) -> bool {
+        self.status.conditions.iter().any(|it| it.kind == "Ready" && it.status == "True")
+    }
+}
+
+impl Object for Slice {
+    fn name(&self) -> &str {
+        &self.metadata.name
+    }
+}
+
+impl Object for Service {
+    fn name(&self) -> &str {
+        &self.metadata.name
+    }
+}
+
+impl Object for Node {
+    fn name(&self) -> &str {
+        &self.metadata.name
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn an_endpoint_in_two_slices_is_one_instance() {
+        let mut objects = Objects::default();
+        let unready = json!([{"addresses": ["10.1.0.1"], "conditions": {"ready": false}}]);
+        for (name, endpoints) in [("a", &unready), ("b", &on_first_node()), ("c", &unready), ("d", &Value::Null)] {
+            assert_eq!(objects.apply(Change::Slice(Event::Set(slice(name, endpoints)))), Some(BATCH));
+        }
+        assert_eq!(listed(&objects, None).unwrap(), ["web-10.1.0.1-80-tcp passing"]);
+        assert_eq!(objects.apply(Change::Slice(Event::Set(slice("a", &unready)))), None);
+        assert_eq!(objects.apply(Change::Slice(Event::Deleted(slice("b", &on_first_node())))), Some(RECREATION));
+        assert_eq!(listed(&objects, None).unwrap(), ["web-10.1.0.1-80-tcp critical"]);
+    }
+
+    #[test]
+    fn a_node_passes_if_it_is_ready_and_forwards_the_traffic() {
+        let mut objects = Objects::default();
+        objects.apply(Change::Slice(Event::Set(slice("a", &on_first_node()))));
+        for (number, ready, label) in
+            [(1, "True", "a"), (2, "True", "a"), (3, "Unknown", "a"), (4, "True", EXCLUDED_LABEL)]
+        {
+            let addresses = [format!("fd00::{number}"), format!("10.0.0.{number}")];
+            let addresses = addresses.map(|address| json!({"type": "InternalIP", "address": address}));
+            let node = json!({
+                "metadata": {"name": format!("n{number}"), "labels": {label: ""}},
+                "status": {"addresses": addresses, "conditions": [{"type": "Ready", "status": ready}]},
+            });
+            objects.apply(Change::Node(Event::Set(from_value(node).unwrap())));
+        }
+        for (policy, second) in [("Cluster", "passing"), ("Local", "critical")] {
+            let spec = json!({"ports": [{"port": 80, "nodePort": 30080}], "externalTrafficPolicy": policy});
+            let service = from_value(json!({"metadata": {"name": "web"}, "spec": spec})).unwrap();
+            objects.apply(Change::Service(Event::Set(service)));
+            let expected = [(1, "passing"), (2, second), (3, "critical")];
+            let expected = expected.map(|(number, status)| format!("web-10.0.0.{number}-30080-tcp {status}"));
+            assert_eq!(listed(&objects, Some("InternalIP")).unwrap(), expected);
+        }
+        assert!(listed(&objects, Some("ExternalIP")).is_err());
+    }
+
+    fn on_first_node() -> Value {
+        json!([{"addresses": ["10.1.0.1"], "nodeName": "n1"}])
+    }
+
+    fn slice(name: &str, endpoints: &Value) -> Slice {
+        let metadata = json!({"name": name, "labels": {SERVICE_LABEL: "web", MANAGER_LABEL: CONTROLLERS[0]}});
+        from_value(json!({"metadata": metadata, "ports": [{"port": 80}], "endpoints": endpoints})).unwrap()
+    }
+
+    fn listed(objects: &Objects, node_address: Option<&'static str>) -> Result<Vec<String>, Failure> {
+        let answer = objects.answer(&Kubernetes { node_address, ..Kubernetes::default() }, "shop")?;
+        Ok(answer.instances.iter().map(|it| format!("{} {}", it.id, it.status)).collect())
+    }
+}

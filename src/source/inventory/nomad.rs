@@ -1,0 +1,171 @@
+//! Lists and watches the services of one Nomad namespace (`provider = "nomad"`).
+//!
+//! The servers know the registrations, and one blocking query tells of each change of them. Only the client of an
+//! allocation knows its checks, and tells of no change: each poll asks for them. `health` decides what they mean.
+
+mod api;
+mod health;
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::DropGuard;
+
+use self::api::{Api, Catalog, REQUESTS_MAX};
+use self::health::{ByNode, Health};
+use super::lister::{Answer, Failure, Host, Listed, Lister, within};
+use super::settings;
+use crate::secret::without_credentials;
+
+/// A client that needs longer for the checks of one allocation is silent.
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(2);
+/// The least time between two readings of a watch. Changes within it are read together.
+const WATCH_PAUSE: Duration = Duration::from_millis(200);
+/// How often a watch asks whether new allocations pass their checks.
+const STARTING_PERIOD: Duration = Duration::from_millis(500);
+/// The time that a client gets to set up the checks of a group whose services it has just registered.
+const CHECKS_DELAY: Duration = Duration::from_millis(200);
+
+/// One namespace.
+pub(super) struct Nomad {
+    settings: settings::Nomad,
+    host: Arc<dyn Host>,
+    reader: Arc<Reader>,
+}
+
+/// What all polls and watches of the inventory share.
+struct Reader {
+    timeout: Duration,
+    began: Instant,
+    health: Mutex<Health>,
+    /// The open blocking query. The next watch takes it over, because Nomad counts an abandoned one against its limit
+    /// of connections until its wait is over.
+    blocking: tokio::sync::Mutex<Option<BoxFuture<'static, Result<u64, Failure>>>>,
+}
+
+impl Nomad {
+    pub(super) fn new(settings: settings::Nomad, timeout: Duration, host: Arc<dyn Host>) -> Self {
+        let reader = Reader { timeout, began: Instant::now(), health: Mutex::default(), blocking: None.into() };
+        Self { settings, host, reader: Arc::new(reader) }
+    }
+
+    async fn poll(&self, last_watch: Option<DropGuard>) -> Result<Listed, Failure> {
+        let reader = &self.reader;
+        let api = Arc::new(Api::new(&self.settings, self.host.environment().await?).await?);
+        within(reader.timeout, api.name(), api.require_namespace()).await?;
+        // This can take long, so the watch goes on meanwhile. What it does not reach comes first in the next poll.
+        let known = reader.health().all(reader.now());
+        timeout(reader.timeout, reader.ask_clients(&api, known)).await.unwrap_or(Ok(()))?;
+        drop(last_watch);
+        let catalog = within(reader.timeout, api.name(), reader.read(&api)).await?;
+        let answer = reader.answer(&api, &catalog)?;
+        let watch = stream::try_unfold((Arc::clone(reader), api, catalog), |(reader, api, catalog)| async move {
+            let catalog = reader.next_change(&api, catalog).await?;
+            Ok(Some((reader.answer(&api, &catalog)?, (reader, api, catalog))))
+        });
+        Ok(Listed { answer, watch: Some(watch.boxed()) })
+    }
+}
+
+impl Lister for Nomad {
+    fn address(&self) -> String {
+        self.settings.address.as_ref().map_or_else(|| "nomad".to_owned(), |it| without_credentials(it.expose()))
+    }
+
+    fn list(&self, last_watch: Option<DropGuard>) -> BoxFuture<'_, Result<Listed, Failure>> {
+        Box::pin(async {
+            let result = self.poll(last_watch).await;
+            if result.is_err() {
+                // Its connection may have died without a sign.
+                *self.reader.blocking.lock().await = None;
+            }
+            result
+        })
+    }
+}
+
+impl Reader {
+    /// Reads the registrations, and the checks of the allocations that are new.
+    async fn read(&self, api: &Api) -> Result<Catalog, Failure> {
+        let catalog = api.catalog().await?;
+        let started = self.now();
+        self.health().handle_catalog(&catalog, started);
+        let unasked = self.health().unasked(started);
+        self.ask_clients(api, unasked).await?;
+        let early = self.health().asked_early(started);
+        if !early.is_empty() {
+            sleep(CHECKS_DELAY).await;
+            self.ask_clients(api, early).await?;
+        }
+        Ok(catalog)
+    }
+
+    /// Waits until the registrations have changed, or a new allocation passes its checks.
+    async fn next_change(&self, api: &Arc<Api>, catalog: Catalog) -> Result<Catalog, Failure> {
+        tokio::select! {
+            changed = self.wait_for_index(api, catalog.index) => changed?,
+            passed = self.wait_for_starting(api) => return passed.map(|()| catalog),
+        }
+        within(self.timeout, api.name(), self.read(api)).await
+    }
+
+    async fn wait_for_index(&self, api: &Arc<Api>, known: u64) -> Result<(), Failure> {
+        let mut open = self.blocking.lock().await;
+        loop {
+            let query = open.get_or_insert_with(|| {
+                let api = Arc::clone(api);
+                Box::pin(async move {
+                    sleep(WATCH_PAUSE).await;
+                    api.next_index(known).await
+                })
+            });
+            let index = query.await;
+            *open = None;
+            if index? != known {
+                return Ok(());
+            }
+        }
+    }
+
+    async fn wait_for_starting(&self, api: &Api) -> Result<(), Failure> {
+        let before = self.health().changes();
+        while self.health().changes() == before {
+            sleep(STARTING_PERIOD).await;
+            let starting = self.health().starting(self.now());
+            self.ask_clients(api, starting).await?;
+        }
+        Ok(())
+    }
+
+    /// Asks several clients at a time, and each for one allocation at a time. So a silent one holds up no other.
+    async fn ask_clients(&self, api: &Api, nodes: ByNode) -> Result<(), Failure> {
+        let ask = |allocations| self.ask_client(api, allocations);
+        stream::iter(nodes).map(ask).buffer_unordered(REQUESTS_MAX).try_collect().await
+    }
+
+    async fn ask_client(&self, api: &Api, allocations: Vec<String>) -> Result<(), Failure> {
+        for allocation in allocations {
+            let Ok(checks) = timeout(CLIENT_TIMEOUT.min(self.timeout / 2), api.checks(&allocation)).await else {
+                self.health().handle_timeout(&allocation, self.now());
+                break;
+            };
+            self.health().handle_checks(&allocation, checks?, self.now());
+        }
+        Ok(())
+    }
+
+    fn answer(&self, api: &Api, catalog: &Catalog) -> Result<Answer, Failure> {
+        self.health().answer(catalog, &api.namespace)
+    }
+
+    fn health(&self) -> MutexGuard<'_, Health> {
+        self.health.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn now(&self) -> Duration {
+        self.began.elapsed()
+    }
+}

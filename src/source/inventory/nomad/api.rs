@@ -1,0 +1,230 @@
+//! The requests to Nomad. The capability `read-job` is enough for all of them.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use reqwest::Response;
+use serde::Deserialize;
+use serde::de::{DeserializeOwned, IgnoredAny};
+
+use crate::source::inventory::client::{Client, Connection, basic, nullable};
+use crate::source::inventory::lister::{Failure, PollEnvironment};
+use crate::source::inventory::settings::{Nomad, TOKEN_VARIABLE, Tls};
+
+/// Requests at the same time. By default Nomad accepts 100 connections from one address.
+pub(super) const REQUESTS_MAX: usize = 8;
+/// How long Nomad holds a blocking query, and when we give it up.
+const WAIT: &str = "30s";
+const WAIT_LIMIT: Duration = Duration::from_secs(40);
+
+/// A client for one namespace.
+pub(super) struct Api {
+    client: Client,
+    pub(super) namespace: String,
+    region: Option<String>,
+}
+
+/// What the servers know.
+#[derive(Debug, Default)]
+pub(super) struct Catalog {
+    /// It has at least the registrations up to this index.
+    pub(super) index: u64,
+    pub(super) registrations: Vec<Registration>,
+    /// By their ids.
+    pub(super) allocations: BTreeMap<String, Allocation>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct Registration {
+    #[serde(rename = "ID")]
+    pub(super) id: String,
+    pub(super) service_name: String,
+    #[serde(rename = "NodeID")]
+    pub(super) node: String,
+    pub(super) datacenter: String,
+    #[serde(rename = "JobID")]
+    pub(super) job: String,
+    #[serde(rename = "AllocID")]
+    pub(super) allocation: String,
+    #[serde(default, deserialize_with = "nullable")]
+    pub(super) tags: Vec<String>,
+    pub(super) address: String,
+    pub(super) port: u16,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct Allocation {
+    #[serde(rename = "ID")]
+    pub(super) id: String,
+    pub(super) client_status: ClientStatus,
+    #[serde(default)]
+    pub(super) job_type: String,
+    pub(super) deployment_status: Option<DeploymentStatus>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum ClientStatus {
+    Pending,
+    Running,
+    /// Its client is disconnected, and may come back.
+    Unknown,
+    /// `complete`, `failed` or `lost`.
+    #[serde(other)]
+    Ended,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct DeploymentStatus {
+    pub(super) healthy: Option<bool>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct Check {
+    /// The name as the job writes it, which may have variables.
+    pub(super) service: String,
+    /// Empty for a service of the group.
+    #[serde(default)]
+    pub(super) task: String,
+    pub(super) status: String,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Namespace {
+    #[serde(deserialize_with = "nullable")]
+    services: Vec<Service>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Service {
+    service_name: String,
+}
+
+impl Api {
+    /// Takes what the block leaves out from the variables of Nomad's command line.
+    pub(super) async fn new(settings: &Nomad, environment: Arc<dyn PollEnvironment>) -> Result<Self, Failure> {
+        let namespace = settings.namespace.clone().or_else(|| environment.variable("NOMAD_NAMESPACE"));
+        let namespace = namespace.unwrap_or_else(|| "default".to_owned());
+        if namespace == "*" {
+            return Err(Failure::new("NOMAD_NAMESPACE is \"*\"").advising("set `namespace` to one namespace"));
+        }
+        let region = settings.region.clone().or_else(|| environment.variable("NOMAD_REGION"));
+        let client = Client::new("Nomad", connection(settings, &*environment), environment).await?;
+        Ok(Self { client, namespace, region })
+    }
+
+    /// The server in messages.
+    pub(super) fn name(&self) -> &str {
+        &self.client.name
+    }
+
+    /// Fails for a namespace that does not exist. All other requests would give empty lists.
+    pub(super) async fn require_namespace(&self) -> Result<(), Failure> {
+        match self.get(&["v1", "namespace", &self.namespace], &[]).await {
+            Ok(IgnoredAny) => Ok(()),
+            Err(failure) if failure.status == Some(404) => Err(failure.advising("check `namespace`")),
+            Err(failure) => Err(failure),
+        }
+    }
+
+    pub(super) async fn catalog(&self) -> Result<Catalog, Failure> {
+        let response = self.send(&["v1", "services"], &[]).await?;
+        let index = self.index(&response)?;
+        let namespaces: Vec<Namespace> = self.client.json(response).await?;
+        let services: Vec<Service> = namespaces.into_iter().flat_map(|it| it.services).collect();
+        let requests = stream::iter(services).map(|service| self.registrations(service));
+        let registrations = requests.buffer_unordered(REQUESTS_MAX).try_concat().await?;
+        // These come last, so that they include the allocation of each registration.
+        let allocations: Vec<Allocation> = self.get(&["v1", "allocations"], &[("task_states", "false")]).await?;
+        Ok(Catalog {
+            index,
+            registrations,
+            allocations: allocations.into_iter().map(|it| (it.id.clone(), it)).collect(),
+        })
+    }
+
+    /// Waits a while for a change of the registrations after the index `known`. Returns their index.
+    pub(super) async fn next_index(&self, known: u64) -> Result<u64, Failure> {
+        let known = known.to_string();
+        let response =
+            tokio::time::timeout(WAIT_LIMIT, self.send(&["v1", "services"], &[("index", &known), ("wait", WAIT)]))
+                .await;
+        let response =
+            response.map_err(|_| Failure::new(format_args!("{} did not end a blocking query", self.name())))??;
+        let index = self.index(&response)?;
+        self.client.json::<IgnoredAny>(response).await?;
+        Ok(index)
+    }
+
+    /// The checks of an allocation; `None`: its client gives no answer.
+    pub(super) async fn checks(&self, allocation: &str) -> Result<Option<Vec<Check>>, Failure> {
+        let path = ["v1", "client", "allocation", allocation, "checks"];
+        match self.get::<Option<BTreeMap<String, Check>>>(&path, &[]).await {
+            Ok(checks) => Ok(Some(checks.unwrap_or_default().into_values().collect())),
+            Err(failure) if matches!(failure.status, Some(401 | 403 | 429)) => Err(failure),
+            Err(_) => Ok(None),
+        }
+    }
+
+    async fn registrations(&self, service: Service) -> Result<Vec<Registration>, Failure> {
+        self.get(&["v1", "service", &service.service_name], &[]).await
+    }
+
+    async fn get<T: DeserializeOwned + Send + 'static>(
+        &self,
+        path: &[&str],
+        query: &[(&str, &str)],
+    ) -> Result<T, Failure> {
+        self.client.json(self.send(path, query).await?).await
+    }
+
+    async fn send(&self, path: &[&str], more: &[(&str, &str)]) -> Result<Response, Failure> {
+        let mut query = vec![("namespace", self.namespace.as_str())];
+        query.extend(self.region.as_deref().map(|region| ("region", region)));
+        query.extend(more);
+        self.client.send(path, &query).await.map_err(|failure| match failure.status {
+            Some(403) => failure.advising(&format!("the token needs `read-job` in the namespace {:?}", self.namespace)),
+            _ => failure,
+        })
+    }
+
+    fn index(&self, response: &Response) -> Result<u64, Failure> {
+        let index = response.headers().get("x-nomad-index").and_then(|value| value.to_str().ok()?.parse::<u64>().ok());
+        // A query with the index 0 does not block.
+        Ok(index.ok_or_else(|| self.client.invalid("the header X-Nomad-Index is missing"))?.max(1))
+    }
+}
+
+fn connection(settings: &Nomad, environment: &dyn PollEnvironment) -> Connection {
+    let variable = |name| environment.variable(name);
+    let path = |name| variable(name).map(PathBuf::from);
+    let mut tls = settings.tls.clone();
+    if tls.ca_cert.is_none() && tls.ca_path.is_none() {
+        tls.ca_cert = path("NOMAD_CACERT");
+        tls.ca_path = path("NOMAD_CAPATH");
+    }
+    let skips_verify =
+        variable("NOMAD_SKIP_VERIFY").is_some_and(|it| ["1", "t", "true"].contains(&&*it.to_lowercase()));
+    let tls = Tls {
+        verify: tls.verify.or(Some(!skips_verify)),
+        cert: tls.cert.or_else(|| path("NOMAD_CLIENT_CERT")),
+        key: tls.key.or_else(|| path("NOMAD_CLIENT_KEY")),
+        server_name: tls.server_name.or_else(|| variable("NOMAD_TLS_SERVER_NAME")),
+        ..tls
+    };
+    let token = variable(TOKEN_VARIABLE).or_else(|| variable("NOMAD_TOKEN")).map(|token| ("x-nomad-token", token));
+    let login = variable("NOMAD_HTTP_AUTH").map(|it| if it.contains(':') { it } else { it + ":" });
+    let headers = token.into_iter().chain(login.map(|it| ("authorization", basic(&it)))).collect();
+    let address = settings.address.as_ref().map(|it| it.expose().to_owned()).or_else(|| variable("NOMAD_ADDR"));
+    let address = address.unwrap_or_else(|| "http://127.0.0.1:4646".to_owned());
+    Connection { address, tls, headers, ..Connection::default() }
+}

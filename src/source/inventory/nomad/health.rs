@@ -1,0 +1,328 @@
+//! Decides which allocations to ask for their checks, and which instances pass. Pure: time is an argument.
+//!
+//! - An instance passes if all checks of its service succeeded when its client last answered.
+//! - If that client has never answered this agent, the instance has the health of its deployment.
+//! - An allocation that has ended or is `unknown` is critical. But `unknown` ones stay if their service would have no
+//!   other instance: the servers may be the ones that are cut off.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::api::{Allocation, Catalog, Check, ClientStatus, Registration};
+use crate::source::inventory::lister::{Answer, Failure, LeftOut, status};
+use crate::task::Instance;
+
+/// A client is not asked for this long after a timeout, because each such request keeps a connection of the server.
+const SILENT_PAUSE: Duration = Duration::from_secs(10);
+/// A new allocation that does not pass yet is also asked between polls: for this long, and so many at a time.
+const STARTING_TIME: Duration = Duration::from_mins(1);
+const STARTING_MAX: usize = 8;
+
+/// The ids of allocations, in one list for each client. Those that have waited longest come first.
+pub(super) type ByNode = Vec<Vec<String>>;
+
+/// What this agent knows of the checks of the allocations that have registrations.
+#[derive(Debug, Default)]
+pub(super) struct Health {
+    allocations: BTreeMap<String, Known>,
+    /// Until when each node is left alone.
+    paused: BTreeMap<String, Duration>,
+    changes: u64,
+}
+
+#[derive(Debug, Default)]
+struct Known {
+    node: String,
+    /// `None`: the servers do not list it.
+    status: Option<ClientStatus>,
+    /// The ids of its registrations.
+    registrations: BTreeSet<String>,
+    /// When it got the newest of them, or came back.
+    since: Duration,
+    /// When it was last asked after that.
+    asked: Option<Duration>,
+    /// The last answer.
+    checks: Option<Vec<Check>>,
+    /// The last request got no answer.
+    is_silent: bool,
+}
+
+impl Health {
+    /// From now on there are the allocations of this catalog.
+    pub(super) fn handle_catalog(&mut self, catalog: &Catalog, now: Duration) {
+        let mut before = std::mem::take(&mut self.allocations);
+        let mut by_allocation = BTreeMap::<&String, Vec<&Registration>>::new();
+        for registration in &catalog.registrations {
+            by_allocation.entry(&registration.allocation).or_default().push(registration);
+        }
+        for (id, all) in by_allocation {
+            let mut known = before.remove(id).unwrap_or_default();
+            let registrations: BTreeSet<String> = all.iter().map(|it| it.id.clone()).collect();
+            if !known.can_answer() || !registrations.is_subset(&known.registrations) {
+                known.since = now;
+                known.asked = None;
+            }
+            let status = catalog.allocations.get(id).map(|it| it.client_status);
+            self.allocations.insert(id.clone(), Known { node: all[0].node.clone(), status, registrations, ..known });
+        }
+        self.paused.retain(|_, until| now < *until);
+    }
+
+    /// Handles the end of a request. `None`: it has failed.
+    pub(super) fn handle_checks(&mut self, allocation: &str, checks: Option<Vec<Check>>, now: Duration) {
+        let Some(known) = self.allocations.get_mut(allocation) else { return };
+        known.asked = Some(now);
+        known.is_silent = checks.is_none();
+        if checks.is_some() && checks != known.checks {
+            known.checks = checks;
+            self.changes += 1;
+        }
+    }
+
+    /// The client of this allocation has not answered in time. Its other allocations wait for the next poll.
+    pub(super) fn handle_timeout(&mut self, allocation: &str, now: Duration) {
+        let Some(node) = self.allocations.get(allocation).map(|known| known.node.clone()) else { return };
+        for known in self.allocations.values_mut().filter(|known| known.node == node) {
+            known.asked.get_or_insert(Duration::ZERO);
+        }
+        self.handle_checks(allocation, None, now);
+        self.paused.insert(node, now + SILENT_PAUSE);
+    }
+
+    /// A number that grows with each change of checks.
+    pub(super) fn changes(&self) -> u64 {
+        self.changes
+    }
+
+    /// The allocations that a poll asks.
+    pub(super) fn all(&self, now: Duration) -> ByNode {
+        self.select(|_| true, usize::MAX, now)
+    }
+
+    /// Those with a new registration.
+    pub(super) fn unasked(&self, now: Duration) -> ByNode {
+        self.select(|known| known.asked.is_none(), usize::MAX, now)
+    }
+
+    /// Those that are new since `started` and may have checks that their client has not set up yet.
+    pub(super) fn asked_early(&self, started: Duration) -> ByNode {
+        let is_early = |known: &Known| {
+            known.since >= started
+                && known.status == Some(ClientStatus::Pending)
+                && known.checks.as_ref().is_some_and(Vec::is_empty)
+        };
+        self.select(is_early, usize::MAX, started)
+    }
+
+    /// Some of the new ones that do not pass yet.
+    pub(super) fn starting(&self, now: Duration) -> ByNode {
+        let is_starting = |known: &Known| {
+            now < known.since + STARTING_TIME && !known.is_silent && !known.checks.iter().flatten().all(Check::passes)
+        };
+        self.select(is_starting, STARTING_MAX, now)
+    }
+
+    fn select(&self, is_wanted: impl Fn(&Known) -> bool, count_max: usize, now: Duration) -> ByNode {
+        let is_paused = |known: &Known| self.paused.get(&known.node).is_some_and(|until| now < *until);
+        let mut wanted: Vec<_> =
+            self.allocations.iter().filter(|(_, it)| it.can_answer() && !is_paused(it) && is_wanted(it)).collect();
+        wanted.sort_by_key(|(_, known)| known.asked);
+        let mut positions = BTreeMap::new();
+        let mut nodes = ByNode::new();
+        for (id, known) in wanted.into_iter().take(count_max) {
+            let position = *positions.entry(&known.node).or_insert_with(|| {
+                nodes.push(Vec::new());
+                nodes.len() - 1
+            });
+            nodes[position].push(id.clone());
+        }
+        nodes
+    }
+
+    /// The registrations with their health.
+    pub(super) fn answer(&self, catalog: &Catalog, namespace: &str) -> Result<Answer, Failure> {
+        let (complete, incomplete): (Vec<_>, Vec<_>) =
+            catalog.registrations.iter().partition(|it| !it.address.trim().is_empty());
+        let allocation = |it: &Registration| catalog.allocations.get(&it.allocation);
+        let is_unknown = |it: &Registration| allocation(it).is_some_and(|it| it.client_status == ClientStatus::Unknown);
+        let is_healthy = |it: &Registration| self.is_healthy(it, allocation(it));
+        let served: BTreeSet<&String> =
+            complete.iter().filter(|it| !is_unknown(it) && is_healthy(it)).map(|it| &it.service_name).collect();
+        let instances = complete.iter().map(|it| Instance {
+            id: it.id.clone(),
+            name: it.service_name.clone(),
+            address: it.address.clone(),
+            port: it.port,
+            tags: it.tags.clone(),
+            status: status(is_healthy(it) && !(is_unknown(it) && served.contains(&it.service_name))),
+            meta: [("job".to_owned(), it.job.clone()), ("allocation".to_owned(), it.allocation.clone())].into(),
+            namespace: namespace.to_owned(),
+            node_id: it.node.clone(),
+            node_datacenter: it.datacenter.clone(),
+            ..Instance::default()
+        });
+        let left_out = incomplete.iter().map(|it| LeftOut { entry: it.id.clone(), reason: "it has no address".into() });
+        let warnings = self.warning().into_iter().collect();
+        Ok(Answer { left_out: left_out.collect(), warnings, ..Answer::new(instances.collect())? })
+    }
+
+    fn is_healthy(&self, registration: &Registration, allocation: Option<&Allocation>) -> bool {
+        let known = self.allocations.get(&registration.allocation);
+        let seen = known.and_then(|known| known.checks.as_deref()).map(|checks| passes(registration, checks));
+        // A registration can outlive its allocation.
+        let Some(allocation) = allocation else { return seen == Some(true) && known.is_some_and(|it| !it.is_silent) };
+        let deployed = allocation.deployment_status.as_ref().and_then(|it| it.healthy);
+        match allocation.client_status {
+            ClientStatus::Pending => seen.unwrap_or(false),
+            // Nomad judges each allocation of a service job, so one without a verdict has not become healthy yet.
+            ClientStatus::Running => {
+                seen.or(deployed).unwrap_or(allocation.job_type != "service" && allocation.deployment_status.is_none())
+            }
+            ClientStatus::Unknown => seen.or(deployed).unwrap_or(true),
+            ClientStatus::Ended => false,
+        }
+    }
+
+    fn warning(&self) -> Option<String> {
+        let silent = self.allocations.values().filter(|it| it.is_silent && it.status == Some(ClientStatus::Running));
+        let nodes: BTreeSet<&String> = silent.map(|known| &known.node).collect();
+        let first = nodes.first()?;
+        let others = if nodes.len() > 1 { format!(" and {} more", nodes.len() - 1) } else { String::new() };
+        Some(format!(
+            "no answer from the Nomad client {first}{others}; the instances there keep their last known health"
+        ))
+    }
+}
+
+impl Known {
+    fn can_answer(&self) -> bool {
+        !matches!(self.status, Some(ClientStatus::Unknown | ClientStatus::Ended))
+    }
+}
+
+/// Whether all checks of this service succeed, among those of its allocation.
+fn passes(registration: &Registration, checks: &[Check]) -> bool {
+    let is_named = |check: &&Check| check.service_name() == registration.service_name;
+    if checks.iter().any(|check| is_named(&check)) {
+        return checks.iter().filter(is_named).all(Check::passes);
+    }
+    checks.iter().filter(|check| check.could_name(registration)).all(Check::passes)
+}
+
+impl Check {
+    fn passes(&self) -> bool {
+        self.status == "success"
+    }
+
+    /// The name of its service, as far as we know the variables in it.
+    fn service_name(&self) -> String {
+        self.service.replace("${NOMAD_TASK_NAME}", &self.task)
+    }
+
+    /// Whether the registration is of the same task, and the variables in the name could expand to its name.
+    fn could_name(&self, registration: &Registration) -> bool {
+        let Registration { id, allocation, service_name, .. } = registration;
+        let written = self.service_name();
+        let Some((prefix, rest)) = written.split_once("${") else { return false };
+        let suffix = rest.rsplit('}').next().unwrap_or_default();
+        let own = if self.task.is_empty() { "group-".to_owned() } else { format!("{}-{service_name}-", self.task) };
+        let is_same_task = id.strip_prefix(&format!("_nomad-task-{allocation}-")).is_none_or(|it| it.starts_with(&own));
+        is_same_task && service_name.strip_prefix(prefix).is_some_and(|rest| rest.ends_with(suffix))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::api::DeploymentStatus;
+    use super::*;
+    use ClientStatus::{Ended, Pending, Running, Unknown};
+
+    const START: Duration = Duration::ZERO;
+
+    #[test]
+    fn a_failing_check_counts_for_its_service_however_the_job_names_it() {
+        for (service, task, counts) in [
+            ("web", "", true),
+            ("db", "web", false),
+            ("${NOMAD_TASK_NAME}", "web", true),
+            ("${NOMAD_TASK_NAME}", "db", false),
+            ("${NOMAD_META_role}", "web", true),
+            ("${NOMAD_META_role}", "db", false),
+            ("w${meta.a}b", "web", true),
+            ("${NOMAD_JOB_NAME}-admin", "web", false),
+        ] {
+            let check = Check { service: service.into(), task: task.into(), status: "failure".into() };
+            assert_eq!(passes(&registration(0), &[check]), !counts, "{service} of {task}");
+        }
+    }
+
+    #[test]
+    fn a_silent_client_keeps_the_last_health_or_else_that_of_the_deployment() {
+        let catalog = catalog(&[(Running, Some(true)), (Running, Some(false)), (Running, None), (Pending, None)]);
+        let mut health = Health::default();
+        assert_eq!(passing(&mut health, &catalog), [true, false, false, false]);
+        for (allocation, status) in [("a0", "failure"), ("a1", "success"), ("a2", "pending")] {
+            health.handle_checks(allocation, Some(checks(status)), START);
+            health.handle_checks(allocation, None, START);
+        }
+        assert_eq!(passing(&mut health, &catalog), [false, true, false, false]);
+        assert!(health.warning().unwrap().contains("n0 and 1 more"));
+    }
+
+    #[test]
+    fn unknown_allocations_stay_only_while_their_service_has_no_other() {
+        let all = |first| catalog(&[first, Unknown, Unknown, Ended].map(|status| (status, Some(true))));
+        let mut health = Health::default();
+        assert_eq!(passing(&mut health, &all(Running)), [true, false, false, false]);
+        health.handle_checks("a2", Some(checks("failure")), START);
+        assert_eq!(passing(&mut health, &all(Ended)), [false, true, false, false]);
+    }
+
+    #[test]
+    fn requests_between_polls_are_bounded_and_a_client_that_hangs_is_left_alone() {
+        let mut health = Health::default();
+        health.handle_catalog(&catalog(&[(Running, None); 100]), START);
+        for allocation in health.unasked(START).concat() {
+            health.handle_checks(&allocation, Some(checks("pending")), START);
+        }
+        assert!(health.unasked(START).is_empty());
+        assert_eq!(health.starting(START).concat().len(), STARTING_MAX);
+        assert!(health.starting(STARTING_TIME).is_empty());
+        health.handle_timeout("a0", START);
+        assert_eq!([START, SILENT_PAUSE].map(|now| health.all(now).concat().len()), [50, 100]);
+    }
+
+    fn registration(number: usize) -> Registration {
+        Registration {
+            id: format!("_nomad-task-a{number}-web-web-http"),
+            service_name: "web".into(),
+            allocation: format!("a{number}"),
+            node: format!("n{}", number % 2),
+            address: "10.0.0.1".into(),
+            ..Registration::default()
+        }
+    }
+
+    /// One instance of `web` for each status and health of the deployment.
+    fn catalog(all: &[(ClientStatus, Option<bool>)]) -> Catalog {
+        let mut catalog = Catalog::default();
+        for (number, &(client_status, healthy)) in all.iter().enumerate() {
+            let id = format!("a{number}");
+            let deployment_status = healthy.is_some().then_some(DeploymentStatus { healthy });
+            let allocation =
+                Allocation { id: id.clone(), client_status, job_type: "service".into(), deployment_status };
+            catalog.allocations.insert(id, allocation);
+            catalog.registrations.push(registration(number));
+        }
+        catalog
+    }
+
+    fn checks(status: &str) -> Vec<Check> {
+        vec![Check { service: "web".into(), task: String::new(), status: status.into() }]
+    }
+
+    fn passing(health: &mut Health, catalog: &Catalog) -> Vec<bool> {
+        health.handle_catalog(catalog, START);
+        health.answer(catalog, "default").unwrap().instances.iter().map(|it| it.status == "passing").collect()
+    }
+}

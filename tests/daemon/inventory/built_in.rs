@@ -1,0 +1,147 @@
+//! The built-in inventories, with answers that are hard to get from a real server. `scripts/inventory-test` has the
+//! real ones.
+
+use std::io::Write as _;
+use std::net::TcpListener;
+use std::sync::{Arc, Mutex};
+use std::thread;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use test_support::request::Request;
+use test_support::{Sandbox, stderr, stdout, until};
+
+use super::{CONFIG, quorate, runs};
+
+#[test]
+fn kubernetes_is_read_in_pages_and_listed_again_when_its_history_is_gone() {
+    let slice = |number: u8| {
+        let metadata = json!({"name": format!("web-{number}"), "resourceVersion": "8", "labels": {"kubernetes.io/service-name": "web"}});
+        json!({"metadata": metadata, "ports": null, "endpoints": [{"addresses": [format!("10.1.0.{number}")]}]})
+    };
+    let server = Server::start(move |path, step| {
+        let page = |items: Value, version, next| json!({"metadata": {"resourceVersion": version, "continue": next}, "items": items});
+        let gone = json!({"kind": "Status", "metadata": {}, "code": 410, "reason": "Expired", "message": "too old"});
+        match step {
+            1 if path.contains("resourceVersion=7") => Some(json!({"type": "ADDED", "object": slice(3)})),
+            2 if path.contains("resourceVersion=8") => Some(json!({"type": "ERROR", "object": gone})),
+            _ if path.contains("watch=true") => None,
+            2 => Some(page(json!([slice(3)]), "9", "")),
+            _ if path.contains("continue=b") => Some(page(json!([slice(2)]), "7", "")),
+            _ if path.contains("continue=a") => Some(page(json!([]), "7", "b")),
+            _ => Some(page(json!([slice(1)]), "7", "a")),
+        }
+    });
+    let sandbox = Sandbox::new();
+    let _agent = sandbox.start(&config(&format!("kubernetes {{ address = {:?} }}", server.address)));
+    until("the task has all pages", || runs(&sandbox) == [2]);
+    server.advance();
+    until("the watch adds one", || runs(&sandbox) == [2, 3]);
+    server.advance();
+    until("the missed deletions count", || runs(&sandbox) == [2, 3, 1]);
+}
+
+#[test]
+fn nomad_is_watched_with_one_connection_and_a_client_that_hangs_stops_nothing() {
+    let server = Server::start(|path, step| {
+        let each = |item: fn(String) -> Value| (0..=step).map(|number| item(format!("a{number}"))).collect();
+        match path.split('?').next().unwrap() {
+            "/v1/services" if path.contains(&format!("index={}", step + 1)) => None,
+            "/v1/services" => Some(json!([{"Services": [{"ServiceName": "web"}]}])),
+            "/v1/service/web" => Some(each(|id| {
+                json!({"ID": id, "AllocID": id, "NodeID": id, "ServiceName": "web", "JobID": "shop", "Datacenter": "dc1",
+                       "Tags": null, "Address": "10.0.0.1", "Port": 80})
+            })),
+            "/v1/allocations" => {
+                Some(each(|id| json!({"ID": id, "ClientStatus": "running", "DeploymentStatus": {"Healthy": true}})))
+            }
+            "/v1/client/allocation/a0/checks" => None,
+            _ => Some(json!({})),
+        }
+    });
+    let sandbox = Sandbox::new();
+    sandbox.file("token", "first-token\n");
+    let agent = sandbox.start(&config(&format!("nomad {{ address = {:?} token = file(\"token\") }}", server.address)));
+    until("the first run, and the watch", || runs(&sandbox) == [1] && server.count("index=") == 1);
+    sandbox.file("token", "second-token\n");
+    for _ in 0..3 {
+        let said = stdout(&quorate(&sandbox, &agent, &["inventory", "refresh", "site"]));
+        assert!(said.contains("no answer from the Nomad client a0"), "{said}");
+    }
+    assert!(server.count("x-nomad-token: second-token\n") > 0);
+    server.advance();
+    until("the watch adds one", || runs(&sandbox) == [1, 2]);
+    assert_eq!(server.count("index=1"), 1);
+}
+
+#[test]
+fn mistakes_in_a_block_are_named_and_its_secrets_are_not() {
+    let server = Server::start(|_, _| Some(json!("hunter2 has expired")));
+    let refused = format!("http_sd {{ url = \"{}/?key=hunter2\" authorization = \"Token hunter2\" }}", server.address);
+    let sandbox = Sandbox::new();
+    for (block, expected) in [
+        ("http_sd { authorization = \"Token hunter2\" }", "needs a `url`"),
+        ("http_sd { url = \"htp://me:hunter2@cmdb/?key=hunter2\" }", "must begin with https://"),
+        ("nomad { namespace = \"*\" token = \"hunter2\" }", "not the name of one namespace"),
+        ("nomad { tls { cert = \"a.pem\" } }", "need each other"),
+        ("nomad {} command = [\"true\"]", "only one of"),
+        ("kubernetes { node_address = \"ExternalIP\" }", "needs `node_port`"),
+    ] {
+        sandbox.file("a.hcl", config(block).replace("hunter2-of-site", "other"));
+        let output = sandbox.run(&["config", "check", "-config-file=a.hcl"]);
+        let said = stdout(&output) + &stderr(&output);
+        assert!(!output.status.success() && said.contains(expected) && !said.contains("hunter2"), "{said}");
+    }
+    sandbox.file("a.hcl", config(&refused));
+    let said = stdout(&sandbox.run(&["config", "check", "-config-file=a.hcl", "-poll-inventories", "-json"]));
+    assert!(said.contains("has expired") && !said.contains("hunter2"), "{said}");
+    assert_eq!([server.count("get /?key=hunter2 "), server.count("authorization: token hunter2\n")], [1, 1]);
+}
+
+fn config(block: &str) -> String {
+    CONFIG.replace("command = [\"sh\", \"list\"]", block)
+}
+
+/// Answers by the path and by the step of the test. A request without an answer waits for a later step.
+struct Server {
+    address: String,
+    step: Arc<Mutex<u32>>,
+    heads: Arc<Mutex<Vec<String>>>,
+}
+
+impl Server {
+    fn start(answer: impl Fn(&str, u32) -> Option<Value> + Copy + Send + 'static) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = format!("http://{}", listener.local_addr().unwrap());
+        let server = Self { address, step: Arc::default(), heads: Arc::default() };
+        let step = Arc::downgrade(&server.step);
+        let heads = Arc::clone(&server.heads);
+        thread::spawn(move || {
+            for mut stream in listener.incoming().flatten() {
+                let Some(Request { path, head, .. }) = Request::read(&stream) else { continue };
+                heads.lock().unwrap().push(head);
+                let step = step.clone();
+                thread::spawn(move || {
+                    while let Some(step) = step.upgrade().map(|step| *step.lock().unwrap()) {
+                        if let Some(body) = answer(&path, step) {
+                            let head = format!("HTTP/1.1 200 OK\r\nConnection: close\r\nX-Nomad-Index: {}", step + 1);
+                            drop(writeln!(stream, "{head}\r\n\r\n{body}"));
+                            return;
+                        }
+                        thread::sleep(Duration::from_millis(20));
+                    }
+                });
+            }
+        });
+        server
+    }
+
+    fn advance(&self) {
+        *self.step.lock().unwrap() += 1;
+    }
+
+    /// The number of requests with this text in their first line or headers, in lower case.
+    fn count(&self, text: &str) -> usize {
+        self.heads.lock().unwrap().iter().filter(|head| head.contains(text)).count()
+    }
+}
