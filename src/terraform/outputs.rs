@@ -6,7 +6,7 @@
 //! An output is secret if the module declares it so, or if its value has a sensitive part. Both must be asked: Terraform
 //! 1.11 does not mark the first kind in the value of a whole module, and refuses the second kind as a plain output.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use serde::Deserialize;
@@ -56,8 +56,8 @@ pub fn export(dir: &Path, data_dir: Option<&str>, task: &str, binary: &Binary) -
     Directory::open(dir)?.replace(FILE, file(task, &declared, binary).to_text().as_bytes()).map(drop)
 }
 
-/// Reads what `terraform output -json` has printed. `has_secret`: whether a text has a secret of the run.
-pub fn read(json: &[u8], has_secret: impl Fn(&str) -> bool) -> Result<Outputs, OutputsError> {
+/// Reads what `terraform output -json` has printed. `secrets_in`: the secrets of the run in a text.
+pub fn read(json: &[u8], secrets_in: impl Fn(&str) -> Vec<String>) -> Result<Outputs, OutputsError> {
     #[derive(Deserialize)]
     struct Printed {
         sensitive: bool,
@@ -73,8 +73,15 @@ pub fn read(json: &[u8], has_secret: impl Fn(&str) -> bool) -> Result<Outputs, O
         let text = value.to_string();
         size += name.len() + text.len();
         // Terraform does not keep an output that is null.
-        if !value.is_null() && (root.get(&name).is_none_or(|own| own.sensitive) || has_secret(&text)) {
-            outputs.sensitive.insert(name.clone());
+        if !value.is_null() {
+            let unescaped = |found: String| serde_json::from_str(&format!("\"{found}\"")).unwrap_or(found);
+            let secrets: BTreeSet<String> = secrets_in(&text).into_iter().map(unescaped).collect();
+            if root.get(&name).is_none_or(|own| own.sensitive) {
+                outputs.sensitive.insert(name.clone());
+            } else if !secrets.is_empty() {
+                outputs.sensitive.insert(name.clone());
+                outputs.unmarked.insert(name.clone(), secrets);
+            }
         }
         outputs.values.insert(name, value);
     }
@@ -162,8 +169,8 @@ mod tests {
 
     #[test]
     fn missing_or_large_outputs_are_an_error() {
-        assert_eq!(read(b"{}", |_| false), Err(OutputsError::Unreadable));
+        assert_eq!(read(b"{}", |_| Vec::new()), Err(OutputsError::Unreadable));
         let large = json!({ALL: {"sensitive": true, "value": {"a": "x".repeat(OUTPUTS_MAX)}}});
-        assert!(matches!(read(large.to_string().as_bytes(), |_| false), Err(OutputsError::TooLarge(_))));
+        assert!(matches!(read(large.to_string().as_bytes(), |_| Vec::new()), Err(OutputsError::TooLarge(_))));
     }
 }

@@ -24,6 +24,7 @@ mod variables;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use crate::rollout::OutputsByTask;
 use crate::task::Query;
 use crate::task::spec::{TaskSpec, TerraformWork};
 
@@ -153,7 +154,7 @@ pub fn prepare(
     settings: &Settings,
     state: &Chosen,
 ) -> Result<Written, WorkspaceError> {
-    put(dir, without_data(task, work, binary, settings, state)?)
+    put(dir, without_data(task, work, &OutputsByTask::new(), binary, settings, state)?)
 }
 
 fn put(dir: &Path, files: Vec<(&'static str, Option<String>)>) -> Result<Written, WorkspaceError> {
@@ -203,7 +204,7 @@ pub(super) fn files(
     settings: &Settings,
     state: &Chosen,
 ) -> Result<Vec<(&'static str, Option<String>)>, WorkspaceError> {
-    let mut files = without_data(task, work, binary, settings, state)?;
+    let mut files = without_data(task, work, &inputs.outputs, binary, settings, state)?;
     files.push((TFVARS, Some(header(task).to_text() + &rendered::body(task, inputs)?.to_text())));
     Ok(files)
 }
@@ -211,6 +212,7 @@ pub(super) fn files(
 fn without_data(
     task: &TaskSpec,
     work: &TerraformWork,
+    outputs: &OutputsByTask,
     binary: &Binary,
     settings: &Settings,
     state: &Chosen,
@@ -222,8 +224,8 @@ fn without_data(
     let (header, sensitive) = (header(task), &task.run.sensitive);
     let text = |body: Body| Some(header.to_text() + &body.to_text());
     Ok(vec![
-        ("main.tf", text(main_tf::body(task, work, &parts, settings, &state.backend))),
-        ("variables.tf", text(variables::rendered(task, &parts, binary))),
+        ("main.tf", text(main_tf::body(task, work, &parts, settings, &state.backend, outputs))),
+        ("variables.tf", text(variables::rendered(task, &parts, outputs, binary))),
         ("terraform.tfvars.tmpl", Some(header.to_text() + &template::text(task))),
         ("providers.auto.tfvars", text(tfvars::providers(&parts))),
         (

@@ -23,13 +23,17 @@ pub struct Outputs {
     pub values: BTreeMap<String, Value>,
     /// The names of those that only runs may see.
     pub sensitive: BTreeSet<String>,
+    /// Those of them that Terraform has not marked, each with the secrets of the run that it contains. That may be by
+    /// chance, so later tasks get them unmarked too: a mark would make their `for_each` fail.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub unmarked: BTreeMap<String, BTreeSet<String>>,
 }
 
 impl Outputs {
     /// The outputs as people may see them.
     #[must_use]
     pub fn hidden(&self) -> Self {
-        let mut shown = self.clone();
+        let mut shown = Self { unmarked: BTreeMap::new(), ..self.clone() };
         shown.values.extend(self.sensitive.iter().map(|name| (name.clone(), HIDDEN.into())));
         shown
     }
@@ -41,7 +45,9 @@ impl Outputs {
 
     /// The strings and numbers in them, which no log may show.
     pub fn secret_texts(&self) -> Vec<String> {
-        let (mut open, mut texts) = (self.secrets().map(|(_, value)| value).collect::<Vec<_>>(), Vec::new());
+        let mut open: Vec<&Value> = self.secrets().map(|(_, value)| value).collect();
+        // Terraform may print a part of an unmarked value.
+        let mut texts: Vec<String> = self.unmarked.values().flatten().cloned().collect();
         while let Some(value) = open.pop() {
             match value {
                 Value::String(text) => texts.push(text.clone()),

@@ -105,6 +105,12 @@ impl Mask {
         String::from_utf8_lossy(&self.hide(text.as_bytes())).into_owned()
     }
 
+    /// The secrets in a text, as they stand there.
+    pub(super) fn find(&self, text: &str) -> Vec<String> {
+        let found = self.0.iter().flat_map(|hidden| hidden.search.find_iter(text));
+        found.map(|found| text[found.range()].to_owned()).collect()
+    }
+
     /// Hides the secrets in the changes of a plan. The result is JSON with Terraform's keys and actions.
     pub(super) fn hide_changes(&self, changes: &Value) -> Value {
         self.hide_json(changes, false)

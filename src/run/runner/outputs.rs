@@ -31,6 +31,6 @@ pub(super) async fn report(workspace: &WorkingDir<'_>) -> Result<(), Stopped> {
         let said = String::from_utf8_lossy(&ended.stderr);
         return Err(Stopped::Failed(format!("error tf-output for '{task}': {}\n\n{said}", ended.exit)));
     }
-    let outputs = outputs::read(&json, |text| run.mask().hide_text(text) != text).map_err(Stopped::failed)?;
+    let outputs = outputs::read(&json, |text| run.mask().find(text)).map_err(Stopped::failed)?;
     run.authority.delegated.report_outputs(run.start.run, &outputs).await.map_err(Stopped::Interrupted)
 }

@@ -8,6 +8,7 @@ use super::super::inputs::extra;
 use super::super::{Backend, Provider, Settings};
 use super::names::CheckedTask;
 use super::taken_outputs;
+use crate::rollout::OutputsByTask;
 use crate::task::run_data::Subject;
 use crate::task::spec::{TaskSpec, TerraformWork};
 
@@ -20,6 +21,7 @@ pub(super) fn body(
     parts: &CheckedTask<'_>,
     settings: &Settings,
     backend: &Backend,
+    outputs: &OutputsByTask,
 ) -> Body {
     let mut body = Body::default();
     body.block("terraform", &[], terraform(parts, settings, backend)).blank();
@@ -29,7 +31,7 @@ pub(super) fn body(
     if !task.description.is_empty() {
         body.comment(&task.description);
     }
-    body.block("module", &[&task.name], module(task, work, parts));
+    body.block("module", &[&task.name], module(task, work, parts, outputs));
     body
 }
 
@@ -89,7 +91,7 @@ fn references(into: &Reference, arguments: &Map<String, Value>) -> Body {
     body
 }
 
-fn module(task: &TaskSpec, work: &TerraformWork, parts: &CheckedTask<'_>) -> Body {
+fn module(task: &TaskSpec, work: &TerraformWork, parts: &CheckedTask<'_>, outputs: &OutputsByTask) -> Body {
     let mut body = Body::default();
     let variable = |name: &str| Expr::Reference(Reference::variable(name));
     body.attribute("source", Expr::string(&work.module));
@@ -99,7 +101,10 @@ fn module(task: &TaskSpec, work: &TerraformWork, parts: &CheckedTask<'_>) -> Bod
     body.attribute("services", variable("services"));
     for subject in extra(task) {
         let name = subject.variable();
-        body.attribute(name, if subject == Subject::Outputs { taken_outputs::argument() } else { variable(name) });
+        body.attribute(
+            name,
+            if subject == Subject::Outputs { taken_outputs::argument(outputs) } else { variable(name) },
+        );
     }
     if !parts.variables.is_empty() {
         body.blank();

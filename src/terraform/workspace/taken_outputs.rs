@@ -1,7 +1,8 @@
 //! Gives a module the outputs of other tasks, as `var.outputs.TASK.NAME`.
 //!
 //! `terraform.tfvars` has placeholders for the sensitive ones. Their values come through the environment in a sensitive
-//! variable, so no file has them, and Terraform hides them and no others.
+//! variable, so no file has them, and Terraform hides them and no others. Outputs that merely contain a secret come in a
+//! second variable, which is not sensitive. The files name it only while there are such outputs, because they are hashed.
 
 use std::collections::BTreeMap;
 
@@ -14,17 +15,23 @@ use crate::rollout::OutputsByTask;
 
 /// The variable with the sensitive outputs, as JSON.
 const SECRETS: &str = "quorate_sensitive_outputs";
+/// The variable with the outputs that merely contain a secret.
+const UNMARKED: &str = "quorate_unmarked_outputs";
 
-/// The variable of the environment that has the sensitive outputs, if there are any.
-pub fn secret_outputs(outputs: &OutputsByTask) -> Result<Option<(String, String)>, WorkspaceError> {
-    let secret = outputs.iter().filter(|(_, outputs)| !outputs.sensitive.is_empty());
-    let secret: BTreeMap<_, BTreeMap<_, _>> =
-        secret.map(|(task, outputs)| (task, outputs.secrets().collect())).collect();
-    let text = json!(secret).to_string();
-    if text.len() > ENV_MAX {
+/// The variables of the environment that have the sensitive outputs.
+pub fn secret_outputs(outputs: &OutputsByTask) -> Result<Vec<(String, String)>, WorkspaceError> {
+    let mut variables = BTreeMap::<_, BTreeMap<_, BTreeMap<_, _>>>::new();
+    for (task, outputs) in outputs {
+        for (name, value) in outputs.secrets() {
+            let variable = if outputs.unmarked.contains_key(name) { UNMARKED } else { SECRETS };
+            variables.entry(variable).or_default().entry(task).or_default().insert(name, value);
+        }
+    }
+    let env: Vec<_> = variables.iter().map(|(name, it)| (format!("TF_VAR_{name}"), json!(it).to_string())).collect();
+    if env.iter().any(|(_, text)| text.len() > ENV_MAX) {
         return Err(WorkspaceError::TooLarge("outputs".to_owned()));
     }
-    Ok((!secret.is_empty()).then(|| (format!("TF_VAR_{SECRETS}"), text)))
+    Ok(env)
 }
 
 /// The value in `terraform.tfvars`.
@@ -33,17 +40,26 @@ pub(super) fn value(outputs: &OutputsByTask) -> Expr {
 }
 
 /// The argument of the module.
-pub(super) fn argument() -> Expr {
-    let value = format!("try(jsondecode(var.{SECRETS})[task][name], value)");
+pub(super) fn argument(outputs: &OutputsByTask) -> Expr {
+    let unmarked =
+        if has_unmarked(outputs) { format!("jsondecode(var.{UNMARKED})[task][name], ") } else { String::new() };
+    let value = format!("try({unmarked}jsondecode(var.{SECRETS})[task][name], value)");
     Expr::Source(format!("{{ for task, all in var.outputs : task => {{ for name, value in all : name => {value} }} }}"))
 }
 
-/// Declares the sensitive variable.
-pub(super) fn declare_secrets(body: &mut Body, binary: &Binary) {
+/// Declares the variables for the environment.
+pub(super) fn declare_secrets(body: &mut Body, outputs: &OutputsByTask, binary: &Binary) {
     let mut variable = Body::default();
     variable.attribute("default", Expr::string("{}")).attribute("type", Expr::Type(Type::Word("string")));
+    if has_unmarked(outputs) {
+        body.block("variable", &[UNMARKED], variable.clone()).blank();
+    }
     if binary.version.at_least(0, 14) {
         variable.attribute("sensitive", Expr::Bool(true));
     }
     body.block("variable", &[SECRETS], variable).blank();
+}
+
+fn has_unmarked(outputs: &OutputsByTask) -> bool {
+    outputs.values().any(|outputs| !outputs.unmarked.is_empty())
 }

@@ -7,11 +7,12 @@ use super::super::hcl::{Body, Expr, Type};
 use super::super::inputs::{extra, members_type, services_type};
 use super::names::CheckedTask;
 use super::tfvars::provider_value;
+use crate::rollout::OutputsByTask;
 use crate::task::run_data::Subject;
 use crate::task::spec::TaskSpec;
 
 /// Declares the variables that the agent fills in, then those for the providers' values.
-pub(super) fn rendered(task: &TaskSpec, parts: &CheckedTask<'_>, binary: &Binary) -> Body {
+pub(super) fn rendered(task: &TaskSpec, parts: &CheckedTask<'_>, outputs: &OutputsByTask, binary: &Binary) -> Body {
     let mut body = Body::default();
     body.comment("Service definition protocol v0");
     body.block(
@@ -32,7 +33,7 @@ pub(super) fn rendered(task: &TaskSpec, parts: &CheckedTask<'_>, binary: &Binary
                 (Some("Consul KV definition protocol v0"), "Keys and values of Consul's KV store", of)
             }
             Subject::Outputs => {
-                super::taken_outputs::declare_secrets(&mut body, binary);
+                super::taken_outputs::declare_secrets(&mut body, outputs, binary);
                 (None, "Outputs of other tasks, by task and name", Type::Word("any"))
             }
             Subject::Members => (None, "Agents of the cluster that runs the task, by id", members_type()),
