@@ -6,9 +6,14 @@ resource "terraform_data" "member" {
   input    = each.value
 }
 
+# With many instances, Terraform is much faster over a small map than over `var.services` itself.
+locals {
+  instances = { for id, service in var.services : id => { name = service.name, address = service.address, port = service.port } }
+}
+
 resource "terraform_data" "service" {
-  for_each = var.services
-  input    = { name = each.value.name, address = each.value.address, port = each.value.port }
+  for_each = local.instances
+  input    = each.value
 }
 
 locals {
