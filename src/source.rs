@@ -33,6 +33,9 @@ pub trait Source: Send + Sync {
     /// Compares the next answer to this query with these names, in place of any earlier answer.
     fn expect(&self, query: &Query, seen: Seen);
 
+    /// Reads these watched queries again, and sends [`Update::Fresh`] for each after its data. A failure sends nothing.
+    fn refresh_queries(self: Arc<Self>, queries: BTreeSet<Query>, asked: Duration);
+
     /// The state of the watches.
     fn health(&self) -> Health;
 
@@ -82,6 +85,13 @@ pub enum Update {
         data: Arc<Data>,
         /// When it arrived.
         answered: tokio::time::Instant,
+    },
+    /// The answers so far are no older than a call of [`Source::refresh_queries`].
+    Fresh {
+        /// What was asked.
+        query: Query,
+        /// The time that this call has named.
+        asked: Duration,
     },
     /// Its [`Health`] may have changed.
     Health,

@@ -13,6 +13,7 @@ use crate::coordinator::Deployment;
 pub use crate::coordinator::{Answer, CancelledReport, ChangeError, InputsView, Plan, Request, RunMode};
 use crate::records::Pause;
 use crate::report::tasks_snapshot::TasksSnapshot;
+use crate::rollout::wait;
 use crate::roster::{self, Differs};
 use crate::run::plans::{PlanDetail, PlanView};
 use crate::task::manual::ManualResult;
@@ -105,6 +106,8 @@ answers! {
     Option<String>: Answer::Held(why) => why;
     Option<Arc<Pause>>: Answer::Pause(pause) => pause;
     crate::rollout::Outputs: Answer::Outputs(outputs) => outputs;
+    Result<wait::Status, wait::WaitError>: Answer::Wait(status) => status;
+    Result<Vec<wait::Location>, wait::WaitError>: Answer::Locations(locations) => locations;
     InputsView: Answer::Inputs(inputs) => inputs;
     Option<MemberId>: Answer::SteppedDown(successor) => Some(successor), Answer::Done => None;
 }

@@ -31,6 +31,7 @@ mod runs;
 mod snapshot;
 mod sync;
 mod tasks;
+mod wait;
 
 pub use self::access::{
     AccessBody, TokenBody, TokenMade, TokenRevoked, TokenRole, TokenSelf, TokenText, TokenWanted, Tokens,
@@ -62,6 +63,7 @@ pub use self::tasks::{
     AffectedRuns, Cancelled, CurrentRun, Deleted, PatchResponse, Queued, TaskObject, TaskResponse, TasksResponse,
     TrialPlan,
 };
+pub use self::wait::{AwaitedTask, InstanceBody, InstanceTask, WaitBody};
 pub use crate::roster::Differs;
 use crate::state::Summary;
 

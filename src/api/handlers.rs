@@ -41,3 +41,4 @@ pub(super) mod tasks;
 pub(super) mod time;
 pub(super) mod tokens;
 pub(super) mod upgrade;
+pub(super) mod wait;

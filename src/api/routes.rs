@@ -28,12 +28,12 @@ use self::route::{
     READ_WHOLE, Route, handler, routes,
 };
 pub(crate) use self::route::{Handler, Streamed, WithoutLeader};
-use super::handlers::state_resources;
 use super::handlers::{
     agent, approve, attention, cancel, cluster, deploy, events, executors, health, hidden, history, inventories,
     keyring, manual, members, patch, pause, peers, refusal, rollout, runs, snapshot, state, state_move, status, tasks,
     tokens, upgrade,
 };
+use super::handlers::{state_resources, wait};
 use super::limits::{DEPLOY_BODY, SNAPSHOT_BODY, STATE_BODY, STATE_CALL_BODY, STATE_CONTENT};
 use super::ui;
 use crate::agent::access::USED_PATH;
@@ -249,6 +249,26 @@ routes! {
                  no plan.")
             .answers::<PlanText>(200, "The plan.")
             .fails(&[404, 500]);
+    // The handlers check the role for an address.
+    GET "/v1/wait", WAIT => leader async wait::status, READ, [read_timeout, never_redirected, stream(Streamed::Wait)] =>
+        describe("waitForTasks", "Wait until tasks have applied a change; an addition to CTS")
+            .about(
+                "Without added and removed: until the tasks have applied what their sources have now. It starts no run, \
+                 and goes on under the next leader. An address needs the role operate. 400: the id is ambiguous. 404: \
+                 there is no task to wait for.")
+            .text("added", "Until this instance passes and the tasks have it: an id, or ADDRESS[:PORT].")
+            .text("removed", "Until no task can still have this instance.")
+            .text("task", "A name or pattern; can be repeated. Default: the tasks that instances trigger.")
+            .text("timeout", "Default 5m, at least 1s.")
+            .text("resume", "The id of a wait that has just timed out, to go on with it.")
+            .answers::<WaitBody>(200, "It is done.")
+            .answers::<WaitBody>(503, "It is not done in time; with the obstacles.")
+            .fails(&[400, 404]);
+    GET "/v1/instances/{instance}" => leader async wait::locate, READ, [slashes, read_timeout, never_redirected] =>
+        describe("locateInstance", "Which tasks have an instance; an addition to CTS")
+            .about("By the last answers of the sources. An address needs the role operate. 400: the id is ambiguous.")
+            .ok::<InstanceBody>()
+            .fails(&[400]);
     // Inputs have values of keys and metadata of services.
     GET "/v1/tasks/{name}/outputs", GET_OUTPUTS => leader async rollout::outputs, OPERATE_TASK, [slashes, read_timeout] =>
         describe("showOutputs", "The outputs of a task's last success; an addition to CTS")

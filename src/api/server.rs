@@ -22,6 +22,7 @@ mod snapshot;
 mod stale;
 mod stream;
 pub mod tls;
+mod wait;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

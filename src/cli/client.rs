@@ -62,6 +62,11 @@ impl Client {
         Ok(Self { leader_wait: LeaderWait::new(Duration::ZERO), ..Self::new(address)? })
     }
 
+    /// A client for commands that repeat a short request until a deadline of their own.
+    pub(super) fn for_polling(address: &Address) -> Result<Self, ClientError> {
+        Self::with(address, Some(Duration::from_secs(10)))
+    }
+
     fn with(address: &Address, request_timeout: Option<Duration>) -> Result<Self, ClientError> {
         let place = Origin::of(&address.url()?)?;
         let setting = |why: &dyn std::fmt::Display| ClientError::Setting(why.to_string());

@@ -19,6 +19,7 @@ mod outputs;
 mod resources;
 mod run;
 mod upgrade;
+mod wait;
 
 use std::collections::BTreeMap;
 
@@ -81,6 +82,11 @@ pub(super) enum TaskCommand {
     /// Run a task now, without waiting for its condition
     #[command(override_usage = "quorate task run [-help] [options] <task name>")]
     Run(run::RunArgs),
+    /// Wait until tasks have applied their changes, or have added or removed an instance
+    #[command(
+        override_usage = "quorate task wait [-help] [options] [-added=<instance> | -removed=<instance>] [pattern]..."
+    )]
+    Wait(wait::WaitArgs),
     /// Show what a run would change, and apply nothing
     #[command(override_usage = "quorate task inspect [-help] [options] <task name>")]
     Inspect(manual::InspectArgs),
@@ -145,6 +151,7 @@ pub(super) fn run(command: TaskCommand, program: Program) -> Result<(), Failure>
         TaskCommand::Disable(args) => change::disable(&args),
         TaskCommand::Delete(args) => change::delete(&args),
         TaskCommand::Run(args) => run::run(&args),
+        TaskCommand::Wait(args) => wait::wait(&args),
         TaskCommand::Inspect(args) => manual::inspect(&args),
         TaskCommand::Terraform(args) => manual::terraform(&args),
         TaskCommand::Destroy(args) => manual::destroy(&args),

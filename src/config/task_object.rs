@@ -25,7 +25,7 @@ pub use show::to_object;
 pub(super) use show::whole;
 
 /// The fields of a task object: every key of a task, except those that confine its runs or name paths of an agent.
-const FIELDS: [&str; 31] = [
+const FIELDS: [&str; 32] = [
     "name",
     "description",
     "enabled",
@@ -39,6 +39,7 @@ const FIELDS: [&str; 31] = [
     "targets",
     "only_in",
     "never_in",
+    "remove_within",
     "after",
     "outputs",
     "condition",

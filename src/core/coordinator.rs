@@ -264,6 +264,11 @@ impl Coordinator {
         self.state.tasks.handle_data(query, data, time.moment());
     }
 
+    /// The data of this query is no older than the [`Output::Refresh`] with this time.
+    pub fn handle_fresh(&mut self, query: &Query, asked: Duration) {
+        self.state.tasks.waits().note_fresh(query, asked);
+    }
+
     /// The queries that fail at the moment, and why, for people.
     pub fn handle_faults(&mut self, faults: BTreeMap<Query, task::Fault>, time: Time) {
         self.state.time = time;

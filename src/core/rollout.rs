@@ -7,20 +7,24 @@
 //! | [`chain`] | which tasks depend on which, and whether that is valid |
 //! | `progress` | what a task of a chain has applied, as the cluster stores it |
 //! | `order` | which instances and outputs such a task gets, and when another task makes it due |
+//! | [`wait`] | when a caller that waits for tasks may go on |
 //!
 //! # Not here
 //!
 //! Starting runs. `task` asks these machines, and turns each wait into an obstacle.
 
 pub mod chain;
+mod instances;
 mod order;
 mod outputs;
 mod progress;
 mod target;
+pub mod wait;
 mod window;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -30,7 +34,7 @@ pub use self::progress::{Effect, Progress};
 pub use self::target::{Target, TargetWait, Targets, WaitingSince};
 pub use self::window::{Closed, Hours, Window};
 use crate::extensible::is_default;
-use crate::task::TaskName;
+use crate::task::{TaskName, duration};
 
 /// The keys of a task that say how its changes are rolled out.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,6 +58,9 @@ pub struct Rollout {
     /// Its outputs are stored even if no task takes them.
     #[serde(skip_serializing_if = "is_default")]
     pub outputs: bool,
+    /// After this time, the tasks behind it hold no removal back, from it or from those before it. `None`: without limit.
+    #[serde(skip_serializing_if = "is_default", with = "duration_text")]
+    pub remove_within: Option<Duration>,
 }
 
 impl Rollout {
@@ -77,6 +84,7 @@ impl fmt::Display for Rollout {
         }
         let keys = [
             listed("after", &self.after),
+            listed("removes within", self.remove_within.map(duration::show)),
             listed("targets", &self.targets),
             listed("only in", &self.only_in),
             listed("never in", &self.never_in),
@@ -108,5 +116,23 @@ impl Blocks {
     pub fn hours(&self, task: &Rollout) -> Hours<'_> {
         let named = |names: &BTreeSet<String>| names.iter().filter_map(|it| self.windows.get_key_value(it)).collect();
         Hours { only_in: named(&task.only_in), never_in: named(&task.never_in) }
+    }
+}
+
+/// An optional duration as the configuration writes it.
+mod duration_text {
+    use serde::de::Error as _;
+    use serde::{Deserialize as _, Deserializer, Serialize as _, Serializer};
+
+    use super::{Duration, duration};
+
+    #[expect(clippy::ref_option, reason = "serde passes a reference to the field")]
+    pub(super) fn serialize<S: Serializer>(value: &Option<Duration>, serializer: S) -> Result<S::Ok, S::Error> {
+        value.map(duration::show).serialize(serializer)
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Duration>, D::Error> {
+        let text = Option::<String>::deserialize(deserializer)?;
+        text.map(|text| duration::parse(&text).map_err(D::Error::custom)).transpose()
     }
 }

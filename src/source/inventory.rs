@@ -257,6 +257,16 @@ impl Source for Inventory {
         }
     }
 
+    fn refresh_queries(self: Arc<Self>, queries: BTreeSet<Query>, asked: Duration) {
+        tokio::spawn(async move {
+            if Arc::clone(&self).refresh().await.fault.is_none() {
+                for query in queries {
+                    drop(self.updates.send(Update::Fresh { query, asked }));
+                }
+            }
+        });
+    }
+
     fn health(&self) -> Health {
         let state = self.state();
         let faults = state.polls.faults().map(|(query, fault)| (Query::Inventory(query.clone()), fault.clone()));

@@ -4,6 +4,7 @@
 #![expect(clippy::disallowed_methods, reason = "tests wait on the real clock")]
 #![expect(clippy::print_stdout, reason = "times are printed for reading")]
 
+mod chains;
 mod cluster;
 mod events;
 mod logs;

@@ -33,6 +33,21 @@ output "length" { value = nonsensitive(length(var.outputs.fw.password)) }
 output "unmarked" { value = nonsensitive(var.outputs.fw.password) }
 "#;
 
+const GROUPS: &str = r#"
+variable "services" {}
+output "names" { value = ["netadmin-ui"] }
+"#;
+
+const POOLS: &str = r#"
+variable "services" {}
+variable "outputs" {}
+resource "terraform_data" "pool" {
+  for_each = toset(var.outputs.groups.names)
+  input    = split("-", each.key)
+}
+output "letters" { value = length(keys(terraform_data.pool)[0]) }
+"#;
+
 const CHAIN: &str = r#"
 target "fw-1" {}
 task { name = "fw"  module = "SITE/fw"  targets = ["fw-1"]  parallelism = 1  policy { retries = 0 } }
@@ -120,12 +135,43 @@ fn a_plan_is_approved_outside_of_the_window_and_applied_inside_and_force_passes(
     eventually("the new task has run", || outcomes(&site, 0, "new") == ["success"]);
 }
 
+#[test]
+fn an_output_that_contains_a_secret_is_usable_and_hidden_and_a_restart_keeps_the_plan() {
+    let tasks = r#"
+        task { name = "groups"  module = "SITE/groups"  run_env { set = { DEVICE_USER = file("SITE/user") } } }
+        task {
+          name = "pools"  module = "SITE/pools"  outputs = true  approval = "always"
+          module_input "outputs" { tasks = ["groups"] }
+        }
+        task { name = "report"  command = ["true"]  module_input "outputs" { tasks = ["pools"] } }
+    "#;
+    let mut site = found(1, tasks);
+    eventually("the plan is made", || outcomes(&site, 0, "pools") == ["planned"]);
+    let plan = task(&site, 0, "pools")["plan"]["id"].clone();
+    for words in [&["task", "plan", "pools"][..], &["task", "plan", "-json", "pools"], &["task", "outputs", "groups"]] {
+        let text = said(&site, 0, words);
+        assert!(text.contains("(sensitive value)") && !text.contains("netadmin"), "{text}");
+    }
+    site[0].stop();
+    site.start(0);
+    eventually("only the approval is in the way", || {
+        let obstacles = &task(&site, 0, "pools")["obstacles"];
+        obstacles[0]["name"] == "approval" && obstacles[1].is_null()
+    });
+    assert_eq!(task(&site, 0, "pools")["plan"]["id"], plan);
+    said(&site, 0, &["task", "approve", "-auto-approve", "pools"]);
+    eventually("the plan is applied", || outcomes(&site, 0, "pools") == ["success", "planned"]);
+    assert_eq!(said(&site, 0, &["task", "outputs", "pools"]), "letters = 11\n");
+    assert!(!said(&site, 0, &["task", "logs", "pools"]).contains("netadmin"));
+}
+
 fn found(agents: usize, tasks: &str) -> Site {
     let mut site = Site::new(agents, "lan", "3200ms", Vec::new());
-    for (name, text) in [("fw", FIREWALL), ("lb", BALANCER)] {
+    for (name, text) in [("fw", FIREWALL), ("lb", BALANCER), ("groups", GROUPS), ("pools", POOLS)] {
         fs::create_dir(site.path().join(name)).unwrap();
         fs::write(site.path().join(name).join("main.tf"), text).unwrap();
     }
+    fs::write(site.path().join("user"), "netadmin").unwrap();
     site.shape.more = tasks.replace("SITE", site.path().to_str().unwrap());
     site.found();
     site

@@ -23,6 +23,8 @@ fn the_check_prints_the_next_openings() {
 fn each_mistake_is_named_at_its_place() {
     let window = |keys: &str| format!("window \"w\" {{ cron = \"0 1 * * *\"  {keys} }}");
     let cycle = task(r#"after = ["u"]"#) + r#"task { name = "u"  command = ["true"]  after = ["t"] }"#;
+    let gap = task(r#"after = ["fw"]"#)
+        + r#"task { name = "lb"  command = ["true"]  after = ["t"]  condition "services" { names = ["web"] } }"#;
     for (text, is_ok, expected) in [
         (task(r#"targets = ["fw1"]"#), false, "there is no target \"fw1\""),
         (task(r#"never_in = ["day"]"#), false, "there is no window \"day\""),
@@ -31,6 +33,8 @@ fn each_mistake_is_named_at_its_place() {
         (task(r#"module_input "outputs" {}"#), false, "needs `tasks`"),
         (task("parallelism = 0"), false, "must be 1 or more"),
         (task("outputs = true"), false, "needs a task with a `module`"),
+        (gap, true, "as soon as 'fw' has it, even if 't' has not run"),
+        (task(r#"remove_within = "5s""#), true, "has no effect"),
         (cycle, false, "t after u after t"),
         (r#"target "fw-1" {}"#.to_owned(), false, "two `target` blocks"),
         (r#"target "b" { max_parallel = 0 }"#.to_owned(), false, "must be 1 or more"),

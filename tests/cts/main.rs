@@ -35,3 +35,4 @@ mod services;
 mod state;
 mod sync;
 mod vault;
+mod waiting;

@@ -398,6 +398,7 @@ impl EventLoop {
                 tracing::debug!(%query, took = ?answered.elapsed(), "the tasks have new data from {}", query.source());
                 self.coordinator.handle_data(&query, &data, time());
             }
+            Update::Fresh { query, asked } => self.coordinator.handle_fresh(&query, asked),
             Update::Health => {
                 if let Some(faults) = self.sources.changed_faults() {
                     self.coordinator.handle_faults(faults, time());
@@ -475,6 +476,7 @@ impl EventLoop {
                 self.published.events.add(ClusterEvent::Task(event), clock::utc());
             }
             Output::MemberEvent(change) => self.published.events.add(ClusterEvent::Member(change), clock::utc()),
+            Output::Refresh(queries, asked) => self.sources.refresh(queries, asked),
             Output::Expect(expected) => self.sources.expect(expected),
             Output::Watch(queries) => self.sources.watch(queries, self.coordinator.new_queries()),
             Output::Answer(id, result) => self.callers.answer(id, result),

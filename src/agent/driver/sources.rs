@@ -107,6 +107,15 @@ impl Sources {
         }
     }
 
+    /// Has each source read its queries again.
+    pub(super) fn refresh(&self, queries: BTreeSet<Query>, asked: std::time::Duration) {
+        for (id, queries) in by_source(queries) {
+            if let Ok(source) = self.registry.get(&id) {
+                source.refresh_queries(queries, asked);
+            }
+        }
+    }
+
     pub(super) fn is_watching(&self) -> bool {
         !self.watched.is_empty()
     }

@@ -111,7 +111,7 @@ pub(super) fn sync_body(behind: Option<&Behind>) -> SyncBody {
     }
 }
 
-fn obstacle_body(obstacle: &Obstacle) -> ObstacleBody {
+pub(super) fn obstacle_body(obstacle: &Obstacle) -> ObstacleBody {
     let ends = match obstacle.ends {
         Ends::At(_) => "at",
         Ends::ByItself => "by-itself",

@@ -3,9 +3,11 @@
 use actix_web::http::StatusCode;
 use serde_json::Value;
 
+use super::access;
 use super::activity::sync_body;
 use super::call::{AtLeader, Call};
 use super::error::{ApiResult, json};
+use crate::access::{Need, Role, Scope};
 use crate::agent::handle::{Request, TasksSnapshot};
 use crate::api::bodies::{ChainLink, OutputBody, OutputsBody, RolloutBody};
 use crate::rollout::Outputs;
@@ -40,4 +42,27 @@ pub(super) fn body(name: &str, tasks: &TasksSnapshot) -> Option<RolloutBody> {
     let (keys, chain) = (&spec.run.rollout, chain.into_iter().filter_map(link).collect::<Vec<_>>());
     let stores_outputs = keys.outputs || is_taken;
     (!keys.is_default() || !chain.is_empty()).then(|| RolloutBody { text: keys.to_string(), stores_outputs, chain })
+}
+
+/// Checks the caller's roles for the tasks that a sent definition names, and that the stored one does not name yet. A later
+/// task holds the removals of an earlier one back, and its plan shows the outputs that it takes.
+pub(super) fn allow_references(at: &AtLeader<'_>, call: &Call<'_>, spec: &TaskSpec) -> ApiResult<()> {
+    let needs = |spec: &TaskSpec| -> Vec<Need> {
+        let earlier = spec.run.rollout.after.iter().map(|task| (Role::Read, task));
+        let taken = spec.takes_outputs_of().map(|task| (Role::Operate, task));
+        earlier.chain(taken).map(|(role, task)| Need::new(role, Scope::Task(task.to_string()))).collect()
+    };
+    let stored = at.tasks.specs.iter().find(|it| it.name == spec.name).map(|it| needs(it)).unwrap_or_default();
+    for need in needs(spec).iter().filter(|need| !stored.contains(need)) {
+        access::allow(&call.caller.identity, at.roles, need)?;
+    }
+    Ok(())
+}
+
+/// Describes the gaps of a chain that this definition would be a part of.
+pub(super) fn warnings(spec: &TaskSpec, tasks: &TasksSnapshot) -> Vec<String> {
+    let chains = Chains::new(tasks.specs.iter().map(|it| &**it).chain([spec]));
+    let gaps = chains.around(spec).into_iter().flat_map(|task| chains.gaps(task));
+    let own = gaps.filter(|gap| [gap.earlier, gap.between, gap.later].contains(&&spec.name));
+    own.map(|gap| format!("{gap}: {}", gap.advice())).collect()
 }

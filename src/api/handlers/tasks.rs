@@ -35,6 +35,7 @@ pub(crate) async fn create(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
     let task = &body["task"];
     let need = Need::new(Role::Admin, Scope::Task(spec.name.to_string()));
     access::allow(&call.caller.identity, roles, &need)?;
+    super::rollout::allow_references(at, call, &spec)?;
     let shown = handle.objects.show(&spec);
     let request = call.forced(Request::Create { by: call.by(), spec: Box::new(spec), run });
     let plan: Option<Plan> = handle.ask_without_timeout(request).await.map_err(|error| ApiError::of_run(run, error))?;

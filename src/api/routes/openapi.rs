@@ -157,6 +157,7 @@ fn path_parameter(path: &str) -> Option<Value> {
         "name" => (json!({"type": "string"}), "Name of the task."),
         "run" => (json!({"type": "string", "format": "uuid"}), "Id of the run, as in its event."),
         "inventory" => (json!({"type": "string"}), "Name of the inventory."),
+        "instance" => (json!({"type": "string"}), "Id of the instance, or ADDRESS[:PORT]."),
         "accessor" => (json!({"type": "string"}), "Accessor of the token."),
         other => panic!("the parameter {other} has no description"),
     };

@@ -143,6 +143,8 @@ mod tests {
         ("GET", "/v1/cluster/tasks", "read any"),
         ("GET", "/v1/tasks", "read any"),
         ("POST", "/v1/tasks", "admin any"),
+        ("GET", "/v1/wait", "read any"),
+        ("GET", "/v1/instances/{instance}", "read any"),
         ("GET", "/v1/tasks/{name}", "read task"),
         ("PATCH", "/v1/tasks/{name}", "operate task"),
         ("DELETE", "/v1/tasks/{name}", "admin task"),

@@ -105,6 +105,8 @@ pub(crate) enum Streamed {
     Save,
     /// The request is one.
     Restore,
+    /// The states of a wait. The client gets only the last one.
+    Wait,
 }
 
 impl Route {

@@ -71,7 +71,7 @@ pub(crate) async fn begin(
     let source: Box<dyn Source> = match operation.route.stream? {
         Streamed::Log => Box::new(log::Log::new(path, query, header(ACCEPT.as_str()).unwrap_or_default(), last)?),
         Streamed::Events => Box::new(events::Events::new(query, last)?),
-        Streamed::Save | Streamed::Restore => return None,
+        Streamed::Save | Streamed::Restore | Streamed::Wait => return None,
     };
     let (handle, mode, shutdown) = (context.handle.clone(), context.follower_requests, context.shutdown.clone());
     let now = clock::now().mono;

@@ -156,6 +156,9 @@ async fn ask_leader(
     if !operation.reads {
         return (to_its_end(context, operation.clone(), request, draft.take()).await, None);
     }
+    if operation.route.stream == Some(Streamed::Wait) {
+        return (super::wait::until_done(context, operation, &request).await, None);
+    }
     if *http.method() == Method::GET
         && let Some(stream) = follow::begin(http, context, operation, &request).await
     {

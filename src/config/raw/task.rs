@@ -38,6 +38,7 @@ raw! {
         parallelism: u16 = "parallelism",
         targets: Vec<Spanned<String>> = "targets",
         only_in: Vec<Spanned<String>> = "only_in",
+        remove_within: Duration = "remove_within",
         never_in: Vec<Spanned<String>> = "never_in",
         after: Vec<Spanned<String>> = "after",
         outputs: bool = "outputs",

@@ -9,7 +9,7 @@ use crate::config::raw::RawRoot;
 use crate::config::raw::task::{RawOutputs, RawTarget, RawTask, RawWindow};
 use crate::config::read::{Labelled, Many, Read as _, Spanned, nearest};
 use crate::config::tree::Entry;
-use crate::rollout::chain::{ChainError, Chains};
+use crate::rollout::chain::{ChainError, Chains, has_instances};
 use crate::rollout::{Blocks, Rollout, Target, Window};
 use crate::task::duration::show;
 use crate::task::spec::{ModuleInput, TaskSpec, Work};
@@ -55,6 +55,7 @@ pub(super) fn task(task: &RawTask, work: &Work, problems: &mut Problems) -> Roll
         never_in: names(task.never_in.as_ref()),
         after: names(task.after.as_ref()),
         outputs: outputs.is_some(),
+        remove_within: task.remove_within.as_ref().map(|it| it.value),
     }
 }
 
@@ -83,6 +84,18 @@ pub(super) fn references(raw: &RawRoot, tasks: &[TaskSpec], blocks: &Blocks, pro
             let warning = Diagnostic::warning(format!("the windows of task {} have no opening{before}", spec.name));
             let help = "check the schedules of its windows; `never_in` wins over `only_in`";
             problems.add(warning.at(&key.span, "it applies only with -force").help(help));
+        }
+        if let Some(limit) = &task.remove_within
+            && !has_instances(spec)
+        {
+            let warning = Diagnostic::warning(format!("`remove_within` has no effect in task {}", spec.name));
+            let help = "set it in the task whose device carries the traffic";
+            problems.add(warning.at(&limit.key, "this task has no instances").help(help));
+        }
+        for gap in chains.gaps(spec) {
+            let place = task.after.as_ref().map_or(&block.key, |it| &it.span);
+            let warning = Diagnostic::warning(gap.to_string()).at(place, "names a task without instances");
+            problems.add(warning.help(gap.advice()));
         }
         let Err(error) = chains.check(spec) else { continue };
         let (other, help) = match &error {

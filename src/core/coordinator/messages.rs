@@ -10,7 +10,7 @@ use quorate_proto::message::Entry;
 use quorate_proto::{Epoch, MemberId};
 
 use super::{Deployment, Recap, TaskEvent};
-use crate::access::Caller;
+use crate::access::{Caller, ScopedRoles};
 use crate::cluster::view::MemberChange;
 use crate::cluster::{Lease, Now};
 use crate::delegation::DelegationTiming;
@@ -19,6 +19,7 @@ use crate::hold;
 use crate::records::Pause;
 use crate::records::plans::PlanView;
 use crate::revision::RevisionId;
+use crate::rollout::wait::{InstanceName, Location, Question, Status, WaitError};
 use crate::rollout::{Blocks, Outputs};
 use crate::roster::{Difference, Machine, ModuleCopies, RosterError, Source};
 use crate::rules::Rules;
@@ -141,6 +142,10 @@ pub enum Request {
     Reload(Vec<TaskSpec>, ModuleCopies, Blocks),
     /// The outputs of the last success, without the sensitive values.
     ShowOutputs { task: TaskName },
+    /// How far the tasks have come that a caller waits for. The answer does not wait.
+    Wait(Box<Question>),
+    /// Which tasks have an instance, among those that these roles may read.
+    Locate(InstanceName, ScopedRoles),
     /// Hand over the leadership. The answer comes when it has ended.
     StepDown,
     /// Remove a member that is down, and its vote.
@@ -186,6 +191,10 @@ pub enum Answer {
     Inputs(InputsView),
     /// To [`Request::ShowOutputs`].
     Outputs(Outputs),
+    /// To [`Request::Wait`].
+    Wait(Result<Status, WaitError>),
+    /// To [`Request::Locate`].
+    Locations(Result<Vec<Location>, WaitError>),
     /// To [`Request::Reload`], on the leader.
     Reloaded(Difference),
     /// To [`Request::StepDown`]: the expected successor.
@@ -350,6 +359,8 @@ pub enum Output {
     Expect(BTreeMap<Query, Seen>),
     /// Watch exactly these queries.
     Watch(BTreeSet<Query>),
+    /// Read these queries again. After each answer, pass this time to [`super::Coordinator::handle_fresh`].
+    Refresh(BTreeSet<Query>, Duration),
     /// The answer to a request.
     Answer(CallId, Result<Answer, ChangeError>),
     /// The reply to a call.

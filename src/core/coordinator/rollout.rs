@@ -6,10 +6,11 @@ use quorate_proto::Epoch;
 use quorate_proto::message::VALUE_MAX;
 
 use super::state::State;
-use super::{ChangeError, Request, RunMode};
+use super::{Answer, ChangeError, Output, Request, RunMode};
 use crate::journal::Journal;
 use crate::records::PROGRESS;
 use crate::rollout::chain::{ChainError, Chains};
+use crate::rollout::wait::Question;
 use crate::rollout::{Order, Outputs, Progress, Targets};
 use crate::rules::Rule;
 use crate::task::{ObstacleKind, RunKind, TaskName, TaskSpec};
@@ -46,6 +47,16 @@ pub(super) fn record(state: &mut State) {
             state.recorder.write([entry.unwrap_or_else(|| PROGRESS.delete(&task))]);
         }
     }
+}
+
+/// Answers a caller that waits, and has the sources read again for it.
+pub(super) fn ask_wait(question: &Question, state: &mut State) -> Answer {
+    let status = state.tasks.ask_wait(question, state.time.moment());
+    let queries = state.tasks.waits().poll_refresh();
+    if !queries.is_empty() {
+        state.emit(Output::Refresh(queries, state.time.now.mono));
+    }
+    Answer::Wait(status)
 }
 
 /// The outputs of a task as people may see them.

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use crate::task::{TaskName, TaskSpec};
+use crate::task::{Query, TaskName, TaskSpec};
 
 /// Why tasks cannot be defined in this way. Nothing has changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -19,6 +19,28 @@ pub enum ChainError {
     /// The task cannot be removed, because the others name it.
     #[error("task '{}' cannot be removed, because other tasks depend on it: {}. Change or remove them first", .0, .1.join(", "))]
     Named(TaskName, Vec<TaskName>),
+}
+
+/// A task without instances between two that have some. An instance passes it even if it fails.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "task '{later}' gets a new instance as soon as '{earlier}' has it, even if '{between}' has not run or has failed"
+)]
+pub struct Gap<'a> {
+    /// The task that gets the instance first.
+    pub earlier: &'a TaskName,
+    /// The task that nothing waits for.
+    pub between: &'a TaskName,
+    /// The task that gets it too early.
+    pub later: &'a TaskName,
+}
+
+impl Gap<'_> {
+    /// How to mend it.
+    pub fn advice(&self) -> String {
+        let Self { earlier, between, .. } = self;
+        format!("give task '{between}' the same `condition \"services\"` as '{earlier}', so that instances wait for it")
+    }
 }
 
 /// The definitions of tasks by name.
@@ -65,6 +87,24 @@ impl<'a> Chains<'a> {
         names.filter(|name| **name != task.name).filter_map(|name| self.0.get(name.as_str()).copied())
     }
 
+    /// The tasks that come behind this one in the same way.
+    pub fn later(&self, task: &'a TaskSpec) -> impl Iterator<Item = &'a TaskSpec> {
+        self.0.values().copied().filter(|other| self.earlier(other).any(|earlier| earlier.name == task.name))
+    }
+
+    /// The gaps that end at this task.
+    pub fn gaps(&self, task: &'a TaskSpec) -> Vec<Gap<'a>> {
+        if !has_instances(task) {
+            return Vec::new();
+        }
+        let named = task.run.rollout.after.iter().filter_map(|name| self.0.get(name.as_str()).copied());
+        let gap = |between: &'a TaskSpec| {
+            let earlier = self.earlier(between).filter(|it| has_instances(it)).max_by_key(|it| self.rank(it))?;
+            Some(Gap { earlier: &earlier.name, between: &between.name, later: &task.name })
+        };
+        named.filter(|it| !has_instances(it)).filter_map(gap).collect()
+    }
+
     /// A number that is greater than that of each task on which this one depends.
     pub fn rank(&self, task: &'a TaskSpec) -> usize {
         self.reach(task, TaskSpec::depends_on).len()
@@ -101,6 +141,11 @@ impl<'a> Chains<'a> {
         }
         named_by
     }
+}
+
+/// Whether the condition or a `module_input` of a task lists instances.
+pub fn has_instances(task: &TaskSpec) -> bool {
+    task.queries().iter().any(Query::lists_instances)
 }
 
 #[cfg(test)]

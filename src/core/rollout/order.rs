@@ -6,9 +6,11 @@
 //!
 //! # Invariant
 //!
-//! If a task certainly has an instance that a later task may have, each of its applies has that instance.
+//! If a task certainly has an instance that a later task may have, each of its applies has that instance. The exceptions
+//! are a `remove_within` that has passed, and an old address that `min_instances` forbids the later task to drop.
 
 mod choice;
+mod place;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,9 +20,10 @@ use quorate_proto::Epoch;
 
 pub use self::choice::HeldBack;
 use self::choice::{Choice, Chooser};
+use self::place::{Place, places};
 use super::Outputs;
-use super::chain::Chains;
-use super::progress::{self, Attempt, Basis, Effect, InstanceId, Listed, Progress};
+use super::instances::{InstanceId, Instances};
+use super::progress::{self, Attempt, Basis, Effect, Entry, Progress};
 use crate::extensible::UnknownFields;
 use crate::rules::Rules;
 use crate::task::{Answer, Data, Instance, Query, RunId, TaskName, TaskSpec};
@@ -36,6 +39,10 @@ pub struct Order {
     /// The places follow from the present definitions.
     is_defined: bool,
     links: BTreeMap<TaskName, Link>,
+    /// The instances in the newest answers to their queries.
+    present: BTreeMap<Query, Instances>,
+    /// The time of the last choice, which precedes each start.
+    now: Duration,
     /// Tasks whose inputs must be chosen again.
     outdated: BTreeSet<TaskName>,
     /// Tasks whose progress must be written, or deleted.
@@ -55,20 +62,18 @@ struct Link {
     has_other_outputs: bool,
     /// The successes of earlier tasks that have triggered it.
     announced: BTreeMap<TaskName, RunId>,
+    /// Of the attempts that this leader has begun: the present one, the last that has ended, and the last success.
+    running: Option<Taken>,
+    ended: Option<Taken>,
+    succeeded: Option<Taken>,
 }
 
-/// What follows for a task from the definitions.
-#[derive(Debug, Default)]
-struct Place {
-    after: BTreeSet<TaskName>,
-    /// The tasks that name it.
-    dependents: BTreeSet<TaskName>,
-    /// The tasks before and behind it that have instances as it has, also through tasks without any.
-    earlier: BTreeSet<TaskName>,
-    later: BTreeSet<TaskName>,
-    /// Its queries for instances.
-    queries: Vec<Query>,
-    exports: bool,
+/// When an attempt got its inputs, and how current they were.
+#[derive(Debug, Clone, Copy)]
+struct Taken {
+    at: Duration,
+    /// The time of the oldest change of the source that was held back.
+    lags_since: Option<Duration>,
 }
 
 /// The inputs of a task were chosen again.
@@ -113,6 +118,8 @@ impl Order {
     pub fn define(&mut self, tasks: &[&TaskSpec]) {
         self.is_defined = true;
         let mut places = places(tasks);
+        let watched: BTreeSet<&Query> = places.values().flat_map(|place| &place.queries).collect();
+        self.present.retain(|query, _| watched.contains(query));
         for (task, _) in self.links.extract_if(.., |task, _| !places.contains_key(task)) {
             self.outdated.insert(task.clone());
             self.unsaved.insert(task);
@@ -138,9 +145,13 @@ impl Order {
 
     /// An attempt starts with the chosen instances. One that destroys the resources has none.
     pub fn begin(&mut self, task: &TaskName, run: RunId, destroys: bool) {
-        let Some(link) = self.links.get(task) else { return };
-        let chosen = link.choice.as_ref().filter(|_| !destroys);
-        let instances = chosen.and_then(|choice| listed(&link.place.queries, &choice.answers)).unwrap_or_default();
+        let Some(link) = self.links.get_mut(task) else { return };
+        link.running = Some(Taken { at: self.now, lags_since: link.choice.as_ref().and_then(Choice::lags_since) });
+        let link = &self.links[task];
+        let instances = match &link.choice {
+            Some(choice) if !destroys => choice.listed.clone(),
+            _ => Vec::new(),
+        };
         let serves = self.successes(&link.place.after);
         let attempt = Attempt { run, instances, serves, outputs: None, unknown: UnknownFields::default() };
         self.update(task, |progress| progress.begin(attempt));
@@ -160,6 +171,7 @@ impl Order {
         if self.links.get(task).and_then(|link| link.progress.attempt.as_ref()).is_some_and(|it| it.run == run) {
             let before = self.outputs(task).cloned();
             self.update(task, |progress| progress.end(effect));
+            self.links.entry(task.clone()).and_modify(|link| link.note_end(effect));
             if self.outputs(task) != before.as_ref() {
                 for dependent in self.links[task].place.dependents.clone() {
                     self.links.entry(dependent).and_modify(|link| link.has_other_outputs = true);
@@ -179,18 +191,21 @@ impl Order {
     ) -> Vec<Changed> {
         let is_due = |link: &Link| link.choice.as_ref().and_then(|it| it.expires).is_some_and(|at| at <= now);
         self.outdated.extend(self.links.iter().filter(|(_, link)| is_due(link)).map(|(task, _)| task.clone()));
+        self.now = now;
+        if !self.outdated.is_empty() {
+            self.read(answers);
+        }
         for task in self.outdated.clone() {
             let new = self.links.get(&task).filter(|link| link.progress.basis == Basis::New);
-            if let Some((mut present, had)) = new.and_then(|it| listed(&it.place.queries, answers).zip(had(&task))) {
-                for (_, instances) in &mut present {
-                    Arc::make_mut(instances).retain(&had);
-                }
-                self.update(&task, |progress| progress.join(present));
+            if let Some((present, had)) = new.and_then(|it| it.place.listed(&self.present).zip(had(&task))) {
+                let possible = progress::collect(progress::entries(&present).filter(|it| had(it.instance)));
+                self.update(&task, |progress| progress.join(possible));
             }
         }
         let mut changes = Vec::new();
         while let Some(task) = self.outdated.pop_first() {
-            let chooser = Chooser { links: &self.links, answers, is_failing, rules: self.rules, now };
+            let chooser =
+                Chooser { links: &self.links, answers, present: &self.present, is_failing, rules: self.rules, now };
             let found = self.links.get(&task).map(|link| (chooser.choose(link), self.successes(&link.place.after)));
             let mut changed = Changed { task, ..Changed::default() };
             if let Some((link, (choice, successes))) = self.links.get_mut(&changed.task).zip(found) {
@@ -229,9 +244,42 @@ impl Order {
         self.links.get(task).and_then(|link| link.choice.as_ref()).map_or(&[], |choice| &choice.held_back)
     }
 
-    /// How many new instances a task gets as soon as the earlier tasks have applied them.
-    pub fn coming(&self, task: &str) -> usize {
-        self.links.get(task).and_then(|link| link.choice.as_ref()).map_or(0, |choice| choice.coming.len())
+    /// The time of the oldest change that was held back from the last success of a task. Zero: it is not known.
+    pub fn held_back_since(&self, task: &str) -> Option<Duration> {
+        self.links.get(task)?.succeeded.map_or(Some(Duration::ZERO), |taken| taken.lags_since)
+    }
+
+    /// The instances that a task may have, and whether it certainly has each with its status. `None`: no success is known.
+    pub fn applied(&self, task: &str, is_wanted: impl Fn(&Instance) -> bool) -> Option<Vec<(&Instance, bool)>> {
+        let link = self.links.get(task).filter(|link| link.progress.basis == Basis::Success)?;
+        let wanted: Vec<_> = link.progress.possible().filter(|it| is_wanted(it.instance)).collect();
+        let is_certain = |entry: &Entry<'_>| {
+            let mut forms = wanted.iter().filter(|it| it.id == entry.id);
+            link.certain.contains(&entry.id) && forms.all(|it| it.instance.status == entry.instance.status)
+        };
+        Some(wanted.iter().map(|it| (it.instance, is_certain(it))).collect())
+    }
+
+    /// The tasks that take outputs.
+    pub fn takers(&self) -> impl Iterator<Item = &TaskName> {
+        self.links.iter().filter(|(_, link)| !link.place.suppliers.is_empty()).map(|(task, _)| task)
+    }
+
+    /// The tasks that may go before one that was triggered at this time, because it takes their outputs or those of a task
+    /// behind them. Each gets one attempt, so steady change starves nobody, and none goes before a removal.
+    pub fn may_go_first(&self, task: &str, triggered: Duration) -> impl Iterator<Item = &TaskName> {
+        let link = self.links.get(task).filter(|link| !link.choice.as_ref().is_some_and(Choice::removes));
+        let has_tried = move |link: &Link| link.ended.is_some_and(|taken| taken.at >= triggered);
+        let suppliers = link.into_iter().flat_map(|link| &link.place.suppliers);
+        suppliers.filter(move |name| !self.links.get(*name).is_none_or(has_tried))
+    }
+
+    /// Whether both tasks must still run because of one success of a task before them.
+    pub fn owe_the_same_run(&self, task: &str, other: &str) -> bool {
+        let Some((link, other)) = self.links.get(task).zip(self.links.get(other)) else { return false };
+        let shared = &link.place.after & &other.place.ancestors;
+        has_news(&self.successes(&shared), &link.progress.served)
+            && has_news(&self.successes(&other.place.after), &other.progress.served)
     }
 
     /// The earlier task without which a task cannot make its first apply. Nothing says which instances the task has, so
@@ -289,6 +337,20 @@ impl Order {
         self.links.get(task)?.progress.outputs.as_ref()
     }
 
+    /// Brings `present` up to date.
+    fn read(&mut self, answers: &Answers) {
+        for query in self.links.values().flat_map(|link| &link.place.queries) {
+            let Some(Data::Services(list)) = answers.get(query).map(|answer| &*answer.data) else {
+                self.present.remove(query);
+                continue;
+            };
+            let before = self.present.get(query);
+            if before.is_none_or(|before| !Arc::ptr_eq(&before.list, list)) {
+                self.present.insert(query.clone(), Instances::new(Arc::clone(list), before));
+            }
+        }
+    }
+
     fn successes(&self, tasks: &BTreeSet<TaskName>) -> BTreeMap<TaskName, RunId> {
         tasks.iter().filter_map(|task| Some((task.clone(), self.links.get(task)?.progress.success?))).collect()
     }
@@ -307,7 +369,18 @@ impl Link {
     fn update(&mut self, change: impl FnOnce(&mut Progress)) {
         change(&mut self.progress);
         self.certain = self.progress.certain();
-        self.possible = self.progress.possible().map(|(_, instance)| progress::id(instance)).collect();
+        self.possible = self.progress.possible().map(|it| it.id).collect();
+    }
+
+    fn note_end(&mut self, effect: Effect) {
+        self.ended = self.running.take();
+        if matches!(effect, Effect::Applied | Effect::Confirmed) {
+            self.succeeded = self.ended;
+        }
+    }
+
+    fn may_have(&self, id: InstanceId) -> bool {
+        self.possible.contains(&id) || self.progress.basis == Basis::Restored
     }
 
     fn is_unknown(&self) -> bool {
@@ -321,43 +394,4 @@ impl Link {
 
 fn has_news(successes: &BTreeMap<TaskName, RunId>, known: &BTreeMap<TaskName, RunId>) -> bool {
     successes.iter().any(|(task, run)| known.get(task) != Some(run))
-}
-
-fn places(tasks: &[&TaskSpec]) -> BTreeMap<TaskName, Place> {
-    let queries = |task: &TaskSpec| task.queries().into_iter().filter(Query::lists_instances).collect::<Vec<_>>();
-    let named: BTreeSet<&TaskName> = tasks.iter().flat_map(|task| task.depends_on()).collect();
-    let is_linked =
-        |task: &&TaskSpec| task.run.rollout.outputs || task.depends_on().next().is_some() || named.contains(&task.name);
-    let linked = || tasks.iter().copied().filter(is_linked);
-    let alone = |task: &TaskSpec| Place {
-        after: task.run.rollout.after.clone(),
-        queries: queries(task),
-        exports: task.run.rollout.outputs,
-        ..Place::default()
-    };
-    let mut places: BTreeMap<TaskName, Place> = linked().map(|task| (task.name.clone(), alone(task))).collect();
-    let chains = Chains::new(linked());
-    for task in linked() {
-        for name in task.depends_on() {
-            let Some(place) = places.get_mut(name) else { continue };
-            place.dependents.insert(task.name.clone());
-            place.exports |= task.takes_outputs_of().any(|taken| taken == name);
-        }
-        for earlier in chains.earlier(task).map(|earlier| &earlier.name) {
-            if !places[earlier].queries.is_empty() && !places[&task.name].queries.is_empty() {
-                places.entry(earlier.clone()).or_default().later.insert(task.name.clone());
-                places.entry(task.name.clone()).or_default().earlier.insert(earlier.clone());
-            }
-        }
-    }
-    places
-}
-
-/// The instances in the answers to these queries. `None`: an answer is missing.
-fn listed(queries: &[Query], answers: &Answers) -> Option<Listed> {
-    let of = |query: &Query| match answers.get(query)?.data.as_ref() {
-        Data::Services(instances) => Some((query.clone(), instances.clone())),
-        Data::Catalog(_) | Data::Kv(_) => None,
-    };
-    queries.iter().map(of).collect()
 }

@@ -6,23 +6,32 @@
 //! An attempt is recorded by the decision that chooses its inputs. No other task can choose in between, and the record is
 //! committed before the journal entry, without which no process starts.
 
+mod stored;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
 use super::Outputs;
+use super::instances::{InstanceId, Instances};
 use crate::extensible::{UnknownFields, is_default};
 use crate::task::{Instance, Query, RunId, TaskName};
 
-/// The hash of the service, key, address and port of an instance.
-pub(super) type InstanceId = u64;
 /// Instances by the query that has listed them.
-pub(super) type Listed = Vec<(Query, Arc<Vec<Instance>>)>;
+pub(super) type Listed = Vec<(Query, Instances)>;
 
-/// See the module.
+/// One instance of a [`Listed`].
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Entry<'a> {
+    pub(super) query: &'a Query,
+    pub(super) id: InstanceId,
+    pub(super) instance: &'a Instance,
+}
+
+/// The instances and outputs that one task has applied. The derived form is the plain one of `stored.rs`.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, remote = "Self")]
 pub struct Progress {
     /// The epoch of the leader that has written it.
     pub(super) epoch: u64,
@@ -93,9 +102,8 @@ impl Progress {
     }
 
     /// The instances that it may have, the newest form of each first.
-    pub(super) fn possible(&self) -> impl Iterator<Item = (&Query, &Instance)> {
-        let listed = self.attempt.iter().flat_map(|attempt| &attempt.instances).chain(&self.possible);
-        listed.flat_map(|(query, instances)| instances.iter().map(move |instance| (query, instance)))
+    pub(super) fn possible(&self) -> impl Iterator<Item = Entry<'_>> {
+        self.attempt.iter().flat_map(|attempt| entries(&attempt.instances)).chain(entries(&self.possible))
     }
 
     /// The successes of earlier tasks after which its newest attempt began.
@@ -127,12 +135,8 @@ impl Progress {
 
     pub(super) fn end(&mut self, effect: Effect) {
         if effect == Effect::Partial && self.attempt.is_some() {
-            let (mut seen, mut merged) = (BTreeSet::new(), BTreeMap::<&Query, Vec<Instance>>::new());
-            for (query, instance) in self.possible().filter(|(query, instance)| seen.insert((*query, id(instance)))) {
-                merged.entry(query).or_default().push(instance.clone());
-            }
-            let merged = merged.into_iter().map(|(query, all)| (query.clone(), Arc::new(all))).collect();
-            (self.certain, self.possible) = (self.certain(), merged);
+            self.certain = self.certain();
+            self.possible = collect(self.possible());
         }
         let Some(attempt) = self.attempt.take() else { return };
         if effect == Effect::Applied {
@@ -153,12 +157,20 @@ impl Progress {
     }
 }
 
-/// The id is stored, so it must stay the same in later releases.
-pub(super) fn id(instance: &Instance) -> InstanceId {
-    let text = format!("{}\0{}\0{}\0{}", instance.name, instance.key(), instance.address, instance.port);
-    u64::from_le_bytes(blake3::hash(text.as_bytes()).as_bytes().first_chunk().copied().unwrap_or_default())
+pub(super) fn entries(listed: &Listed) -> impl Iterator<Item = Entry<'_>> {
+    listed.iter().flat_map(|(query, all)| all.iter().map(move |(id, instance)| Entry { query, id, instance }))
+}
+
+/// Copies the first form of each instance, once for each status that it has had.
+pub(super) fn collect<'a>(entries: impl Iterator<Item = Entry<'a>>) -> Listed {
+    let mut seen = BTreeSet::new();
+    let mut merged = BTreeMap::<&Query, Vec<Instance>>::new();
+    for entry in entries.filter(|it| seen.insert((it.id, it.query, &it.instance.status))) {
+        merged.entry(entry.query).or_default().push(entry.instance.clone());
+    }
+    merged.into_iter().map(|(query, all)| (query.clone(), Instances::new(all.into(), None))).collect()
 }
 
 pub(super) fn ids(listed: &Listed) -> BTreeSet<InstanceId> {
-    listed.iter().flat_map(|(_, instances)| instances.iter().map(id)).collect()
+    entries(listed).map(|it| it.id).collect()
 }

@@ -40,6 +40,7 @@ mod slots;
 mod sources;
 mod trials;
 mod views;
+mod wait;
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -30,9 +30,13 @@ impl Consul {
     ) -> Result<Self, ConsulError> {
         let (watcher, mut news) = Watcher::new(settings, seed).await?;
         tokio::spawn(async move {
-            while let Some(super::Update { query, data, answered }) = news.recv().await {
+            while let Some(super::Update { query, data, answered, refresh }) = news.recv().await {
                 let query = Query::Consul(query);
-                drop(updates.send(data.map_or(Update::Health, |data| Update::Data { query, data, answered })));
+                drop(updates.send(match (data, refresh) {
+                    (Ok(_), Some(asked)) => Update::Fresh { query, asked },
+                    (Ok(data), None) => Update::Data { query, data, answered },
+                    (Err(_), _) => Update::Health,
+                }));
             }
         });
         Ok(Self { watcher, address: without_credentials(&settings.address), probe: Mutex::default() })
@@ -52,6 +56,10 @@ impl Source for Consul {
 
     fn expect(&self, query: &Query, seen: Seen) {
         self.watcher.expect(own(query).map(|query| (query, seen)).into_iter().collect());
+    }
+
+    fn refresh_queries(self: Arc<Self>, queries: BTreeSet<Query>, asked: std::time::Duration) {
+        self.watcher.refresh(queries.iter().filter_map(own).collect(), asked);
     }
 
     fn health(&self) -> Health {

@@ -33,6 +33,8 @@ pub struct Update {
     pub data: Result<Arc<Data>, ConsulError>,
     /// When the answer arrived.
     pub answered: Instant,
+    /// It repeats the last answer, which is no older than the [`Watcher::refresh`] with this time.
+    pub refresh: Option<Duration>,
 }
 
 /// The state of the watches.
@@ -89,6 +91,11 @@ impl Watcher {
     pub fn set_queries(&self, queries: BTreeSet<ConsulQuery>) {
         // This fails only when the runtime ends.
         drop(self.commands.send(Command::Watch(queries)));
+    }
+
+    /// Reads these queries again, and reports each even if it has not changed.
+    pub fn refresh(&self, queries: BTreeSet<ConsulQuery>, asked: Duration) {
+        drop(self.commands.send(Command::Refresh(queries, asked)));
     }
 
     /// Says what an empty first answer could remove. Call it before the queries are watched.
@@ -152,6 +159,7 @@ pub async fn kv_get(client: &Client, path: &str) -> Result<Option<String>, Consu
 enum Command {
     Resources(Arc<dyn Resources>),
     Watch(BTreeSet<ConsulQuery>),
+    Refresh(BTreeSet<ConsulQuery>, Duration),
     Expect(BTreeMap<ConsulQuery, Seen>),
 }
 
@@ -187,6 +195,7 @@ impl Driver {
                     let now = self.now();
                     match command {
                         Some(Command::Watch(queries)) => self.watches.set_queries(&queries, now),
+                        Some(Command::Refresh(queries, asked)) => self.watches.refresh(queries, asked, now),
                         Some(Command::Expect(expected)) => self.watches.expect(expected, now),
                         Some(Command::Resources(resources)) => self.resources = Some(resources),
                         None => return,
@@ -255,7 +264,11 @@ impl Driver {
                 }
                 // This fails only when the runtime ends.
                 Output::Notice(query, data) => {
-                    drop(self.updates.send(Update { query, data, answered: self.answered }));
+                    drop(self.updates.send(Update { query, data, answered: self.answered, refresh: None }));
+                }
+                Output::Fresh { query, data, asked } => {
+                    let update = Update { query, data: Ok(data), answered: self.answered, refresh: Some(asked) };
+                    drop(self.updates.send(update));
                 }
             }
         }

@@ -16,6 +16,7 @@ mod connection_limit;
 mod invalidation;
 mod outage;
 mod read_gate;
+mod refresh;
 mod unreadable;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -75,6 +76,8 @@ pub(super) enum Output {
     Cancel(u64),
     /// A new answer, or an error.
     Notice(ConsulQuery, Result<Arc<Data>, ConsulError>),
+    /// The last answer is no older than the refresh that was `asked` for.
+    Fresh { query: ConsulQuery, data: Arc<Data>, asked: Duration },
 }
 
 #[derive(Debug, Default)]
@@ -100,6 +103,8 @@ struct Queries {
     doubted: BTreeSet<ConsulQuery>,
     /// Answers that wait for their clearance.
     held: Held,
+    /// Queries that are read again on request.
+    refreshes: BTreeMap<ConsulQuery, refresh::Refresh>,
     /// Queries without a first answer.
     waiting: usize,
     /// The errors of the queries, or the number of queries without an answer, may have changed.
@@ -211,6 +216,7 @@ impl Watches {
             tracing::debug!("trying again whether Consul accepts a connection for each service");
             self.replan(now);
         }
+        self.advance_refreshes(now);
         self.start_inquiries(now);
         self.start_pings(now);
         let is_due = |(due, _): &(Duration, &Endpoint)| *due <= now;

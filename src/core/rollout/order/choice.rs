@@ -1,12 +1,19 @@
 //! Chooses the instances that one task of a chain gets.
+//!
+//! It gets those of its source, with three exceptions:
+//!
+//! 1. It keeps an instance that has left while a later task may have it, until a `remove_within` has passed.
+//! 2. It gets a new instance when the earlier tasks certainly have it.
+//! 3. While new instances wait, it keeps those that have left if it would otherwise have too few.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Answers, Link, listed};
-use crate::rollout::progress::{Basis, InstanceId, id, ids};
+use super::{Answers, Link};
+use crate::rollout::instances::{InstanceId, Instances};
+use crate::rollout::progress::{Basis, Entry, Listed, entries, ids};
 use crate::rules::{Rule, Rules};
 use crate::task::{Answer, Data, Instance, Query, TaskName};
 
@@ -17,17 +24,21 @@ const ANSWER_DELAY_MAX: Duration = Duration::from_secs(10);
 /// The instances of one task.
 #[derive(Debug, Default)]
 pub(super) struct Choice {
+    pub(super) listed: Listed,
+    /// The same instances in the form for runs and guards.
     pub(super) answers: Answers,
+    pub(super) instances: BTreeSet<InstanceId>,
     pub(super) held_back: Vec<HeldBack>,
-    /// The keys of the new instances that only wait for an earlier task. One that has moved waits for this task too.
-    pub(super) coming: BTreeSet<String>,
     /// An earlier task that may still turn out to watch one of the instances of the first answers.
     pub(super) undecided: Option<TaskName>,
-    /// When the next [`ANSWER_DELAY_MAX`] ends.
+    /// When the next [`ANSWER_DELAY_MAX`] or `remove_within` ends.
     pub(super) expires: Option<Duration>,
-    pub(super) instances: BTreeSet<InstanceId>,
     /// When the first answers came.
     since: Duration,
+    /// When each instance appeared that the task does not get yet.
+    waiting: BTreeMap<InstanceId, Duration>,
+    /// When each instance left the source that the task may still have.
+    leaving: BTreeMap<InstanceId, Duration>,
     /// When each instance appeared that an earlier task has not seen.
     unseen: BTreeMap<InstanceId, Duration>,
 }
@@ -46,7 +57,8 @@ pub struct HeldBack {
 impl fmt::Display for HeldBack {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { by, removes, count } = self;
-        let (verb, plural) = (if *removes { "remove" } else { "add" }, if *count == 1 { "" } else { "s" });
+        let verb = if *removes { "remove" } else { "add" };
+        let plural = if *count == 1 { "" } else { "s" };
         write!(f, "task '{by}' must {verb} {count} instance{plural} first")
     }
 }
@@ -59,11 +71,26 @@ impl Choice {
         (differing.map(|(query, _)| query.clone()).collect(), self.instances != before.instances)
     }
 
+    /// The time of the oldest change of the source that this choice lacks.
+    pub(super) fn lags_since(&self) -> Option<Duration> {
+        let kept = self.leaving.iter().filter(|(id, _)| self.instances.contains(id));
+        kept.chain(&self.waiting).map(|(_, since)| *since).min()
+    }
+
+    /// Whether it lacks an instance that the task may have.
+    pub(super) fn removes(&self) -> bool {
+        self.leaving.keys().any(|id| !self.instances.contains(id))
+    }
+
     fn hold_back(&mut self, by: &TaskName, removes: bool) {
         match self.held_back.iter_mut().find(|held| held.by == *by) {
             Some(held) => held.count += 1,
             None => self.held_back.push(HeldBack { by: by.clone(), removes, count: 1 }),
         }
+    }
+
+    fn expire_at(&mut self, time: Duration) {
+        self.expires = Some(self.expires.map_or(time, |other| other.min(time)));
     }
 }
 
@@ -71,6 +98,8 @@ impl Choice {
 pub(super) struct Chooser<'a> {
     pub(super) links: &'a BTreeMap<TaskName, Link>,
     pub(super) answers: &'a Answers,
+    /// The instances in those answers.
+    pub(super) present: &'a BTreeMap<Query, Instances>,
     pub(super) is_failing: &'a dyn Fn(&Query) -> bool,
     pub(super) rules: Rules,
     pub(super) now: Duration,
@@ -84,63 +113,101 @@ struct Other<'a> {
     sees: BTreeSet<InstanceId>,
 }
 
+/// The instances that have left and that a task keeps, by their keys.
+type Kept<'a> = BTreeMap<String, Entry<'a>>;
+
 impl<'a> Chooser<'a> {
-    /// `None`: an answer is missing.
+    /// Chooses for one task. `None`: an answer is missing.
     pub(super) fn choose(&self, link: &'a Link) -> Option<Choice> {
-        let present = listed(&link.place.queries, self.answers)?;
-        let mut choice = Choice { since: link.choice.as_ref().map_or(self.now, |it| it.since), ..Choice::default() };
-        let kept = self.kept(link, &ids(&present), &mut choice);
+        let present = link.place.listed(self.present)?;
+        let before = link.choice.as_ref();
+        let mut choice = Choice { since: before.map_or(self.now, |it| it.since), ..Choice::default() };
+        let leaving = leaving(link, &present);
+        choice.leaving = self.first_times(&leaving, before.map(|it| &it.leaving));
+        let mut kept = self.kept_for_later_tasks(link, &leaving, &mut choice);
+
         let earlier = self.others(link, &link.place.earlier, Rule::AdditionsForward);
-        for (query, instances) in &present {
-            let mut chosen: Vec<Instance> = Vec::new();
+        let kept_ids: BTreeSet<&String> = kept.values().map(|it| &it.instance.id).collect();
+        let (mut chosen, waiting): (Vec<_>, Vec<_>) = entries(&present).partition(|entry| {
             // An instance that has moved has its old key, so its new address must wait until the old one is gone.
-            for instance in instances.iter().filter(|it| kept.is_empty() || !kept.contains_key(&it.key())) {
-                match self.lacking(link, &earlier, query, instance, &mut choice) {
-                    Some(by) => {
-                        choice.hold_back(by, false);
-                        choice.coming.insert(instance.key());
-                    }
-                    None => chosen.push(instance.clone()),
-                }
+            if kept_ids.contains(&entry.instance.id) && kept.contains_key(&entry.instance.key()) {
+                return false;
             }
-            chosen.extend(kept.values().filter(|(of, _)| *of == query).map(|(_, instance)| (*instance).clone()));
-            chosen.sort_by(|a, b| (&a.node, &a.id, &a.name).cmp(&(&b.node, &b.id, &b.name)));
-            choice.instances.extend(chosen.iter().map(id));
-            let before = link.choice.as_ref().and_then(|before| before.answers.get(query));
-            choice.answers.insert(query.clone(), Answer::new(Arc::new(Data::Services(Arc::new(chosen))), before));
+            self.lacking(link, &earlier, *entry, &mut choice).inspect(|by| choice.hold_back(by, false)).is_none()
+        });
+        choice.waiting = self.first_times(&waiting, before.map(|it| &it.waiting));
+
+        if !waiting.is_empty() && !leaving.is_empty() {
+            let moved = moved(&leaving, &present);
+            let gone = leaving.iter().filter(|it| !moved.contains(&it.id));
+            keep_the_last(link, gone.filter_map(|it| link.place.watching(*it)), &chosen, &waiting, &mut kept);
         }
-        if !choice.coming.is_empty() {
-            for (_, instance) in link.progress.possible() {
-                choice.coming.remove(&instance.key());
-            }
-        }
+        chosen.extend(kept.into_values());
+        self.fill(&mut choice, &present, &chosen, before);
         Some(choice)
     }
 
-    /// The instances that are gone and that a later task may still have, by their keys.
-    fn kept(
+    /// The time of each entry: the one that it had `before`, or now.
+    fn first_times(
         &self,
-        link: &'a Link,
-        present: &BTreeSet<InstanceId>,
-        choice: &mut Choice,
-    ) -> BTreeMap<String, (&'a Query, &'a Instance)> {
-        let (later, mut kept) = (self.others(link, &link.place.later, Rule::RemovalsBackward), BTreeMap::new());
-        for (listed_by, instance) in link.progress.possible().take_while(|_| !later.is_empty()) {
-            let id = id(instance);
-            let may_have =
-                |it: &&Other<'_>| it.link.possible.contains(&id) || it.link.progress.basis == Basis::Restored;
-            let Some(user) = later.iter().find(may_have).filter(|_| !present.contains(&id)) else { continue };
-            // The condition may have changed. An instance that it leaves out on purpose is not watched any more.
-            let queries = || link.place.queries.iter();
-            let successor = queries().find(|query| query.may_list(&instance.name) && !user.sees.contains(&id));
-            if let Some(query) = queries().find(|query| *query == listed_by).or(successor) {
-                kept.entry(instance.key()).or_insert_with(|| {
-                    choice.hold_back(user.name, true);
-                    (query, instance)
+        entries: &[Entry<'_>],
+        before: Option<&BTreeMap<InstanceId, Duration>>,
+    ) -> BTreeMap<InstanceId, Duration> {
+        let since = |id| before.and_then(|it| it.get(&id).copied()).unwrap_or(self.now);
+        entries.iter().map(|it| (it.id, since(it.id))).collect()
+    }
+
+    /// Those of the leaving instances that a later task must remove first.
+    fn kept_for_later_tasks(&self, link: &'a Link, leaving: &[Entry<'a>], choice: &mut Choice) -> Kept<'a> {
+        let mut kept = Kept::new();
+        if leaving.is_empty() {
+            return kept;
+        }
+        for later in self.others(link, &link.place.later, Rule::RemovalsBackward) {
+            let irremovable = self.irremovable(later.link);
+            for entry in leaving.iter().filter(|it| later.link.may_have(it.id) && !irremovable.contains(&it.id)) {
+                // The condition may have changed. An instance that it leaves out on purpose is not watched any more.
+                let is_watched = |it: &Entry<'_>| it.query == entry.query || !later.sees.contains(&it.id);
+                let Some(entry) = link.place.watching(*entry).filter(is_watched) else { continue };
+                let limit = self.removal_limit(link, later.name, entry.instance);
+                match limit.map(|limit| choice.leaving[&entry.id].saturating_add(limit)) {
+                    Some(deadline) if deadline <= self.now => continue,
+                    Some(deadline) => choice.expire_at(deadline),
+                    None => {}
+                }
+                kept.entry(entry.instance.key()).or_insert_with(|| {
+                    choice.hold_back(later.name, true);
+                    entry
                 });
             }
         }
         kept
+    }
+
+    /// The shortest `remove_within` of this task and of those between it and a later one.
+    fn removal_limit(&self, link: &Link, later: &TaskName, instance: &Instance) -> Option<Duration> {
+        let behind = link.place.later.iter().filter_map(|name| self.links.get(name));
+        let between = behind.chain([link]).map(|it| &it.place).filter(|place| place.later.contains(later));
+        let watching = between.filter(|place| place.queries.iter().any(|query| query.may_list(&instance.name)));
+        watching.filter_map(|place| place.remove_within).min()
+    }
+
+    /// The old addresses of moved instances, if `min_instances` forbids this task to drop them. It can only replace them, so
+    /// the earlier tasks must not wait for it.
+    fn irremovable(&self, link: &Link) -> BTreeSet<InstanceId> {
+        let min = link.place.min_instances;
+        let present = match link.place.listed(self.present) {
+            Some(present) if min > 0 => present,
+            _ => return BTreeSet::new(),
+        };
+        let moved = moved(&leaving(link, &present), &present);
+        let mut staying = BTreeSet::new();
+        for entry in link.progress.possible().filter_map(|it| link.place.watching(it)) {
+            if !moved.contains(&entry.id) && staying.insert(entry.instance.key()) && staying.len() >= min {
+                return BTreeSet::new();
+            }
+        }
+        moved
     }
 
     /// An earlier task that must apply a present instance before this task gets it.
@@ -148,12 +215,11 @@ impl<'a> Chooser<'a> {
         &self,
         link: &Link,
         earlier: &[Other<'a>],
-        query: &Query,
-        instance: &Instance,
+        entry: Entry<'_>,
         choice: &mut Choice,
     ) -> Option<&'a TaskName> {
-        let id = id(instance);
-        if link.possible.contains(&id) && link.progress.basis != Basis::Restored {
+        let Entry { query, id, instance } = entry;
+        if earlier.is_empty() || link.possible.contains(&id) && link.progress.basis != Basis::Restored {
             return None;
         }
         // A task that waits for its first apply is inspected with what it will get.
@@ -166,26 +232,102 @@ impl<'a> Chooser<'a> {
             for similar in queries.iter().filter(|it| it.source() == query.source() && it.may_list(&instance.name)) {
                 let appeared = link.choice.as_ref().and_then(|it| it.unseen.get(&id).copied()).unwrap_or(self.now);
                 choice.unseen.insert(id, appeared);
-                let decided_at = Some(appeared + ANSWER_DELAY_MAX).filter(|at| *at > self.now);
-                if decided_at.is_some() || !self.answers.contains_key(similar) || (self.is_failing)(similar) {
-                    choice.expires = choice.expires.into_iter().chain(decided_at).min();
-                    if appeared == choice.since {
-                        choice.undecided = Some(other.name.clone());
-                    }
-                    return Some(other.name);
+                if appeared + ANSWER_DELAY_MAX > self.now {
+                    choice.expire_at(appeared + ANSWER_DELAY_MAX);
+                } else if self.present.contains_key(similar) && !(self.is_failing)(similar) {
+                    continue;
                 }
+                if appeared == choice.since {
+                    choice.undecided = Some(other.name.clone());
+                }
+                return Some(other.name);
             }
         }
         None
     }
 
+    /// Makes the answers of a choice. Most equal that of the source or the last one, and share its memory.
+    fn fill(&self, choice: &mut Choice, present: &Listed, chosen: &[Entry<'_>], before: Option<&Choice>) {
+        let mut by_query = BTreeMap::<&Query, Vec<&Instance>>::new();
+        for entries in chosen.chunk_by(|a, b| std::ptr::eq(a.query, b.query)) {
+            by_query.entry(entries[0].query).or_default().extend(entries.iter().map(|it| it.instance));
+        }
+        for (position, (query, source)) in present.iter().enumerate() {
+            let mut own = by_query.get(query).cloned().unwrap_or_default();
+            let answer = &self.answers[query];
+            let (instances, answer) = if source.equals(&own) {
+                (source.clone(), answer.clone())
+            } else {
+                sort(query, &mut own);
+                let last = before.and_then(|it| it.listed.get(position).zip(it.answers.get(query)));
+                match last {
+                    Some(((of, last), answer)) if of == query && last.equals(&own) => (last.clone(), answer.clone()),
+                    _ => {
+                        let list = Arc::new(own.into_iter().cloned().collect::<Vec<_>>());
+                        let data = Arc::new(Data::Services(Arc::clone(&list)));
+                        (Instances::new(list, Some(source)), Answer::new(data, Some(answer)))
+                    }
+                }
+            };
+            choice.listed.push((query.clone(), instances));
+            choice.answers.insert(query.clone(), answer);
+        }
+        choice.instances = ids(&choice.listed);
+    }
+
     fn others(&self, of: &Link, names: &'a BTreeSet<TaskName>, rule: Rule) -> Vec<Other<'a>> {
+        if !self.rules.keep(rule) {
+            return Vec::new();
+        }
         let other = |name| {
             let link = self.links.get(name)?;
             let own = link.place.queries.iter().filter(|query| !of.place.queries.contains(query));
-            let sees = own.filter_map(|query| self.answers.get(query)).flat_map(|it| it.data.instances()).map(id);
+            let sees = own.filter_map(|query| self.present.get(query)).flat_map(Instances::iter).map(|(id, _)| id);
             Some(Other { name, link, sees: sees.collect() })
         };
-        names.iter().filter(|_| self.rules.keep(rule)).filter_map(other).collect()
+        names.iter().filter_map(other).collect()
+    }
+}
+
+/// The instances that a task may have and that its source does not list, the newest form of each first.
+fn leaving<'a>(link: &'a Link, present: &Listed) -> Vec<Entry<'a>> {
+    let gone = &link.possible - &ids(present);
+    link.progress.possible().filter(|it| gone.contains(&it.id)).collect()
+}
+
+/// Those of the leaving instances that the source lists with another address or port.
+fn moved(leaving: &[Entry<'_>], present: &Listed) -> BTreeSet<InstanceId> {
+    let ids: BTreeSet<&String> = leaving.iter().map(|it| &it.instance.id).collect();
+    let similar = entries(present).filter(|it| ids.contains(&it.instance.id));
+    let keys: BTreeSet<String> = similar.map(|it| it.instance.key()).collect();
+    leaving.iter().filter(|it| keys.contains(&it.instance.key())).map(|it| it.id).collect()
+}
+
+/// Keeps the instances that are gone if their service would have none while its successors wait, or if the task would have
+/// fewer than `min_instances`. Like that guard, this counts all its services together.
+fn keep_the_last<'a>(
+    link: &Link,
+    gone: impl Iterator<Item = Entry<'a>>,
+    chosen: &[Entry<'_>],
+    waiting: &[Entry<'_>],
+    kept: &mut Kept<'a>,
+) {
+    let mut emptied: BTreeSet<&String> = waiting.iter().map(|it| &it.instance.name).collect();
+    let mut staying = BTreeSet::new();
+    for entry in chosen.iter().chain(kept.values()) {
+        emptied.remove(&entry.instance.name);
+        staying.insert(entry.id);
+    }
+    let has_too_few = staying.len() < link.place.min_instances.max(1);
+    for entry in gone.filter(|it| has_too_few || emptied.contains(&it.instance.name)) {
+        kept.entry(entry.instance.key()).or_insert(entry);
+    }
+}
+
+/// Sorts instances as the source of this query does, so that equal sets give equal answers.
+fn sort(query: &Query, instances: &mut [&Instance]) {
+    match query {
+        Query::Inventory(_) => instances.sort_by_key(|it| (&it.name, &it.node, &it.id)),
+        Query::Consul(_) => instances.sort_by_key(|it| (&it.node, &it.id, &it.name)),
     }
 }

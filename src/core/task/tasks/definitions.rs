@@ -135,6 +135,7 @@ impl Tasks {
     pub(crate) fn forget_removed(&mut self) {
         let asked = self.queries();
         self.sources.data.retain(|query, _| asked.contains(query));
+        self.sources.waits.retain(&asked);
         if let Some(assigner) = &mut self.assigner {
             assigner.forget(|task| self.slots.named(task).is_some());
         }

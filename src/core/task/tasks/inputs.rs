@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::Tasks;
 use super::sources::{Answer, concerns, follow};
+use crate::rollout::wait::Waits;
 use crate::task::fingerprint::digest;
 use crate::task::members::MemberInput;
 use crate::task::slot::Moment;
@@ -44,6 +45,7 @@ impl Tasks {
         self.slots.tried().collect::<Vec<_>>().into_iter().for_each(|id| self.slots.touch(id));
         let answer = Answer::new(Arc::clone(data), self.sources.data.get(query));
         let before = self.sources.data.insert(query.clone(), answer).map(|it| it.data);
+        self.sources.waits.note_answer(query, before.as_deref(), data, at.mono);
         for id in self.slots.users(query) {
             self.slots.touch(id);
             let order = &mut self.sources.order;
@@ -83,6 +85,7 @@ impl Tasks {
     pub fn forget_data(&mut self) {
         self.sources.data.clear();
         self.sources.faults.clear();
+        self.sources.waits = Waits::default();
         self.slots.touch_all();
     }
 

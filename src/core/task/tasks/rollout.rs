@@ -1,6 +1,7 @@
 //! Connects the tasks with [`crate::rollout`]: it gets their starts and ends, and its waits become obstacles.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use chrono::{DateTime, Local};
 
@@ -8,11 +9,16 @@ use super::Tasks;
 use super::slots::SlotId;
 use super::sources::{self, Sources};
 use crate::cluster::Feature;
-use crate::rollout::{Blocks, Changed, Closed, Effect, Order, Outputs, Progress, TargetWait, Targets, WaitingSince};
+use crate::rollout::{
+    Blocks, Changed, Closed, Effect, HeldBack, Order, Outputs, Progress, TargetWait, Targets, WaitingSince,
+};
 use crate::task::report::RunResult;
 use crate::task::slot::{Moment, Slot};
 use crate::task::spec::Condition;
-use crate::task::{Instance, NoExecutor, Obstacle, ObstacleKind, Outcome, RunId, RunKind, TaskName, Trigger};
+use crate::task::{Instance, NoExecutor, Obstacle, ObstacleKind, Outcome, RunId, RunKind, TaskName, Trigger, duration};
+
+/// The longest time for which a task lets others go first. It bounds the harm of a run that hangs.
+const YIELD_MAX: Duration = Duration::from_mins(10);
 
 impl Tasks {
     /// Sets the targets and windows of this agent's files.
@@ -91,6 +97,7 @@ impl Tasks {
         let effect = match (outcome, run.kind.applies()) {
             _ if self.lease != Some(run.epoch) => return,
             (Outcome::Success, true) => Effect::Applied,
+            (Outcome::Unchanged, true) if has_only_planned(slot) => Effect::Untouched,
             (Outcome::Success, false) | (Outcome::Unchanged, true) => Effect::Confirmed,
             (Outcome::Planned(_) | Outcome::Unchanged, _) => Effect::Untouched,
             _ if run.attempt.ended.is_some() => Effect::Partial,
@@ -107,6 +114,7 @@ impl Tasks {
         loop {
             let waiting = self.targets.take_affected(&self.blocks.targets, at.mono);
             affected.extend(waiting.iter().filter_map(|task| self.slots.named(task)));
+            affected.extend(self.with_outdated_yield(at));
             if affected.is_empty() {
                 return;
             }
@@ -182,7 +190,6 @@ impl Tasks {
         let (task, spec, order) = (slot.name(), slot.next_spec(), &self.sources.order);
         let mut missing = self.blocks.missing(&spec.run.rollout);
         missing.extend(spec.depends_on().filter(|it| self.existing(it).is_err()).map(|it| format!("task {it:?}")));
-        let held_back: Vec<String> = order.held_back(task).iter().map(ToString::to_string).collect();
         let first = |what: &str, other: &TaskName| format!("the task waits for the first {what} of task '{other}'");
         let awaited = order.waits_for(task).map(|other| first("success", other));
         let awaited = awaited.or_else(|| order.undecided(task).map(|other| first("instances", other)));
@@ -195,10 +202,49 @@ impl Tasks {
             self.lacks_outputs(slot).map(|other| ObstacleKind::NoOutputs.by_itself(first("outputs", other))),
             awaited.map(|text| ObstacleKind::EarlierTask.by_itself(text)),
             self.targets.wait(task, &self.blocks.targets, at.mono).map(|(wait, target)| waiting(target, wait, at)),
-            (!held_back.is_empty()).then(|| ObstacleKind::Order.by_itself(held_back.join(", and "))),
+            self.yield_to_supplier(slot, at),
+            held_back(order.held_back(task), spec.run.rollout.remove_within),
         ]
         .into_iter()
         .flatten()
+    }
+
+    /// Lets a task wait for one whose outputs it takes, if that is about to serve the same change.
+    fn yield_to_supplier(&self, slot: &Slot, at: Moment) -> Option<Obstacle> {
+        let pending = slot.pending.as_ref()?;
+        let left = (pending.first + YIELD_MAX).saturating_sub(at.mono);
+        if slot.is_requested() || slot.run.is_some() || left.is_zero() {
+            return None;
+        }
+        let order = &self.sources.order;
+        let serves_the_same = |other: &Slot| {
+            let has_same_trigger = next_triggers(other).any(|trigger| trigger == pending.trigger);
+            let shares_a_query = || {
+                let watched = other.definition.spec.condition.queries();
+                slot.definition.spec.condition.queries().iter().any(|query| watched.contains(query))
+            };
+            let is_same_cause = match pending.trigger {
+                Trigger::Reload | Trigger::Members => has_same_trigger,
+                Trigger::TakeOver => has_same_trigger && other.applied().difference().is_some(),
+                trigger => trigger.is_of_condition() && shares_a_query(),
+            };
+            is_same_cause || order.owe_the_same_run(slot.name(), other.name())
+        };
+        let mut suppliers = order.may_go_first(slot.name(), pending.first);
+        let first =
+            suppliers.find(|it| self.slots.named_if(it, |it| is_about_to_run(it) && serves_the_same(it)).is_some())?;
+        let text = format!("task '{first}' serves the same change first, so that this task gets the new outputs");
+        // A time that is computed again differs a little, and would count as a change.
+        let until = present_yield(slot).and_then(Obstacle::until).filter(|until| *until > at.wall);
+        Some(ObstacleKind::EarlierTask.until(until.unwrap_or(at.plus(left).wall), text))
+    }
+
+    /// The tasks that must begin or cease to yield, because the state of another task has changed.
+    fn with_outdated_yield(&self, at: Moment) -> impl Iterator<Item = SlotId> {
+        let is_outdated = move |slot: &Slot| {
+            !slot.definition.removed && self.yield_to_supplier(slot, at).as_ref() != present_yield(slot)
+        };
+        self.sources.order.takers().filter_map(move |task| self.slots.named_if(task, is_outdated))
     }
 
     /// When one of the windows of a task next opens or closes.
@@ -224,6 +270,46 @@ impl Tasks {
     fn lacks_outputs<'a>(&self, slot: &'a Slot) -> Option<&'a TaskName> {
         slot.next_spec().takes_outputs_of().find(|task| self.outputs(task).is_none())
     }
+}
+
+/// Whether the chain needs a run of this task even with unchanged inputs. A plan that waits brings the first outputs when
+/// it is applied, so they are no reason to replace it.
+pub(super) fn forbids_skip(order: &Order, slot: &Slot) -> bool {
+    if has_only_planned(slot) { order.is_owed(slot.name()) } else { order.must_run(slot.name()) }
+}
+
+fn has_only_planned(slot: &Slot) -> bool {
+    slot.history.newest().is_some_and(|event| event.result == RunResult::Planned)
+}
+
+/// The triggers of the present and of the next run of a task.
+fn next_triggers(slot: &Slot) -> impl Iterator<Item = Trigger> {
+    slot.own_run().map(|run| run.trigger).into_iter().chain(slot.pending.as_ref().map(|pending| pending.trigger))
+}
+
+/// Whether a task makes its first attempt now, or waits for nothing but its turn.
+fn is_about_to_run(slot: &Slot) -> bool {
+    let is_brief = |it: &Obstacle| {
+        matches!(it.kind, ObstacleKind::Target | ObstacleKind::FormerRun) || Some(it) == present_yield(slot)
+    };
+    next_triggers(slot).any(|trigger| trigger != Trigger::DriftCheck)
+        && slot.own_run().is_none_or(|run| run.causes.is_empty())
+        && !slot.unplaced.as_ref().is_some_and(NoExecutor::is_for_good)
+        && slot.stopped_by(RunKind::Apply).all(is_brief)
+}
+
+/// The obstacle from [`Tasks::yield_to_supplier`]. The other one of its kind has no end.
+fn present_yield(slot: &Slot) -> Option<&Obstacle> {
+    slot.obstacles.iter().find(|it| it.kind == ObstacleKind::EarlierTask && it.until().is_some())
+}
+
+fn held_back(changes: &[HeldBack], remove_within: Option<Duration>) -> Option<Obstacle> {
+    let text = changes.iter().map(ToString::to_string).reduce(|all, next| format!("{all}, and {next}"))?;
+    Some(ObstacleKind::Order.by_itself(match remove_within {
+        _ if !changes.iter().any(|it| it.removes) => text,
+        Some(limit) => format!("{text}; `remove_within` ends that wait after {}", duration::show(limit)),
+        None => format!("{text}; `remove_within` in the task that carries the traffic limits such a wait"),
+    }))
 }
 
 fn trigger(slot: &mut Slot, changed: &Changed, by_source: bool, at: Moment) {

@@ -344,8 +344,9 @@ impl Tasks {
         let run = slot.own_run()?;
         // A retry or a repeat follows an attempt that may have done half of its work.
         let is_repeat = run.attempt.number > 0 || slot.last_run.interrupted;
-        let is_demanded =
-            !run.request.tickets.is_empty() || self.sources.order.must_run(slot.name()) || slot.must_correct_drift();
+        let is_demanded = !run.request.tickets.is_empty()
+            || super::rollout::forbids_skip(&self.sources.order, slot)
+            || slot.must_correct_drift();
         let may_skip = match run.trigger {
             Trigger::DriftCheck => true,
             _ if is_repeat || is_demanded => false,

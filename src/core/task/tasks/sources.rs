@@ -8,6 +8,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use crate::rollout::Order;
+use crate::rollout::wait::Waits;
 use crate::task::fingerprint::digest;
 use crate::task::slot::Slot;
 use crate::task::spec::{Buffer, Condition, Guards};
@@ -28,6 +29,8 @@ pub(in crate::task) struct Sources {
     pub(super) members_digest: u64,
     /// Chooses the instances and outputs of the tasks in chains.
     pub(super) order: Order,
+    /// The callers that wait until these answers are applied.
+    pub(super) waits: Waits,
     /// The last answer to each query.
     pub(super) data: BTreeMap<Query, Answer>,
     /// Queries that fail at the moment, and why.
@@ -37,7 +40,7 @@ pub(in crate::task) struct Sources {
 }
 
 /// The answer to a query, with the hashes that all its tasks need.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct Answer {
     pub(crate) data: Arc<Data>,
     /// The hashed name and the hashed contents of each instance.
@@ -154,26 +157,30 @@ impl Sources {
         if min_instances.is_none() && max_change_percent.is_none() || self.lacks(slot).is_some() {
             return None;
         }
-        let now = self.instances(&slot.definition.spec);
-        // An accepted loss flows back to the earlier task, whose success triggers this one again.
-        let is_repeat = !slot.definition.spec.run.rollout.after.is_empty() && slot.history.applied() == Some(&now);
+        let chosen = self.instances(&slot.definition.spec);
+        let held_back = self.order.held_back(slot.name());
+        // Only a loss at the source needs a person. What the order withholds comes by itself.
+        let listed = slot.inputs.queries.iter().filter_map(|query| self.data.get(query)).flat_map(|it| &it.hashes);
+        let mut expected = chosen.clone();
+        if !held_back.is_empty() {
+            expected.extend(listed.map(|(name, _)| *name));
+        }
         let min = min_instances.map_or(0, |min| usize::try_from(min).unwrap_or(usize::MAX));
-        let text = if now.len() < min && !is_repeat {
-            let text = format!("only {} instances are there and min_instances is {min}", now.len());
-            if now.len() + self.order.coming(slot.name()) >= min {
-                let first: Vec<String> = self
-                    .order
-                    .held_back(slot.name())
-                    .iter()
-                    .filter(|it| !it.removes)
-                    .map(ToString::to_string)
-                    .collect();
+        // An accepted loss flows back to the earlier task, whose success triggers this one again.
+        let is_later = !slot.definition.spec.run.rollout.after.is_empty();
+        let is_too_few = |it: &BTreeSet<u64>| it.len() < min && !(is_later && slot.history.applied() == Some(it));
+        let text = if is_too_few(&chosen) {
+            let text = format!("only {} instances are there and min_instances is {min}", chosen.len());
+            if !is_too_few(&expected) {
+                let first: Vec<String> = held_back.iter().map(ToString::to_string).collect();
                 return Some(ObstacleKind::Guard.by_itself(format!("{text}: {}", first.join(", and "))));
             }
             text
         } else {
-            let (percent, applied) = (max_change_percent?, self.baselines.get(slot.name()).or(slot.history.applied())?);
-            let (gone, all) = (too_many_gone(applied, &now, percent)?, applied.len());
+            let percent = max_change_percent?;
+            let applied = self.baselines.get(slot.name()).or(slot.history.applied())?;
+            let gone = too_many_gone(applied, &expected, percent)?;
+            let all = applied.len();
             format!("{gone} of the {all} instances that were applied last are gone and max_change_percent is {percent}")
         };
         Some(ObstacleKind::Guard.by_person(format!("quorate task run {}", slot.name()), text))

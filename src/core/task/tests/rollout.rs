@@ -1,5 +1,8 @@
 //! Targets, windows, order and outputs, as the scheduler applies them.
 
+mod order;
+mod wait;
+
 use super::data::{on_services, service};
 use super::*;
 use crate::rollout::{Blocks, Order, Outputs, Target, Targets, Window};
@@ -91,7 +94,8 @@ fn additions_flow_forward_and_removals_backward() {
     world.register("a:1 b:1");
     assert_eq!(world.apply_all(), ["fw a:1 b:1", "lb a:1 b:1", "dns a:1 b:1"]);
     world.register("b:1");
-    assert_eq!(world.obstacle("lb", ObstacleKind::Order).text, "task 'dns' must remove 1 instance first");
+    let text = world.obstacle("lb", ObstacleKind::Order).text;
+    assert!(text.starts_with("task 'dns' must remove 1 instance first; `remove_within`"), "{text}");
     assert_eq!(world.apply_all()[..3], ["dns b:1", "lb b:1", "fw b:1"]);
 }
 
@@ -105,14 +109,16 @@ fn an_instance_that_moves_is_removed_and_then_added() {
 #[test]
 fn a_broken_firewall_delays_additions_and_no_removal() {
     let mut world = chain(&["fw", "lb"]);
-    world.register("b:1");
+    world.register("a:1 z:1");
+    world.apply_all();
+    world.register("b:1 z:1");
     world.end("fw", failure());
-    assert_eq!(world.end("lb", Outcome::Success), "lb");
+    assert_eq!(world.end("lb", Outcome::Success), "lb z:1");
     // The firewall is removing the instance that returns.
-    world.register("a:1");
-    assert_eq!(world.end("fw", failure()), "fw b:1");
+    world.register("a:1 z:1");
+    assert_eq!(world.end("fw", failure()), "fw b:1 z:1");
     assert_eq!(world.obstacle("lb", ObstacleKind::Order).text, "task 'fw' must add 1 instance first");
-    assert_eq!(world.apply_all(), ["fw a:1", "lb a:1"]);
+    assert_eq!(world.apply_all(), ["fw a:1 z:1", "lb a:1 z:1"]);
 }
 
 #[test]
@@ -123,14 +129,15 @@ fn a_guard_in_a_chain_asks_for_a_person_only_once_and_only_for_a_real_loss() {
     world.register("a:1 b:1");
     world.apply_all();
     world.register("c:1 d:1");
-    assert_eq!(world.obstacle("lb", ObstacleKind::Guard).command(), None, "the new instances are on their way");
+    assert_eq!(world.active(), ["fw"], "the new instances are on their way");
     assert_eq!(world.apply_all()[..2], ["fw a:1 b:1 c:1 d:1", "lb c:1 d:1"]);
     world.register("c:1");
     world.request("lb").unwrap();
     assert_eq!(world.apply_all(), ["lb c:1", "fw c:1", "lb c:1"]);
     assert_eq!(world.told, ["guard", "in-sync"]);
     world.register("c:2 d:1");
-    assert!(world.obstacle("lb", ObstacleKind::Guard).command().is_some(), "the old address must go first");
+    assert_eq!(world.obstacle("lb", ObstacleKind::Guard).command(), None, "the source has enough");
+    assert_eq!(world.apply_all(), ["fw c:2 d:1", "lb c:2 d:1"]);
 }
 
 #[test]
@@ -245,6 +252,7 @@ fn listed(text: &str) -> Data {
         id: id.to_owned(),
         name: "web".to_owned(),
         port: port.parse().unwrap(),
+        status: "passing".to_owned(),
         ..Instance::default()
     };
     Data::Services(text.split(' ').filter_map(|word| word.split_once(':')).map(instance).collect::<Vec<_>>().into())

@@ -51,6 +51,10 @@ enum Stage {
 }
 
 impl Held {
+    pub(super) fn has(&self, query: &ConsulQuery) -> bool {
+        self.0.contains_key(query)
+    }
+
     /// Why answers are held back, as far as people must know it.
     pub(super) fn errors(&self) -> impl Iterator<Item = (&ConsulQuery, &ConsulError)> {
         self.0.iter().filter_map(|(query, held)| Some((query, held.error.as_ref()?)))

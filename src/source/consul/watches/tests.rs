@@ -96,6 +96,7 @@ impl Bench {
                 Output::Ping(datacenter) => self.watches.handle_ping(datacenter, self.answers_pings, self.now),
                 Output::Cancel(ticket) => self.out.retain(|_, (out, _)| *out != ticket),
                 Output::Notice(query, data) => self.notices.push((query, data)),
+                Output::Fresh { query, data, .. } => self.notices.push((query, Ok(data))),
             }
         }
     }
@@ -211,6 +212,24 @@ fn a_refusal_is_reported_and_asked_again_slowly() {
     assert!(bench.out.is_empty());
     bench.pass(32_000);
     assert_eq!(bench.index(&at(&key("a"))), None);
+}
+
+#[test]
+fn a_refresh_asks_without_an_index_and_waits_for_an_answer_that_is_held_back() {
+    let web = service("web");
+    let mut bench = Bench::new(std::slice::from_ref(&web));
+    bench.reply(&at(&web), Ok((7, instances(&["a"]))));
+    bench.pass(120);
+    bench.news();
+    bench.watches.refresh([web.clone()].into(), Duration::ZERO, bench.now);
+    bench.drain();
+    for expected in [Vec::new(), vec![(web.clone(), 0); 2]] {
+        assert_eq!(bench.index(&at(&web)), None);
+        bench.reply(&Endpoint::Leader, Ok((0, Content::Leader(true))));
+        bench.reply(&at(&web), Ok((8, instances(&[]))));
+        assert_eq!(bench.news(), expected);
+        bench.pass(520);
+    }
 }
 
 #[test]

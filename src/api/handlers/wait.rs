@@ -1,0 +1,117 @@
+//! `/v1/wait` and `/v1/instances/{instance}`. The leader answers at once, and `server/wait.rs` repeats the question.
+
+use actix_web::http::StatusCode;
+
+use super::access;
+use super::activity::obstacle_body;
+use super::call::{AtLeader, Call};
+use super::error::{ApiError, ApiResult, json};
+use super::path::percent_decode;
+use super::query::form_pairs;
+use crate::access::{Need, Role, Scope, check_pattern};
+use crate::agent::handle::{Request, TasksSnapshot};
+use crate::api::bodies::{AwaitedTask, InstanceBody, InstanceTask, ObstacleBody, WaitBody};
+use crate::rollout::wait::{Goal, InstanceName, Location, Question, Stage, Status, WaitError};
+use crate::task::{Presence, TaskName};
+
+/// Says how far a wait has come.
+pub(crate) async fn status(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
+    let question = question(at, call)?;
+    let answer: Result<Status, WaitError> = at.handle.ask(Request::Wait(Box::new(question.clone()))).await?;
+    let status = answer.map_err(|error| refusal(at, call, &error))?;
+    let reports = at.handle.tasks();
+    let task = |(name, stage): &(TaskName, Stage)| AwaitedTask {
+        name: name.to_string(),
+        done: *stage == Stage::Done,
+        text: describe(*stage, &question.goal).to_owned(),
+        obstacles: if *stage == Stage::Done { Vec::new() } else { obstacles(name, &reports) },
+    };
+    let body = WaitBody {
+        request_id: call.id(),
+        done: status.is_done(),
+        seen: question.goal.instance().and(Some(status.is_seen)),
+        tasks: status.tasks.iter().map(task).collect(),
+        id: question.id,
+        unanswered: None,
+    };
+    Ok(response(&body))
+}
+
+/// Only a wait that is done is a success.
+pub(crate) fn response(body: &WaitBody) -> crate::agent::handle::ApiResponse {
+    json(if body.done { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }, body)
+}
+
+/// Says which tasks have an instance.
+pub(crate) async fn locate(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
+    let name = InstanceName::parse(&percent_decode(call.parameter).unwrap_or_default()).map_err(ApiError::invalid)?;
+    let answer: Result<Vec<Location>, WaitError> = at.handle.ask(Request::Locate(name, at.roles.clone())).await?;
+    let locations = answer.map_err(|error| refusal(at, call, &error))?;
+    let task = |Location { task, presence, is_listed }| {
+        let (has, agrees) = match presence {
+            Presence::Present => ("yes", is_listed),
+            Presence::Absent => ("no", !is_listed),
+            Presence::Unknown => ("maybe", false),
+        };
+        let obstacles = if agrees { Vec::new() } else { obstacles(&task, at.tasks) };
+        InstanceTask { name: task.to_string(), has: has.to_owned(), listed: is_listed, obstacles }
+    };
+    let tasks: Vec<_> = locations.into_iter().map(task).collect();
+    Ok(json(StatusCode::OK, &InstanceBody { request_id: call.id(), seen: !tasks.is_empty(), tasks }))
+}
+
+/// Reads the query. A mistyped parameter is refused, because the caller would get the success of another wait.
+fn question(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult<Question> {
+    let mut question = Question { id: call.id(), goal: Goal::Applied, patterns: Vec::new(), roles: at.roles.clone() };
+    for (key, value) in form_pairs(call.query) {
+        match key.as_str() {
+            "added" | "removed" if question.goal != Goal::Applied => {
+                return Err(ApiError::invalid("a wait is for one instance: give `added` or `removed`, once"));
+            }
+            "added" => question.goal = Goal::Added(InstanceName::parse(&value).map_err(ApiError::invalid)?),
+            "removed" => question.goal = Goal::Removed(InstanceName::parse(&value).map_err(ApiError::invalid)?),
+            "task" => {
+                check_pattern(&value).map_err(ApiError::invalid)?;
+                question.patterns.push(value);
+            }
+            "resume" => question.id = value,
+            "timeout" => {}
+            _ => {
+                let known = "added, removed, task, timeout and resume";
+                return Err(ApiError::invalid(format!("unknown parameter {key:?}: a wait takes {known}")));
+            }
+        }
+    }
+    Ok(question)
+}
+
+fn describe(stage: Stage, goal: &Goal) -> &'static str {
+    match (stage, goal) {
+        (Stage::Reading, _) => "its source has not answered yet",
+        (Stage::NotListed, _) => "its source does not list the instance as passing",
+        (Stage::StillListed, _) => "its source still lists the instance",
+        (Stage::Following, _) => "it runs after the tasks before it",
+        (Stage::Applying, Goal::Applied) => "it has not applied its changes yet",
+        (Stage::Applying, Goal::Added(_)) => "it has not added the instance yet",
+        (Stage::Applying, Goal::Removed(_)) => "it may still have the instance",
+        (Stage::Done, _) => "done",
+    }
+}
+
+fn obstacles(task: &TaskName, reports: &TasksSnapshot) -> Vec<ObstacleBody> {
+    let report = reports.tasks.iter().find(|report| report.name == *task);
+    report.iter().flat_map(|report| &report.obstacles).map(obstacle_body).collect()
+}
+
+fn refusal(at: &AtLeader<'_>, call: &Call<'_>, error: &WaitError) -> ApiError {
+    match error {
+        WaitError::NoMatch(_) | WaitError::NoTask | WaitError::NoInstances => ApiError::not_found(error),
+        WaitError::Ambiguous(..) => ApiError::invalid(error),
+        WaitError::TooMany => ApiError::new(StatusCode::SERVICE_UNAVAILABLE, error),
+        WaitError::AddressHidden(task) => {
+            let need = Need::new(Role::Operate, Scope::Task(task.to_string()));
+            let refused = access::allow(&call.caller.identity, at.roles, &need).err();
+            ApiError::new(refused.map_or(StatusCode::FORBIDDEN, |it| ApiError::from(it).status()), error)
+        }
+    }
+}

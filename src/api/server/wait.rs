@@ -1,0 +1,44 @@
+//! Holds a request to `/v1/wait` open. It asks the current leader again and again, so it survives a take-over.
+
+use std::time::Duration;
+
+use super::answer::Answer;
+use super::forward;
+use crate::agent::handle::ApiRequest;
+use crate::api::bodies::WaitBody;
+use crate::api::handlers::error::{ApiError, message};
+use crate::api::handlers::wait::response;
+use crate::api::routes::Operation;
+use crate::api::{ApiContext, limits};
+use crate::clock;
+use crate::task::duration;
+
+/// Pause between two questions.
+const PAUSE: Duration = Duration::from_millis(100);
+/// The sources need a moment to answer, so a shorter wait could never succeed.
+const TIMEOUT_MIN: Duration = Duration::from_secs(1);
+
+/// Answers when the wait is done or refused, at its timeout, or when this agent stops.
+pub(super) async fn until_done(context: &ApiContext, operation: &Operation, request: &ApiRequest) -> Answer {
+    let call = operation.call(request);
+    let timeout = match call.value("timeout").map_or(Ok(limits::WAIT_DEFAULT), |text| duration::parse(&text)) {
+        Ok(timeout) => timeout.max(TIMEOUT_MIN),
+        Err(why) => return ApiError::invalid(format!("timeout must be like 90s or 2m: {why}")).response(&call).into(),
+    };
+    let deadline = clock::now().mono.saturating_add(timeout);
+    let id = call.value("resume").unwrap_or_else(|| call.id());
+    let mut last = WaitBody { request_id: call.id(), id, ..WaitBody::default() };
+    loop {
+        let answer = forward::resolve(&context.handle, context.follower_requests, operation, request.clone()).await;
+        match serde_json::from_slice::<WaitBody>(&answer.response.body) {
+            // A new leader may never have seen an instance that the former one has removed.
+            Ok(body) => last = WaitBody { seen: body.seen.max(last.seen), ..body },
+            Err(_) if matches!(answer.response.status, 503 | 504) => last.unanswered = message(&answer.response.body),
+            Err(_) => return answer,
+        }
+        if last.done || clock::now().mono >= deadline || context.shutdown.is_cancelled() {
+            return response(&last).into();
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+}

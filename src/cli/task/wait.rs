@@ -1,0 +1,145 @@
+//! `quorate task wait`.
+
+use std::time::Duration;
+
+use clap::Args;
+use serde_json::json;
+
+use crate::api::bodies::WaitBody;
+use crate::api::endpoints::WAIT;
+use crate::cli::address::Address;
+use crate::cli::client::Client;
+use crate::cli::client_error::ClientError;
+use crate::cli::color::clean;
+use crate::cli::output::{Failure, pretty, print_stderr, print_stdout};
+use crate::cli::status::sync;
+use crate::cli::table::WIDTH;
+use crate::clock;
+use crate::rollout::wait::InstanceName;
+use crate::task::duration;
+
+/// The agent answers after this time at the latest, so that the command can show its progress.
+const STEP: &str = "1s";
+/// Pause before an agent is asked again that gave no answer of a leader.
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+
+/// Flags of `task wait`.
+#[derive(Debug, Args)]
+pub(in crate::cli) struct WaitArgs {
+    #[command(flatten)]
+    address: Address,
+    /// Wait until this instance passes, and each task that watches it has it: an id, or an address with an optional port
+    #[arg(long, value_name = "INSTANCE", value_parser = InstanceName::parse, conflicts_with = "removed")]
+    added: Vec<InstanceName>,
+    /// Wait until no task can still have this instance
+    #[arg(long, value_name = "INSTANCE", value_parser = InstanceName::parse)]
+    removed: Vec<InstanceName>,
+    /// Give up after this time, with exit code 11
+    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = duration::parse)]
+    timeout: Duration,
+    /// Print JSON
+    #[arg(long)]
+    json: bool,
+    /// Names or patterns of tasks; without any, the tasks that instances trigger
+    #[arg(value_name = "PATTERN")]
+    patterns: Vec<String>,
+}
+
+/// Waits, and prints the outcome.
+pub(super) fn wait(args: &WaitArgs) -> Result<(), Failure> {
+    let body = follow(args)?;
+    if args.json {
+        print_stdout(&pretty(&json!(body)))?;
+    } else if body.done {
+        print_stdout(&(clean(&success(args, &body)) + "\n"))?;
+    }
+    if body.done { Ok(()) } else { Err(Failure::new(timed_out(args, &body))) }
+}
+
+/// Asks until the wait is done or the time is over, and shows each change on standard error. Returns the last answer.
+fn follow(args: &WaitArgs) -> Result<WaitBody, ClientError> {
+    let client = Client::for_polling(&args.address)?;
+    let deadline = clock::now().mono.saturating_add(args.timeout);
+    let mut last = WaitBody::default();
+    let mut shown = Vec::new();
+    loop {
+        match ask(&client, args, &last.id) {
+            Ok(body) => last = WaitBody { seen: body.seen.max(last.seen), ..body },
+            // Nothing has ever listened there, so the address is probably wrong.
+            Err(error @ ClientError::Refused(_)) if shown.is_empty() => return Err(error),
+            Err(error) if is_passing(&error) => last.unanswered = error.to_string().lines().next().map(str::to_owned),
+            Err(error) => return Err(error),
+        }
+        if last.done || clock::now().mono >= deadline {
+            return Ok(last);
+        }
+        let lines = progress(&last);
+        for line in lines.iter().filter(|line| !args.json && !shown.contains(*line)) {
+            print_stderr(&format!("==> Waiting for {}", clean(line)));
+        }
+        shown = lines;
+        if last.unanswered.is_some() {
+            std::thread::sleep(RETRY_PAUSE);
+        }
+    }
+}
+
+/// Sends every instance, so that the agent refuses a second one. Dropping it would report a success that is none.
+fn ask(client: &Client, args: &WaitArgs, id: &str) -> Result<WaitBody, ClientError> {
+    let endpoint = WAIT.with("timeout", STEP).with_some("resume", (!id.is_empty()).then_some(id));
+    let endpoint = args.added.iter().fold(endpoint, |it, name| it.with("added", name));
+    let endpoint = args.removed.iter().fold(endpoint, |it, name| it.with("removed", name));
+    let endpoint = args.patterns.iter().fold(endpoint, |it, pattern| it.with("task", pattern));
+    let (_, value) = client.get_whether(endpoint)?;
+    // Without a leader, an agent cannot check a token that is new to it.
+    match value["error"]["message"].as_str() {
+        Some(why) => Ok(WaitBody { id: id.to_owned(), unanswered: Some(why.to_owned()), ..WaitBody::default() }),
+        None => client.typed(&value),
+    }
+}
+
+/// Whether an error can come from the restart of the agent, also behind a proxy.
+fn is_passing(error: &ClientError) -> bool {
+    matches!(error, ClientError::Refused(_) | ClientError::Unreachable(..))
+        || matches!(error, ClientError::Refusal { status, .. } if matches!(status.as_u16(), 502..=504))
+}
+
+/// One line for each thing that is not done.
+fn progress(body: &WaitBody) -> Vec<String> {
+    if let Some(why) = &body.unanswered {
+        return vec![format!("an answer: {why}")];
+    }
+    let open = body.tasks.iter().filter(|task| !task.done);
+    open.map(|task| match task.obstacles.first() {
+        Some(obstacle) => format!("task '{}': {} ({})", task.name, task.text, obstacle.text),
+        None => format!("task '{}': {}", task.name, task.text),
+    })
+    .collect()
+}
+
+fn success(args: &WaitArgs, body: &WaitBody) -> String {
+    let tasks = body.tasks.iter().map(|task| task.name.as_str()).collect::<Vec<_>>().join(", ");
+    match (args.added.first(), args.removed.first()) {
+        (Some(name), _) => format!("Instance '{name}' is added: {tasks}"),
+        (_, Some(name)) if body.seen == Some(true) => format!("Instance '{name}' is removed: {tasks}"),
+        (_, Some(name)) => format!("Instance '{name}' was never seen, so check its name. No task has it: {tasks}"),
+        (None, None) => format!("Applied: {tasks}"),
+    }
+}
+
+fn timed_out(args: &WaitArgs, body: &WaitBody) -> String {
+    let goal = match (args.added.first(), args.removed.first()) {
+        (Some(name), _) => format!("instance '{name}' is not added"),
+        (_, Some(name)) => format!("instance '{name}' is not removed"),
+        (None, None) => "the changes are not applied".to_owned(),
+    };
+    let mut lines = vec![clean(&format!("timed out after {}: {goal}", duration::show(args.timeout)))];
+    lines.extend(body.unanswered.as_deref().map(clean));
+    let now = clock::wall().fixed_offset();
+    for task in body.tasks.iter().filter(|task| !task.done) {
+        lines.push(clean(&format!("task '{}': {}", task.name, task.text)));
+        let obstacles = task.obstacles.iter().flat_map(|it| sync::obstacle("obstacle: ", it, WIDTH - 8, now));
+        lines.extend(obstacles.map(|line| format!("    {line}")));
+    }
+    lines.join("\n")
+}

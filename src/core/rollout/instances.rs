@@ -1,0 +1,113 @@
+//! A list of instances with its hashes and its compressed form, which all tasks of a chain share.
+//!
+//! A change mostly concerns few of many instances. So the list is cut into chunks at instances that their hashes select,
+//! and the next list compresses only the chunks that differ.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::io::BufReader;
+use std::sync::Arc;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use flate2::bufread::DeflateDecoder;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use crate::parts;
+use crate::task::Instance;
+
+/// The average number of instances in a chunk.
+const CHUNK_LENGTH: u64 = 128;
+/// A shorter list is compressed only on demand, because most are stored as they are.
+const CHUNKED_MIN: usize = 16;
+
+/// The hash of the service, key, address and port of an instance.
+pub(super) type InstanceId = u64;
+/// Instances as compressed JSON, in base64.
+pub(super) type Chunk = Arc<str>;
+
+/// Instances in the order in which a run gets them. Cheap to clone.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Instances {
+    pub(super) list: Arc<Vec<Instance>>,
+    ids: Arc<[InstanceId]>,
+    chunks: Vec<Chunk>,
+}
+
+impl Instances {
+    /// Hashes and compresses a list. It takes the unchanged chunks from a `similar` one.
+    pub(super) fn new(list: Arc<Vec<Instance>>, similar: Option<&Self>) -> Self {
+        let mut buffer = String::new();
+        let ids = list.iter().map(|instance| id(instance, &mut buffer)).collect();
+        let new = Self { list, ids, chunks: Vec::new() };
+        if new.list.len() < CHUNKED_MIN {
+            return new;
+        }
+        let known = similar.into_iter().flat_map(|it| it.pieces().zip(&it.chunks));
+        let known: BTreeMap<_, _> = known.map(|((first, piece), chunk)| (first, (piece, chunk))).collect();
+        let chunk = |(first, piece): (InstanceId, &[Instance])| match known.get(&first) {
+            Some((before, chunk)) if *before == piece => Arc::clone(chunk),
+            _ => compress(piece),
+        };
+        let chunks = new.pieces().map(chunk).collect();
+        Self { chunks, ..new }
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = (InstanceId, &Instance)> {
+        self.ids.iter().copied().zip(self.list.iter())
+    }
+
+    /// Whether it consists of these instances, in this order.
+    pub(super) fn equals(&self, instances: &[&Instance]) -> bool {
+        let is_same = |(own, other): (&Instance, &&Instance)| std::ptr::eq(own, *other) || own == *other;
+        self.list.len() == instances.len() && self.list.iter().zip(instances).all(is_same)
+    }
+
+    pub(super) fn to_chunks(&self) -> Vec<Chunk> {
+        if self.chunks.is_empty() { vec![compress(&self.list)] } else { self.chunks.clone() }
+    }
+
+    /// Reads what [`Self::to_chunks`] has made. `None`: a chunk is damaged.
+    pub(super) fn from_chunks(chunks: &[&Chunk]) -> Option<Self> {
+        let mut list: Vec<Instance> = Vec::new();
+        for chunk in chunks {
+            let bytes = STANDARD.decode(chunk.as_bytes()).ok()?;
+            let json = BufReader::new(DeflateDecoder::new(bytes.as_slice()));
+            list.extend(serde_json::from_reader::<_, Vec<Instance>>(json).ok()?);
+        }
+        Some(Self::new(list.into(), None))
+    }
+
+    /// The instances of each chunk, with the id of the first.
+    fn pieces(&self) -> impl Iterator<Item = (InstanceId, &[Instance])> {
+        let mut end = 0;
+        self.ids.split_inclusive(|id| id % CHUNK_LENGTH == 0).map(move |ids| {
+            end += ids.len();
+            (ids[0], &self.list[end - ids.len()..end])
+        })
+    }
+}
+
+impl Serialize for Instances {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.list.serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Instances {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        Ok(Self::new(Arc::deserialize(deserializer)?, None))
+    }
+}
+
+/// Hashes an instance. The id is stored, so it must stay the same in later releases.
+fn id(instance: &Instance, buffer: &mut String) -> InstanceId {
+    buffer.clear();
+    write!(buffer, "{}\0{}\0{}\0{}", instance.name, instance.key(), instance.address, instance.port)
+        .expect("a string takes any text");
+    u64::from_le_bytes(blake3::hash(buffer.as_bytes()).as_bytes().first_chunk().copied().unwrap_or_default())
+}
+
+fn compress(instances: &[Instance]) -> Chunk {
+    STANDARD.encode(parts::compress(&serde_json::to_vec(instances).unwrap_or_default())).into()
+}

@@ -1,0 +1,84 @@
+//! What follows for each task of a chain from the definitions of all tasks.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use crate::rollout::chain::Chains;
+use crate::rollout::instances::Instances;
+use crate::rollout::progress::{Entry, Listed};
+use crate::task::{Query, TaskName, TaskSpec};
+
+/// The place of one task in its chain.
+#[derive(Debug, Default)]
+pub(super) struct Place {
+    pub(super) after: BTreeSet<TaskName>,
+    /// All tasks before it by `after`, also through others.
+    pub(super) ancestors: BTreeSet<TaskName>,
+    /// The tasks whose outputs it takes, and their ancestors.
+    pub(super) suppliers: BTreeSet<TaskName>,
+    /// The tasks that name it.
+    pub(super) dependents: BTreeSet<TaskName>,
+    /// The tasks before and behind it that have instances as it has, also through tasks without any.
+    pub(super) earlier: BTreeSet<TaskName>,
+    pub(super) later: BTreeSet<TaskName>,
+    /// Its queries for instances.
+    pub(super) queries: Vec<Query>,
+    pub(super) exports: bool,
+    pub(super) min_instances: usize,
+    pub(super) remove_within: Option<Duration>,
+}
+
+impl Place {
+    /// The instances that its queries list. `None`: an answer is missing.
+    pub(super) fn listed(&self, present: &BTreeMap<Query, Instances>) -> Option<Listed> {
+        self.queries.iter().map(|query| Some((query.clone(), present.get(query)?.clone()))).collect()
+    }
+
+    /// An applied instance under the query that has listed it, or under its successor if the condition has changed.
+    pub(super) fn watching<'a>(&'a self, entry: Entry<'a>) -> Option<Entry<'a>> {
+        let same = self.queries.iter().find(|query| *query == entry.query);
+        let query = same.or_else(|| self.queries.iter().find(|query| query.may_list(&entry.instance.name)))?;
+        Some(Entry { query, ..entry })
+    }
+}
+
+/// The places of the tasks that name another, are named, or store their outputs.
+pub(super) fn places(tasks: &[&TaskSpec]) -> BTreeMap<TaskName, Place> {
+    let named: BTreeSet<&TaskName> = tasks.iter().flat_map(|task| task.depends_on()).collect();
+    let is_linked =
+        |task: &&TaskSpec| task.run.rollout.outputs || task.depends_on().next().is_some() || named.contains(&task.name);
+    let linked = || tasks.iter().copied().filter(is_linked);
+    let chains = Chains::new(linked());
+    let mut places = BTreeMap::new();
+    for task in linked() {
+        let place = Place {
+            after: task.run.rollout.after.clone(),
+            ancestors: chains.earlier(task).map(|earlier| earlier.name.clone()).collect(),
+            queries: task.queries().into_iter().filter(Query::lists_instances).collect(),
+            exports: task.run.rollout.outputs,
+            min_instances: task.guards.min_instances.map_or(0, |min| usize::try_from(min).unwrap_or(usize::MAX)),
+            remove_within: task.run.rollout.remove_within,
+            ..Place::default()
+        };
+        places.insert(task.name.clone(), place);
+    }
+    for task in linked() {
+        let mut suppliers = BTreeSet::new();
+        for name in task.depends_on() {
+            let Some(place) = places.get_mut(name) else { continue };
+            place.dependents.insert(task.name.clone());
+            if task.takes_outputs_of().any(|taken| taken == name) {
+                place.exports = true;
+                suppliers.extend(place.ancestors.iter().chain([name]).cloned());
+            }
+        }
+        places.entry(task.name.clone()).or_default().suppliers = suppliers;
+        for earlier in places[&task.name].ancestors.clone() {
+            if !places[&earlier].queries.is_empty() && !places[&task.name].queries.is_empty() {
+                places.entry(earlier.clone()).or_default().later.insert(task.name.clone());
+                places.entry(task.name.clone()).or_default().earlier.insert(earlier);
+            }
+        }
+    }
+    places
+}

@@ -1,0 +1,148 @@
+//! The two forms in which the register `progress/<task>` holds instances.
+//!
+//! Few instances stand in the record as they are. Many stand in its field `packed`, as compressed chunks, because the record
+//! is written twice for each run. Version 0.3 does not know that field, so the rest of such a record tells it that the
+//! instances are unknown.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use super::{Attempt, Basis, Listed, Progress, ids};
+use crate::rollout::instances::{Chunk, InstanceId, Instances};
+use crate::task::Query;
+
+/// A record with more instances than this is packed.
+const PLAIN_MAX: usize = 1_000;
+
+/// The positions in [`Packed::chunks`] of the instances of each query.
+type Positions = Vec<(Query, Vec<usize>)>;
+
+#[derive(Serialize, Deserialize)]
+struct Stored {
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    packed: Option<Packed>,
+    #[serde(flatten, with = "Progress")]
+    plain: Progress,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Packed {
+    /// An older leader keeps this field when it changes the record. The epochs differ then.
+    epoch: u64,
+    basis: Basis,
+    chunks: Vec<Chunk>,
+    possible: Positions,
+    /// The possible instances that are not certain.
+    doubtful: BTreeSet<InstanceId>,
+    attempt: Option<(Attempt, Positions)>,
+}
+
+impl Serialize for Progress {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        if self.possible().nth(PLAIN_MAX).is_none() {
+            return Self::serialize(self, serializer);
+        }
+        Stored { packed: Some(Packed::of(self)), plain: self.without_instances() }.serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for Progress {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let Stored { packed, plain } = Stored::deserialize(deserializer)?;
+        match packed {
+            Some(packed) if packed.epoch == plain.epoch => {
+                packed.unpack(plain).ok_or_else(|| D::Error::custom("a chunk of instances is damaged"))
+            }
+            _ => Ok(plain),
+        }
+    }
+}
+
+impl Packed {
+    fn of(progress: &Progress) -> Self {
+        let mut chunks = Vec::new();
+        let mut known = BTreeMap::new();
+        let mut position = |chunk: Chunk| {
+            *known.entry(chunk.clone()).or_insert_with(|| {
+                chunks.push(chunk);
+                chunks.len() - 1
+            })
+        };
+        let mut pack = |listed: &Listed| -> Positions {
+            let lists = listed.iter().map(|(query, instances)| (query.clone(), instances.to_chunks()));
+            lists.map(|(query, chunks)| (query, chunks.into_iter().map(&mut position).collect())).collect()
+        };
+        let possible = pack(&progress.possible);
+        let attempt = progress.attempt.clone().map(|mut attempt| {
+            let positions = pack(&std::mem::take(&mut attempt.instances));
+            (attempt, positions)
+        });
+        let doubtful = &ids(&progress.possible) - &progress.certain;
+        Self { epoch: progress.epoch, basis: progress.basis, chunks, possible, doubtful, attempt }
+    }
+
+    fn unpack(self, plain: Progress) -> Option<Progress> {
+        let list = |(query, positions): (Query, Vec<usize>)| {
+            let chunks: Option<Vec<&Chunk>> = positions.into_iter().map(|at| self.chunks.get(at)).collect();
+            Some((query, Instances::from_chunks(&chunks?)?))
+        };
+        let unpack = |positions: Positions| positions.into_iter().map(list).collect::<Option<Listed>>();
+        let possible = unpack(self.possible)?;
+        let attempt = match self.attempt {
+            Some((attempt, positions)) => Some(Attempt { instances: unpack(positions)?, ..attempt }),
+            None => None,
+        };
+        Some(Progress { basis: self.basis, certain: &ids(&possible) - &self.doubtful, possible, attempt, ..plain })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::ops::Range;
+
+    use serde_json::json;
+
+    use super::*;
+    use crate::extensible::UnknownFields;
+    use crate::rollout::Effect;
+    use crate::task::consul_query::ServiceQuery;
+    use crate::task::{Instance, RunId};
+
+    #[test]
+    fn both_forms_keep_what_is_certain_and_what_is_possible() {
+        for (count, is_packed) in [(20, false), (3_000, true)] {
+            let progress = after_a_failure(count);
+            let stored = json!(progress);
+            assert_eq!(stored.get("packed").is_some(), is_packed);
+            assert!(stored.to_string().len() < 100_000);
+            assert_eq!(serde_json::from_str::<Progress>(&stored.to_string()).unwrap(), progress);
+        }
+    }
+
+    #[test]
+    fn packed_instances_are_unknown_to_an_older_leader_and_void_after_its_change() {
+        let mut stored = json!(after_a_failure(3_000));
+        assert_eq!(stored["basis"], "restored");
+        stored["epoch"] = 2.into();
+        let read: Progress = serde_json::from_value(stored).unwrap();
+        assert_eq!((read.basis, read.possible().count()), (Basis::Restored, 0));
+    }
+
+    fn after_a_failure(count: u16) -> Progress {
+        let mut progress = Progress::default();
+        progress.begin(attempt(0..count));
+        progress.end(Effect::Applied);
+        progress.begin(attempt(1..count + 1));
+        progress.begin(attempt(2..count));
+        progress
+    }
+
+    fn attempt(ports: Range<u16>) -> Attempt {
+        let list: Vec<_> = ports.map(|port| Instance { port, ..Instance::default() }).collect();
+        let instances = vec![(ServiceQuery::default().into(), Instances::new(list.into(), None))];
+        let unknown = UnknownFields::default();
+        Attempt { run: RunId::from_u128(1), instances, serves: BTreeMap::new(), outputs: None, unknown }
+    }
+}

@@ -1,0 +1,333 @@
+//! Decides when a caller that waits for tasks may go on: `quorate task wait`.
+//!
+//! The caller asks again and again. Its first question has the sources read again, and only those answers count. A new
+//! leader knows no wait, and so begins it again with the next question.
+//!
+//! | module | decides |
+//! |---|---|
+//! | `selection` | which tasks a wait is about |
+//! | `instance` | which instances a caller means |
+//! | `freshness` | when the sources are read again |
+
+mod freshness;
+mod instance;
+mod selection;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use self::freshness::Freshness;
+pub use self::instance::InstanceName;
+use self::instance::{Departures, Identified};
+pub use self::selection::select;
+use super::chain::has_instances;
+use crate::access::ScopedRoles;
+use crate::task::{Data, Instance, Presence, Query, TaskName, TaskSpec};
+
+/// A wait is forgotten when its caller has not asked for so long.
+const IDLE_MAX: Duration = Duration::from_secs(30);
+/// The most waits at a time.
+const WAITS_MAX: usize = 4_096;
+/// The status of an instance whose checks all pass.
+const PASSING: &str = "passing";
+
+/// What a caller waits for.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Goal {
+    /// The tasks have applied what their sources had when the wait began.
+    Applied,
+    /// The instance passes, and each task that watches it certainly has it.
+    Added(InstanceName),
+    /// No source lists the instance, and no task can still have it.
+    Removed(InstanceName),
+}
+
+impl Goal {
+    /// The instance that it is about.
+    pub fn instance(&self) -> Option<&InstanceName> {
+        match self {
+            Self::Applied => None,
+            Self::Added(name) | Self::Removed(name) => Some(name),
+        }
+    }
+}
+
+/// One question of a caller.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Question {
+    /// The same in all questions of one wait.
+    pub id: String,
+    /// What it waits for.
+    pub goal: Goal,
+    /// Names and patterns of tasks. Empty: the tasks that instances trigger.
+    pub patterns: Vec<String>,
+    /// The rights of the caller.
+    pub roles: ScopedRoles,
+}
+
+/// Why a question has no answer. Nothing has changed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum WaitError {
+    /// This name or pattern selects no task.
+    #[error("no task matches '{0}'")]
+    NoMatch(String),
+    /// The caller has named no task, and sees none that instances trigger.
+    #[error("there is no task to wait for: instances trigger none of your tasks")]
+    NoTask,
+    /// The caller has named an instance, and only tasks without instances.
+    #[error("there is no task to wait for: none of these tasks watches instances")]
+    NoInstances,
+    /// The id, and a description of its instances.
+    #[error("the id '{0}' is ambiguous: {1}. Name one by its key in `services`, or by ADDRESS:PORT")]
+    Ambiguous(String, String),
+    /// The caller has named an address, and may not see the inputs of this task.
+    #[error("an address needs the role operate for the task {0}")]
+    AddressHidden(TaskName),
+    /// Asking again later may work.
+    #[error("{WAITS_MAX} callers wait already")]
+    TooMany,
+}
+
+/// What is known about one selected task.
+#[derive(Debug)]
+pub struct Facts<'a> {
+    /// Its definition.
+    pub spec: &'a TaskSpec,
+    /// The queries of its condition, and those for its instances.
+    pub queries: Vec<&'a Query>,
+    /// It has applied all that its sources have, and owes no run.
+    pub is_current: bool,
+    /// When its last success got its inputs. `None`: not under this leader.
+    pub inputs_taken_at: Option<Duration>,
+    /// The time of the oldest change that the order held back from that success.
+    pub held_back_since: Option<Duration>,
+    /// The named instances that its sources list.
+    pub listed: Vec<&'a Instance>,
+    /// The named instances that it is known to have got.
+    pub applied: Vec<&'a Instance>,
+    /// Whether it has the named instances: all that are listed, as they are listed.
+    pub presence: Presence,
+}
+
+/// How far one task has come.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Stage {
+    /// Its source has not answered since the wait began.
+    Reading,
+    /// Its source does not list the instance as passing.
+    NotListed,
+    /// Its source still lists the instance.
+    StillListed,
+    /// It must apply the change.
+    Applying,
+    /// It watches nothing, and must run after the tasks before it.
+    Following,
+    /// Nothing is left to wait for.
+    Done,
+}
+
+/// The answer to a question.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Status {
+    /// The tasks that the goal concerns, earlier ones first.
+    pub tasks: Vec<(TaskName, Stage)>,
+    /// A source or a task has the instance, or had it lately.
+    pub is_seen: bool,
+}
+
+impl Status {
+    /// Whether the caller may go on.
+    pub fn is_done(&self) -> bool {
+        self.tasks.iter().all(|(_, stage)| *stage == Stage::Done)
+    }
+}
+
+/// Where an instance is, with regard to one task.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Location {
+    /// The task.
+    pub task: TaskName,
+    /// Whether it has the instance.
+    pub presence: Presence,
+    /// Whether its source lists the instance.
+    pub is_listed: bool,
+}
+
+/// The waits that one leader knows.
+#[derive(Debug, Default)]
+pub struct Waits {
+    open: BTreeMap<String, Wait>,
+    freshness: Freshness,
+    departures: Departures,
+}
+
+#[derive(Debug)]
+struct Wait {
+    question: Question,
+    last_asked: Duration,
+    /// Only answers to requests from this time on count.
+    since: Duration,
+    /// Whether a source listed the instance at the last question.
+    was_listed: bool,
+    marks: BTreeMap<TaskName, Mark>,
+    /// When each task was first found done.
+    done: BTreeMap<TaskName, Duration>,
+}
+
+/// The moment at which the answers of a task were fresh. Later changes do not count.
+#[derive(Debug, Clone, Copy)]
+struct Mark {
+    at: Duration,
+    /// The last change of those answers.
+    changed: Duration,
+    /// Identifies the success that the task had then.
+    inputs_taken_at: Option<Duration>,
+}
+
+impl Waits {
+    /// The answer to a query has changed.
+    pub fn note_answer(&mut self, query: &Query, before: Option<&Data>, after: &Data, now: Duration) {
+        self.freshness.note_change(query, now);
+        self.departures.note(query, before.map_or(&[], Data::instances), after.instances());
+    }
+
+    /// The source has been read since the refresh that was `asked` for, and that answer has arrived.
+    pub fn note_fresh(&mut self, query: &Query, asked: Duration) {
+        self.freshness.note_fresh(query, asked);
+    }
+
+    /// Forgets all other queries.
+    pub fn retain(&mut self, watched: &BTreeSet<Query>) {
+        self.freshness.retain(watched);
+    }
+
+    /// The queries that the sources must read again, as of the last question.
+    pub fn poll_refresh(&mut self) -> BTreeSet<Query> {
+        self.freshness.take_due()
+    }
+
+    /// Answers a question. `tasks`: those that [`select`] has found for it.
+    pub fn ask(&mut self, question: &Question, tasks: &[Facts<'_>], now: Duration) -> Result<Status, WaitError> {
+        let identified = match question.goal.instance() {
+            Some(name) => name.identify(tasks, &self.departures, &question.roles)?,
+            None => Identified::default(),
+        };
+        let is_listed = tasks.iter().any(|task| !task.listed.is_empty());
+        let mut wait = self.resume(question, is_listed, now)?;
+        let is_added = matches!(question.goal, Goal::Added(_));
+        // One query has shown the instance. Only a fresh answer says whether another one has it too.
+        if is_added
+            && is_listed
+            && !wait.was_listed
+            && tasks.iter().any(|it| it.listed.is_empty() && has_instances(it.spec))
+        {
+            wait.since = now;
+        }
+        wait.was_listed = is_listed;
+
+        let mut stages = Vec::new();
+        for task in tasks {
+            let stage = if selection::watches_nothing(task.spec) {
+                wait.judge_follower(task, &stages)
+            } else if identified.excludes(task) && (is_listed || !is_added) {
+                None
+            } else if self.freshness.require(&task.queries, wait.since, now) {
+                wait.judge(task, self.freshness.last_change(&task.queries), now)
+            } else {
+                Some(Stage::Reading)
+            };
+            if stage == Some(Stage::Done) {
+                wait.done.entry(task.spec.name.clone()).or_insert(now);
+            } else {
+                wait.done.remove(&task.spec.name);
+            }
+            stages.extend(stage.map(|stage| (task.spec.name.clone(), stage)));
+        }
+
+        if let Some(name) = question.goal.instance()
+            && stages.iter().all(|(_, stage)| *stage != Stage::Reading)
+        {
+            name.check_unique(tasks, !is_added, &question.roles)?;
+        }
+        let status = Status { tasks: stages, is_seen: identified.is_seen() };
+        if !status.is_done() {
+            self.open.insert(question.id.clone(), wait);
+        }
+        Ok(status)
+    }
+
+    /// Says where an instance is, by the last answers of the sources. Empty: it was never seen.
+    pub fn locate(
+        &self,
+        name: &InstanceName,
+        tasks: &[Facts<'_>],
+        roles: &ScopedRoles,
+    ) -> Result<Vec<Location>, WaitError> {
+        let identified = name.identify(tasks, &self.departures, roles)?;
+        name.check_unique(tasks, true, roles)?;
+        let location = |task: &Facts<'_>| Location {
+            task: task.spec.name.clone(),
+            presence: task.presence,
+            is_listed: !task.listed.is_empty(),
+        };
+        Ok(tasks.iter().filter(|task| identified.concerns(task)).map(location).collect())
+    }
+
+    /// Takes the wait of a question out of the open ones, or begins it.
+    fn resume(&mut self, question: &Question, is_listed: bool, now: Duration) -> Result<Wait, WaitError> {
+        self.open.retain(|_, wait| now < wait.last_asked + IDLE_MAX);
+        match self.open.remove(&question.id) {
+            Some(wait) if wait.question == *question => Ok(Wait { last_asked: now, ..wait }),
+            _ if self.open.len() >= WAITS_MAX => Err(WaitError::TooMany),
+            _ => Ok(Wait {
+                question: question.clone(),
+                last_asked: now,
+                since: now,
+                was_listed: is_listed,
+                marks: BTreeMap::new(),
+                done: BTreeMap::new(),
+            }),
+        }
+    }
+}
+
+impl Wait {
+    /// The stage of a task whose answers are fresh, and last `changed` at this time. `None`: the goal does not concern it.
+    fn judge(&mut self, task: &Facts<'_>, changed: Option<Duration>, now: Duration) -> Option<Stage> {
+        let is_done = match self.question.goal {
+            Goal::Applied => self.has_applied(task, changed, now),
+            _ if !has_instances(task.spec) => return None,
+            Goal::Added(_) if task.listed.is_empty() => return (!self.was_listed).then_some(Stage::NotListed),
+            Goal::Added(_) if task.listed.iter().any(|it| it.status != PASSING) => return Some(Stage::NotListed),
+            Goal::Added(_) => task.presence == Presence::Present,
+            Goal::Removed(_) if !task.listed.is_empty() => return Some(Stage::StillListed),
+            Goal::Removed(_) => task.presence == Presence::Absent,
+        };
+        Some(if is_done { Stage::Done } else { Stage::Applying })
+    }
+
+    /// Whether a task has applied the answers that were the first fresh ones, or newer ones.
+    fn has_applied(&mut self, task: &Facts<'_>, changed: Option<Duration>, now: Duration) -> bool {
+        let first = Mark { at: now, changed: changed.unwrap_or(now), inputs_taken_at: task.inputs_taken_at };
+        let mark = *self.marks.entry(task.spec.name.clone()).or_insert(first);
+        let has_succeeded = task.inputs_taken_at != mark.inputs_taken_at && task.inputs_taken_at >= Some(mark.changed);
+        let had_all = task.held_back_since.is_none_or(|since| since > mark.at);
+        task.is_current || has_succeeded && had_all || self.done.contains_key(&task.spec.name)
+    }
+
+    /// The stage of a task that watches nothing. It must have run after the tasks before it were done.
+    fn judge_follower(&self, task: &Facts<'_>, stages: &[(TaskName, Stage)]) -> Option<Stage> {
+        let earlier = || stages.iter().filter(|(name, _)| task.spec.run.rollout.after.contains(name));
+        if earlier().any(|(_, stage)| *stage != Stage::Done) {
+            return Some(Stage::Following);
+        }
+        let due = match earlier().filter_map(|(name, _)| self.done.get(name)).max() {
+            Some(due) => *due,
+            None if self.question.goal == Goal::Applied => self.since,
+            None => return None,
+        };
+        let was_done = self.done.get(&task.spec.name).is_some_and(|at| *at >= due);
+        let is_done = was_done || task.is_current || task.inputs_taken_at > Some(due);
+        Some(if is_done { Stage::Done } else { Stage::Applying })
+    }
+}

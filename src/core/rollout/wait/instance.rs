@@ -1,0 +1,193 @@
+//! Finds the instances that a caller means with an id or an address.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::fmt;
+use std::net::IpAddr;
+
+use super::{Facts, WaitError};
+use crate::access::{Role, ScopedRoles};
+use crate::task::{Instance, Query};
+
+/// So many instances are remembered after they have left their source.
+const DEPARTURES_MAX: usize = 1_024;
+/// So many instances with one id are named in a refusal.
+const NAMED_MAX: usize = 5;
+
+/// The id of an instance, its key in `services`, or `ADDRESS[:PORT]`. An id can look like an address, so all are tried.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct InstanceName {
+    text: String,
+    host: String,
+    ip: Option<IpAddr>,
+    port: Option<u16>,
+}
+
+/// What is known about the instances with one name.
+#[derive(Debug, Default)]
+pub(super) struct Identified {
+    services: BTreeSet<String>,
+    /// The name is that of a machine, which may have instances of further services.
+    is_host: bool,
+}
+
+/// The instances that have left their sources lately. A task may remove one before its caller begins to wait.
+#[derive(Debug, Default)]
+pub(super) struct Departures(VecDeque<(Query, Instance)>);
+
+impl InstanceName {
+    /// Reads a name. `Err`: why no instance can have it.
+    pub fn parse(text: &str) -> Result<Self, String> {
+        let text = text.trim();
+        let parse_ip = |host: &str| host.trim_matches(['[', ']']).parse::<IpAddr>().ok();
+        let (host, port) = match text.rsplit_once(':') {
+            Some((host, port)) if parse_ip(text).is_none() => match port.parse::<u16>() {
+                Ok(port) => (host, Some(port)),
+                // A script with an unset variable must not hear that its instance is gone.
+                Err(_) if port.is_empty() || parse_ip(host).is_some() && port.bytes().all(|it| it.is_ascii_digit()) => {
+                    return Err(format!("{text:?} needs a port from 0 to 65535 after its colon"));
+                }
+                Err(_) => (text, None),
+            },
+            _ => (text, None),
+        };
+        if host.is_empty() {
+            return Err(format!("{text:?} names no instance: give its id, or ADDRESS[:PORT]"));
+        }
+        Ok(Self { text: text.to_owned(), host: host.to_owned(), ip: parse_ip(host), port })
+    }
+
+    /// Whether the caller means this instance.
+    pub fn matches(&self, instance: &Instance) -> bool {
+        self.is_id_of(instance) || self.is_address_of(instance)
+    }
+
+    /// Looks the name up in these tasks and their sources.
+    pub(super) fn identify(
+        &self,
+        tasks: &[Facts<'_>],
+        departures: &Departures,
+        roles: &ScopedRoles,
+    ) -> Result<Identified, WaitError> {
+        let is_watched = |query: &Query| tasks.iter().any(|task| task.queries.contains(&query));
+        let departed = departures.0.iter().filter(|(query, it)| self.matches(it) && is_watched(query));
+        let current = tasks.iter().flat_map(|task| task.listed.iter().chain(&task.applied)).copied();
+        let found: Vec<&Instance> = current.chain(departed.map(|(_, instance)| instance)).collect();
+        let is_address = self.ip.is_some() || found.iter().any(|it| !self.is_id_of(it));
+        let is_hidden =
+            |task: &&Facts<'_>| !task.queries.is_empty() && !roles.allow_task(Role::Operate, &task.spec.name);
+        if is_address && let Some(task) = tasks.iter().find(is_hidden) {
+            return Err(WaitError::AddressHidden(task.spec.name.clone()));
+        }
+        let services = found.iter().map(|it| it.name.clone()).collect();
+        Ok(Identified { services, is_host: is_address && self.port.is_none() })
+    }
+
+    /// Refuses an id that several instances have. `counts_applied`: also those that only a task still has.
+    pub(super) fn check_unique(
+        &self,
+        tasks: &[Facts<'_>],
+        counts_applied: bool,
+        roles: &ScopedRoles,
+    ) -> Result<(), WaitError> {
+        let mut found: BTreeMap<(String, &String), (&String, u16)> = BTreeMap::new();
+        let mut is_twice_in_a_task = false;
+        for task in tasks {
+            let applied = if counts_applied { task.applied.as_slice() } else { &[] };
+            let named = applied.iter().chain(&task.listed).filter(|it| self.is_id_of(it) && !self.is_address_of(it));
+            let own: BTreeMap<_, _> = named.map(|it| ((it.key(), &it.name), (&it.address, it.port))).collect();
+            is_twice_in_a_task |= own.len() > 1;
+            found.extend(own);
+        }
+        // Two sources may list one process under different keys.
+        if !is_twice_in_a_task && found.values().min() == found.values().max() {
+            return Ok(());
+        }
+        let mut text = format!("{} instances have it", found.len());
+        if tasks.iter().all(|task| roles.allow_task(Role::Operate, &task.spec.name)) {
+            let named =
+                found.iter().take(NAMED_MAX).map(|((key, _), (address, port))| format!("{key} at {address}:{port}"));
+            text = format!("{text} ({})", named.collect::<Vec<_>>().join(", "));
+        }
+        Err(WaitError::Ambiguous(self.text.clone(), text))
+    }
+
+    fn is_id_of(&self, instance: &Instance) -> bool {
+        self.text.strip_prefix(&instance.id).is_some_and(|rest| rest.is_empty() || self.text == instance.key())
+    }
+
+    fn is_address_of(&self, instance: &Instance) -> bool {
+        self.port.is_none_or(|port| port == instance.port)
+            && match self.ip {
+                Some(ip) => instance.address.trim_matches(['[', ']']).parse() == Ok(ip),
+                None => instance.address.eq_ignore_ascii_case(&self.host),
+            }
+    }
+}
+
+impl fmt::Display for InstanceName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
+    }
+}
+
+impl Identified {
+    pub(super) fn is_seen(&self) -> bool {
+        !self.services.is_empty()
+    }
+
+    /// Whether a task has got one of the instances, or may watch their services.
+    pub(super) fn concerns(&self, task: &Facts<'_>) -> bool {
+        let is_watched = |service: &String| task.queries.iter().any(|query| query.may_list(service));
+        !task.listed.is_empty() || !task.applied.is_empty() || self.services.iter().any(is_watched)
+    }
+
+    /// Whether a task has nothing to do with the name, so that its own troubles keep nobody waiting.
+    pub(super) fn excludes(&self, task: &Facts<'_>) -> bool {
+        self.is_seen() && !self.is_host && !self.concerns(task)
+    }
+}
+
+impl Departures {
+    /// Remembers the instances that an answer has lost.
+    pub(super) fn note(&mut self, query: &Query, before: &[Instance], after: &[Instance]) {
+        fn place(instance: &Instance) -> (&str, &str, u16) {
+            (&instance.id, &instance.address, instance.port)
+        }
+        // Answers are sorted, and a change mostly concerns few of many instances.
+        let is_same = |(old, new): &(&Instance, &Instance)| place(old) == place(new);
+        let head = before.iter().zip(after).take_while(is_same).count();
+        let tail = before[head..].iter().rev().zip(after[head..].iter().rev()).take_while(is_same).count();
+        let staying: BTreeSet<_> = after[head..after.len() - tail].iter().map(place).collect();
+        for instance in before[head..before.len() - tail].iter().filter(|it| !staying.contains(&place(it))) {
+            self.0.truncate(DEPARTURES_MAX - 1);
+            self.0.push_front((query.clone(), instance.clone()));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_is_an_id_a_key_or_an_address() {
+        for (address, fitting, others) in [
+            ("10.0.0.1", "web:1 web:1.n1 10.0.0.1 10.0.0.1:80", "web web:10 web:1.n2 10.0.0.11 10.0.0.1:81"),
+            ("fd00::1", "fd00:0::1 [fd00::1] [FD00::1]:80", "fd00::1:80 [fd00::1]:81"),
+            ("db.test", "DB.test db.test:80", "db db.test:81"),
+        ] {
+            let instance = Instance {
+                id: "web:1".into(),
+                node: "n1".into(),
+                address: address.into(),
+                port: 80,
+                ..Instance::default()
+            };
+            let fits = |name| InstanceName::parse(name).unwrap().matches(&instance);
+            assert!(fitting.split(' ').all(fits) && !others.split(' ').any(fits), "{address}");
+        }
+        for broken in ["", " ", ":", ":80", "10.0.0.1:", "10.0.0.1:70000"] {
+            assert!(InstanceName::parse(broken).is_err(), "{broken:?}");
+        }
+    }
+}

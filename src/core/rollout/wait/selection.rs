@@ -1,0 +1,61 @@
+//! Finds the tasks that a wait is about.
+
+use std::collections::BTreeSet;
+
+use super::{Question, WaitError};
+use crate::access::{Role, matches};
+use crate::rollout::chain::{Chains, has_instances};
+use crate::task::TaskSpec;
+use crate::task::spec::Condition;
+
+/// Selects among the tasks that the caller may read. Earlier ones come first.
+///
+/// A task that watches nothing, such as a commit, completes the work of the tasks before it. So each of the two brings the
+/// other one along.
+pub fn select<'a>(question: &Question, all: &[&'a TaskSpec]) -> Result<Vec<&'a TaskSpec>, WaitError> {
+    let Question { patterns, roles, goal, .. } = question;
+    let chains = Chains::new(all.iter().copied());
+    let mut tasks: Vec<&TaskSpec> = all.iter().copied().filter(|it| roles.allow_task(Role::Read, &it.name)).collect();
+    tasks.sort_by_cached_key(|task| chains.rank(task));
+    if let Some(unused) = patterns.iter().find(|pattern| !tasks.iter().any(|task| matches(pattern, &task.name))) {
+        return Err(WaitError::NoMatch(unused.clone()));
+    }
+
+    let mut selected = BTreeSet::new();
+    for task in tasks.iter().copied().rev() {
+        let is_named = patterns.iter().any(|pattern| matches(pattern, &task.name));
+        if is_named || patterns.is_empty() && is_triggered_by_instances(task, &chains) {
+            selected.insert(&task.name);
+        }
+        if selected.contains(&task.name) && watches_nothing(task) {
+            selected.extend(&task.run.rollout.after);
+        }
+    }
+    for task in tasks.iter().copied() {
+        if task.run.rollout.after.iter().any(|name| selected.contains(name)) && watches_nothing(task) {
+            selected.insert(&task.name);
+        }
+    }
+    tasks.retain(|task| selected.contains(&task.name));
+
+    if tasks.is_empty() {
+        return Err(WaitError::NoTask);
+    }
+    if goal.instance().is_some() && !tasks.iter().any(|task| has_instances(task)) {
+        return Err(WaitError::NoInstances);
+    }
+    Ok(tasks)
+}
+
+pub(super) fn watches_nothing(task: &TaskSpec) -> bool {
+    matches!(task.condition, Condition::None | Condition::Schedule { .. }) && !has_instances(task)
+}
+
+/// The instances of a `module_input` trigger a task only if another task of its chain has instances too.
+fn is_triggered_by_instances<'a>(task: &'a TaskSpec, chains: &Chains<'a>) -> bool {
+    match task.condition {
+        Condition::Services { .. } => true,
+        Condition::Schedule { .. } => false,
+        _ => has_instances(task) && chains.earlier(task).chain(chains.later(task)).any(has_instances),
+    }
+}

@@ -1,0 +1,93 @@
+//! Gathers the facts about tasks with which [`crate::rollout::wait`] answers its callers.
+
+use std::collections::BTreeSet;
+
+use super::Tasks;
+use crate::access::{Role, ScopedRoles};
+use crate::rollout::wait::{self, Facts, InstanceName, Location, Question, Status, WaitError, Waits};
+use crate::task::slot::{Moment, Slot};
+use crate::task::{Instance, Presence, Query};
+
+impl Tasks {
+    /// Says how far the tasks have come that a caller waits for. It starts no run.
+    pub fn ask_wait(&mut self, question: &Question, at: Moment) -> Result<Status, WaitError> {
+        let mut waits = std::mem::take(&mut self.sources.waits);
+        let existing = self.slots.iter().filter(|slot| slot.definition.exists());
+        let specs: Vec<_> = existing.map(|slot| &*slot.definition.spec).collect();
+        let status = wait::select(question, &specs).and_then(|selected| {
+            let ids = selected.iter().filter_map(|spec| self.slots.named(&spec.name));
+            let facts: Vec<_> = ids.map(|id| self.facts(&self.slots[id], question.goal.instance())).collect();
+            waits.ask(question, &facts, at.mono)
+        });
+        self.sources.waits = waits;
+        status
+    }
+
+    /// Says which of a caller's tasks have an instance.
+    pub fn locate(&self, name: &InstanceName, roles: &ScopedRoles) -> Result<Vec<Location>, WaitError> {
+        let visible = self.slots.iter().filter(|it| it.definition.exists() && roles.allow_task(Role::Read, it.name()));
+        let facts: Vec<_> = visible.map(|slot| self.facts(slot, Some(name))).collect();
+        self.sources.waits.locate(name, &facts, roles)
+    }
+
+    /// The callers that wait, for their exchange with the sources.
+    pub fn waits(&mut self) -> &mut Waits {
+        &mut self.sources.waits
+    }
+
+    fn facts<'a>(&'a self, slot: &'a Slot, name: Option<&InstanceName>) -> Facts<'a> {
+        let order = &self.sources.order;
+        let applied = slot.applied();
+        let watched = slot.definition.spec.condition.queries();
+        let queries: Vec<&Query> =
+            slot.inputs.queries.iter().filter(|it| it.lists_instances() || watched.contains(it)).collect();
+        let answers = queries.iter().filter_map(|query| self.sources.data.get(*query));
+        let present = answers.flat_map(|answer| answer.data.instances());
+
+        // The instances of a `module_input` put no task behind, so they are compared here.
+        let has_inputs = queries.iter().all(|query| watched.contains(query))
+            || applied.inputs_taken_at().is_some() && sorted(applied.instances()) == sorted(present.clone());
+        let mut facts = Facts {
+            spec: &slot.definition.spec,
+            queries: queries.clone(),
+            is_current: applied.difference().is_none() && order.held_back(slot.name()).is_empty() && has_inputs,
+            inputs_taken_at: applied.inputs_taken_at(),
+            held_back_since: order.held_back_since(slot.name()),
+            listed: Vec::new(),
+            applied: Vec::new(),
+            presence: Presence::Unknown,
+        };
+        let Some(name) = name else { return facts };
+
+        // The cluster stores the instances of a chain, so a new leader knows them too.
+        let stored = order.applied(slot.name(), |it| name.matches(it));
+        let presence = |is_wanted: &dyn Fn(&Instance) -> bool| match &stored {
+            None => applied.presence(is_wanted),
+            Some(stored) if stored.iter().any(|(it, is_certain)| *is_certain && is_wanted(it)) => Presence::Present,
+            Some(stored) if stored.iter().any(|(it, _)| is_wanted(it)) => Presence::Unknown,
+            Some(_) => Presence::Absent,
+        };
+        facts.listed = present.filter(|it| name.matches(it)).collect();
+        let lacks = |listed: &&Instance| presence(&|it| essence(it) == essence(listed)) != Presence::Present;
+        facts.presence = match presence(&|it| name.matches(it)) {
+            Presence::Present if facts.listed.iter().any(lacks) => Presence::Unknown,
+            presence => presence,
+        };
+        facts.applied = match stored {
+            Some(stored) => stored.into_iter().map(|(instance, _)| instance).collect(),
+            None => applied.instances().filter(|it| name.matches(it)).collect(),
+        };
+        facts
+    }
+}
+
+/// What says whether traffic can reach an instance.
+type Essence<'a> = ([&'a String; 5], u16);
+
+fn essence(instance: &Instance) -> Essence<'_> {
+    ([&instance.id, &instance.node, &instance.name, &instance.address, &instance.status], instance.port)
+}
+
+fn sorted<'a>(instances: impl Iterator<Item = &'a Instance>) -> BTreeSet<Essence<'a>> {
+    instances.map(essence).collect()
+}

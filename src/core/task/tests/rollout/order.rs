@@ -1,0 +1,142 @@
+//! The order makes nothing worse than it would be without one.
+
+use super::*;
+
+#[test]
+fn every_change_of_three_instances_arrives_without_a_person_and_empties_nothing() {
+    let forms = |id| [String::new(), format!("{id}:1"), format!("{id}:2")];
+    let mut sources = vec![String::new()];
+    for id in ["a", "b", "c"] {
+        sources =
+            sources.iter().flat_map(|it| forms(id).map(|form| format!("{it} {form}").trim().to_owned())).collect();
+    }
+    for (min, is_dns_broken) in [(None, false), (Some(2), false), (None, true), (Some(2), true)] {
+        let enough = || sources.iter().filter(|it| it.matches(':').count() > usize::from(min.is_some()));
+        for (from, to) in enough().flat_map(|from| enough().map(move |to| (from, to))).filter(|(a, b)| a != b) {
+            let mut tasks = linked(&["fw", "lb", "dns"]);
+            tasks[1].guards.min_instances = min;
+            tasks[1].run.rollout.remove_within = Some(Duration::from_secs(5));
+            let mut world = site(tasks, 0);
+            world.register(from);
+            world.apply_all();
+            world.tasks.set_enabled("dns", !is_dns_broken, world.moment()).unwrap();
+            world.register(to);
+            let mut applied = world.apply_all();
+            world.pass(5.0);
+            applied.extend(world.apply_all());
+            let story = format!("{from} to {to}, {min:?}, {is_dns_broken}: {applied:?}");
+            for task in ["fw", "lb"] {
+                assert_eq!(applied.iter().rfind(|it| it.starts_with(task)), Some(&format!("{task} {to}")), "{story}");
+            }
+            let have_all_moved = from.split(' ').all(|it| to.contains(&it[..2]) && !to.contains(it));
+            assert!(have_all_moved && min.is_none() || !applied.contains(&"lb".to_owned()), "{story}");
+            assert!(world.told.is_empty(), "{story}");
+        }
+    }
+}
+
+#[test]
+fn each_service_keeps_its_last_instances_until_their_successors_come() {
+    let mut tasks = linked(&["fw", "lb"]);
+    for task in &mut tasks {
+        task.condition = on_services("", &["db", "web"]).condition;
+    }
+    let mut world = site(tasks, 0);
+    let db = Instance { id: "db".to_owned(), name: "db".to_owned(), ..Instance::default() };
+    world.data(&service("db"), Data::Services(vec![db].into()));
+    world.register("blue:1");
+    world.apply_all();
+    world.register("green:1");
+    assert_eq!(world.apply_all()[..3], ["fw db:0 blue:1 green:1", "lb db:0 green:1", "fw db:0 green:1"]);
+}
+
+#[test]
+fn remove_within_counts_for_each_instance_and_keeps_the_firewall_behind_the_balancer() {
+    let mut tasks = linked(&["fw", "lb", "dns"]);
+    tasks[1].run.rollout.remove_within = Some(Duration::from_secs(5));
+    let mut world = site(tasks, 0);
+    world.register("a:1 b:1 c:1");
+    world.apply_all();
+    world.register("b:1 c:1");
+    world.pass(4.0);
+    world.register("c:1");
+    assert_eq!(world.active(), ["dns"], "its run hangs");
+    world.pass(1.0);
+    assert_eq!(world.active(), ["dns", "lb"]);
+    assert_eq!(world.end("lb", Outcome::Success), "lb b:1 c:1");
+    assert_eq!(world.end("fw", Outcome::Success), "fw b:1 c:1");
+}
+
+#[test]
+fn an_instance_that_moves_is_no_loss_for_max_change_percent() {
+    let mut tasks = linked(&["fw", "lb"]);
+    tasks[1].guards.max_change_percent = Some(30);
+    let mut world = site(tasks, 0);
+    world.register("a:1 b:1");
+    world.apply_all();
+    world.register("a:1 b:2");
+    assert_eq!(world.apply_all(), ["lb a:1", "fw a:1 b:2", "lb a:1 b:2"]);
+    world.register("a:1");
+    assert!(world.obstacle("lb", ObstacleKind::Guard).command().is_some());
+}
+
+#[test]
+fn a_skipped_run_does_not_apply_a_waiting_plan() {
+    let mut world = chain(&["fw", "lb"]);
+    world.register("a:1 b:1");
+    world.end("fw", Outcome::Planned("it waits".to_owned()));
+    world.lose();
+    world.lead(2);
+    world.end("fw", Outcome::Unchanged);
+    assert_eq!(world.apply_all(), ["lb a:1"]);
+}
+
+#[test]
+fn a_task_lets_its_supplier_make_one_attempt_first() {
+    for outcome in [Outcome::Success, failure()] {
+        let mut world = diamond();
+        world.request("net").unwrap();
+        world.end("net", Outcome::Success);
+        assert_eq!(world.active(), ["rules"]);
+        world.export("rules", outcome);
+        assert!(world.active().contains(&"pool"), "although `rules` is due again");
+    }
+}
+
+#[test]
+fn neither_a_removal_nor_a_run_that_hangs_keeps_a_task_waiting_for_its_supplier() {
+    let mut world = diamond();
+    world.register("a:1");
+    assert_eq!(world.active(), ["rules", "pool"]);
+    let mut world = diamond();
+    world.pass(601.0);
+    assert_eq!(world.active(), ["rules", "pool"]);
+}
+
+/// `pool` comes after `net` and `rules`, and takes the outputs of `rules`. `net` has just succeeded again.
+fn diamond() -> World {
+    let mut rules = without_retry(module(command("rules")));
+    rules.run.rollout.after = ["net".into()].into();
+    let mut pool = on_services("pool", &["web"]);
+    pool.run.rollout.after = ["net".into(), "rules".into()].into();
+    pool.inputs.push(ModuleInput::Outputs(["rules".into()].into()));
+    let mut world = World::new(vec![pool, rules, command("net")]);
+    world.lead(1);
+    world.register("a:1 b:1");
+    world.end("net", Outcome::Success);
+    world.export("rules", Outcome::Success);
+    world.apply_all();
+    world.pass(1.0);
+    world.request("net").unwrap();
+    world.end("net", Outcome::Success);
+    assert_eq!(world.active(), ["rules"]);
+    world
+}
+
+impl World {
+    fn export(&mut self, task: &str, outcome: Outcome) {
+        let run = self.starts.iter().find(|start| start.task == task).unwrap().run;
+        self.tasks.note_outputs(run, Outputs::default());
+        self.end(task, outcome);
+    }
+}

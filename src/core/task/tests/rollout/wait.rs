@@ -1,0 +1,116 @@
+//! Callers that wait for tasks.
+
+use super::*;
+use crate::access::ScopedRoles;
+use crate::rollout::wait::{Goal, InstanceName, Question, Stage, WaitError};
+
+#[test]
+fn a_hundred_callers_share_two_reads_and_none_gets_an_older_one() {
+    let mut world = chain(&["lb"]);
+    let callers: Vec<_> = (0..100).map(|id| Question { id: id.to_string(), ..question(Goal::Applied, &[]) }).collect();
+    let mut reads = Vec::new();
+    for expected in [0, 1, 99] {
+        let mut done = 0;
+        for caller in &callers[usize::from(expected == 99)..] {
+            world.pass(0.01);
+            let at = world.moment();
+            done += usize::from(world.tasks.ask_wait(caller, at).unwrap().is_done());
+            reads.extend(world.tasks.waits().poll_refresh().into_iter().map(|query| (query, at.mono)));
+        }
+        assert_eq!(done, expected);
+        let (query, asked) = reads.last().unwrap();
+        world.tasks.waits().note_fresh(query, *asked);
+    }
+    assert_eq!((reads.len(), world.starts.len()), (2, 0));
+}
+
+#[test]
+fn later_changes_starve_no_wait_and_a_change_that_is_held_back_is_not_applied() {
+    let mut world = chain(&["fw", "lb"]);
+    let all = question(Goal::Applied, &[]);
+    world.register("a:1 b:1");
+    assert_eq!(world.open(&all), ["fw Applying", "lb Applying"]);
+    world.request("lb").unwrap();
+    assert_eq!(world.end("lb", Outcome::Success), "lb a:1");
+    world.register("a:1 b:1 c:1");
+    world.end("fw", Outcome::Success);
+    assert_eq!(world.open(&all), ["lb Applying"]);
+    world.end("fw", failure());
+    assert_eq!(world.end("lb", Outcome::Success), "lb a:1 b:1");
+    assert_eq!(world.open(&all), [""; 0]);
+}
+
+#[test]
+fn an_instance_is_added_when_the_commit_has_followed() {
+    let mut commit = without_retry(command("commit"));
+    commit.run.rollout.after.insert("fw".into());
+    let mut world = site([vec![commit], linked(&["fw"])].concat(), 0);
+    world.register("a:1");
+    world.apply_all();
+    let added = question(Goal::Added(name("b")), &["fw"]);
+    assert_eq!(world.open(&added), ["fw NotListed", "commit Following"]);
+    world.register("a:1 b:1");
+    assert_eq!(world.open(&added), ["fw Applying", "commit Following"]);
+    world.end("fw", Outcome::Success);
+    world.end("commit", failure());
+    assert_eq!(world.open(&added), ["commit Applying"]);
+    world.request("commit").unwrap();
+    world.apply_all();
+    assert_eq!(world.open(&added), [""; 0]);
+    world.register("a:1 b:2");
+    assert_eq!(world.open(&added)[0], "fw Applying", "the old port does not count");
+}
+
+#[test]
+fn a_failed_apply_may_have_added_an_instance_and_a_task_of_another_service_does_not_count() {
+    for names in [&["fw"][..], &["fw", "lb"]] {
+        let mut world = site([linked(names), vec![on_services("without-answer", &["db"])]].concat(), 0);
+        world.register("a:1");
+        world.apply_all();
+        let removed = question(Goal::Removed(name("b")), &[]);
+        world.register("a:1 b:1");
+        world.end("fw", failure());
+        assert_eq!(world.open(&removed)[0], "fw StillListed");
+        world.register("a:1");
+        assert_eq!(world.open(&removed), ["fw Applying"]);
+        world.apply_all();
+        assert_eq!(world.open(&removed), [""; 0]);
+    }
+}
+
+#[test]
+fn a_wait_needs_a_task() {
+    let mut world = site(vec![command("backup")], 0);
+    for (question, error) in [
+        (question(Goal::Applied, &[]), WaitError::NoTask),
+        (question(Goal::Applied, &["backup", "x*"]), WaitError::NoMatch("x*".to_owned())),
+        (question(Goal::Removed(name("a")), &["backup"]), WaitError::NoInstances),
+    ] {
+        assert_eq!(world.tasks.ask_wait(&question, world.moment()), Err(error));
+    }
+}
+
+fn name(text: &str) -> InstanceName {
+    InstanceName::parse(text).unwrap()
+}
+
+fn question(goal: Goal, patterns: &[&str]) -> Question {
+    let patterns = patterns.iter().map(ToString::to_string).collect();
+    Question { id: "caller".to_owned(), goal, patterns, roles: ScopedRoles::everything() }
+}
+
+impl World {
+    /// Asks, with sources that answer at once. Returns the tasks that are not done.
+    fn open(&mut self, question: &Question) -> Vec<String> {
+        self.pass(1.0);
+        let at = self.moment();
+        let mut status = self.tasks.ask_wait(question, at).unwrap();
+        for query in self.tasks.waits().poll_refresh() {
+            self.tasks.waits().note_fresh(&query, at.mono);
+            status = self.tasks.ask_wait(question, at).unwrap();
+        }
+        self.pass(1.0);
+        let open = status.tasks.iter().filter(|(_, stage)| *stage != Stage::Done);
+        open.map(|(task, stage)| format!("{task} {stage:?}")).collect()
+    }
+}

@@ -1,0 +1,52 @@
+//! Reads queries again on request, and reports when their data is no older than that request.
+//!
+//! A blocking query proves nothing while it waits: its connection may be dead, or its stream may lag.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::{ConfirmationPeriod, Output, Watches};
+use crate::task::consul_query::ConsulQuery;
+
+/// One request.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Refresh {
+    /// Its time by the caller's clock, which the caller gets back.
+    asked: Duration,
+    since: Duration,
+    /// When all endpoints of the query had answered again.
+    read: Option<Duration>,
+}
+
+impl Watches {
+    /// Reads these queries again. A refresh that is under way goes on, so that later ones cannot starve it.
+    pub(in crate::source::consul) fn refresh(
+        &mut self,
+        queries: BTreeSet<ConsulQuery>,
+        asked: Duration,
+        now: Duration,
+    ) {
+        for query in queries {
+            self.queries.refreshes.entry(query).or_insert(Refresh { asked, since: now, read: None });
+        }
+        self.handle_timeout(now);
+    }
+
+    /// Plans the missing requests, and reports the refreshes that are complete.
+    pub(super) fn advance_refreshes(&mut self, now: Duration) {
+        for (query, mut refresh) in std::mem::take(&mut self.queries.refreshes) {
+            let period = ConfirmationPeriod { since: refresh.since, until: refresh.since };
+            if refresh.read.is_none() && self.is_confirmed(&self.sources(&query), period, now) {
+                refresh.read = Some(now);
+            }
+            let Some(topic) = self.queries.topics.get(&query) else { continue };
+            let is_held_back = self.queries.doubted.contains(&query) || self.queries.held.has(&query);
+            match (&topic.published, refresh.read) {
+                (Some(data), Some(read)) if !is_held_back || topic.counted >= read => {
+                    self.outputs.push_back(Output::Fresh { query, data: data.clone(), asked: refresh.asked });
+                }
+                _ => drop(self.queries.refreshes.insert(query, refresh)),
+            }
+        }
+    }
+}

@@ -1,0 +1,46 @@
+//! What a token with few rights can do with the tasks of others: name them, and wait for them.
+
+use std::fs;
+
+use test_support::{ApiSite, stderr, stdout};
+
+const TASKS: &str = r#"
+access {}
+inventory "site" { command = ["echo", "[{\"id\": \"web-1\", \"name\": \"web\", \"address\": \"web.test\"}]"] }
+task { name = "fw"  command = ["true"]  condition "services" { inventory = "site"  names = ["web"] } }
+task { name = "commit"  command = ["true"]  after = ["fw"] }
+"#;
+
+#[test]
+fn a_new_reference_and_an_address_need_their_roles() {
+    let mut site = ApiSite::new(1, TASKS);
+    site.found();
+    let root = stdout(&site.admin(0, &["token", "bootstrap"])).trim().to_owned();
+    let (team, _) = site.create(0, &root, &["-role", "admin", "-tasks", "team-*"]);
+    let (reader, _) = site.create(0, &root, &["-role", "read"]);
+
+    assert!(site.quorate(0, Some(&reader), &["task", "wait", "-added", "web-1"]).status.success());
+    for path in ["/v1/wait?removed=10.0.0.9", "/v1/wait?removed=web.test", "/v1/instances/web.test"] {
+        assert_eq!(site.call(0, "GET", path, Some(&reader)).0, 403, "{path}");
+    }
+    assert_eq!(site.call(0, "GET", "/v1/wait?task=fw", Some(&team)).0, 404);
+
+    let file = site[0].dir.join("task.hcl");
+    let send = |token: &str, verb: &str, keys: &str| {
+        let watch = r#"condition "services" { inventory = "site"  names = ["web"] }"#;
+        fs::write(&file, format!("task {{ name = \"team-lb\"  command = [\"true\"]  {watch}  {keys} }}")).unwrap();
+        let output =
+            site.quorate(0, Some(token), &["task", verb, "-auto-approve", "-task-file", file.to_str().unwrap()]);
+        (output.status.success(), stdout(&output) + &stderr(&output))
+    };
+    for (token, verb, keys, succeeds, words) in [
+        (&team, "create", r#"after = ["commit"]"#, false, "read for the task commit"),
+        (&team, "deploy", r#"after = ["commit"]"#, false, "read for the task commit"),
+        (&root, "deploy", r#"after = ["commit"]"#, true, "even if 'commit' has not run"),
+        (&team, "deploy", r#"after = ["commit"]  remove_within = "5s""#, true, "remove_within"),
+        (&team, "deploy", r#"module_input "outputs" { tasks = ["commit"] }"#, false, "operate for the task commit"),
+    ] {
+        let (has_succeeded, said) = send(token, verb, keys);
+        assert!(has_succeeded == succeeds && said.contains(words), "{verb} {keys}: {said}");
+    }
+}

@@ -1,0 +1,113 @@
+//! Not in CTS: `quorate task wait`, and the shell blocks of `docs/waiting.md` as written.
+
+use std::fs;
+use std::process::{Command, Output};
+
+use serde_json::{Value, json};
+use test_support::files::text_of;
+use test_support::{Consul, Running, Site, binary, consul, stderr, stdout, until};
+
+/// The removal of `web-3` from the balancer lasts as long as the file `balancer.busy` is there.
+const TASKS: &str = r#"
+consul { address = "CONSUL" }
+buffer_period { enabled = false }
+task {
+  name    = "balancer"
+  command = ["sh", "-c", "cd SITE; cat > next; while [ -e balancer.busy ] && ! grep -q web-3 next; do sleep 0.1; done; mv next pool"]
+  grace   = "1s"
+  remove_within = "1s"
+  condition "services" { names = ["web"] }
+}
+task { name = "dns"  command = ["true"]  after = ["balancer"]  condition "services" { regexp = "^web" } }
+"#;
+
+const PRELUDE: &str = r#"
+quorate() { "$PROGRAM" "$@"; }
+consul() { "$CONSUL" "$@"; }
+start_server() { :; }
+stop_server() { cp pool pool-at-stop; }
+"#;
+
+#[test]
+fn the_recipe_stops_a_server_after_its_removal_although_the_leader_dies_and_the_name_server_is_down() {
+    let consul = Consul::start();
+    let site = found(3, &consul);
+    assert!(quorate(&site, 2, "task disable dns").status.success());
+    let busy = site.path().join("balancer.busy");
+    fs::write(&busy, "").unwrap();
+
+    let page = text_of("docs/waiting.md");
+    let blocks: String = page.split("```sh\n").skip(1).map(|block| block.split("```").next().unwrap()).collect();
+    let mut shell = Command::new("bash");
+    shell.args(["-c", &(PRELUDE.to_owned() + &blocks)]).current_dir(site.path());
+    shell.env("PROGRAM", binary()).env("CONSUL", consul::binary()).env("CONSUL_HTTP_ADDR", consul.address());
+    shell.env("CTS_ADDRESS", format!("http://{}", site[2].addr)).env("no_proxy", "*");
+    let script = Running::logging(&mut shell, None, &site.path().join("printed"));
+    let read = |file: &str| fs::read_to_string(site.path().join(file)).unwrap();
+    until("it waits for the balancer", || {
+        read("printed").contains("may still have the instance (the task is running)")
+    });
+    site[0].kill();
+    site.wait_leader(1, &[1, 2]);
+    assert_eq!(script.ended(), None, "{}", read("printed"));
+    fs::remove_file(busy).unwrap();
+    until("the script ends", || script.ended().is_some());
+    assert!(script.ended().unwrap().success() && read("printed").contains("'web-3' is removed"), "{}", read("printed"));
+    let pool = read("pool-at-stop");
+    assert!(pool.contains("web-7") && !pool.contains("web-3"), "{pool}");
+
+    let all = quorate(&site, 2, "task wait -timeout 1s -removed 10.0.0.3:8080");
+    assert!(all.status.code() == Some(11) && stderr(&all).contains("quorate task enable dns"), "{all:?}");
+    let located = site[2].json("/v1/instances/web-3");
+    let has: Vec<_> = located["tasks"].as_array().unwrap().iter().map(|it| [&it["name"], &it["has"]]).collect();
+    assert_eq!(json!(has), json!([["balancer", "no"], ["dns", "yes"]]));
+}
+
+#[test]
+fn a_success_needs_a_fresh_answer_and_a_clear_question() {
+    let consul = Consul::start();
+    let site = found(1, &consul);
+    consul.pause();
+    let (status, body) = site[0].call("GET", "/v1/wait?timeout=1s", None);
+    consul.resume();
+    assert!(status == 503 && body.contains("its source has not answered"), "{body}");
+
+    let unknown = quorate(&site, 0, "task wait -json -removed wbe-3");
+    let body: Value = serde_json::from_slice(&unknown.stdout).unwrap();
+    assert_eq!([&body["done"], &body["seen"]], [true, false]);
+
+    // The loss of the last instance counts only after a second look.
+    consul.deregister("web-3");
+    assert!(quorate(&site, 0, "task wait balancer").status.success());
+    assert!(!fs::read_to_string(site.path().join("pool")).unwrap().contains("web-3"));
+    assert!(stdout(&quorate(&site, 0, "task wait -removed web-3")).contains("is removed"));
+
+    for node in ["n1", "n2"] {
+        consul.put("catalog/register", &json!({"Node": node, "Address": "10.0.1.1", "Service": {"Service": "web"}}));
+    }
+    for (words, reason) in [
+        ("-added web", "ambiguous"),
+        ("blancer", "no task matches"),
+        ("-removed a -removed b", "one instance"),
+        ("-removed=", "names no instance"),
+    ] {
+        let refused = quorate(&site, 0, &format!("task wait {words}"));
+        assert!(!refused.status.success() && stderr(&refused).contains(reason), "{refused:?}");
+    }
+    assert!(quorate(&site, 0, "task wait -added web.n2.dc1 balancer").status.success());
+    assert_eq!(site[0].call("GET", "/v1/wait?remove=web", None).0, 400);
+}
+
+fn found(agents: usize, consul: &Consul) -> Site {
+    consul.register("web", "web-3", "10.0.0.3");
+    let mut site = Site::new(agents, "lan", "1h", Vec::new());
+    site.shape.more = TASKS.replace("CONSUL", &consul.address()).replace("SITE", site.path().to_str().unwrap());
+    site.found();
+    assert_eq!(stdout(&quorate(&site, agents - 1, "task wait")), "Applied: balancer, dns\n");
+    site
+}
+
+fn quorate(site: &Site, agent: usize, words: &str) -> Output {
+    let address = format!("http://{}", site[agent].addr);
+    Command::new(binary()).args(words.split(' ')).env("CTS_ADDRESS", address).output().unwrap()
+}
