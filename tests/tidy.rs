@@ -17,6 +17,7 @@ const CORE: &[(&str, &[&str])] = &[
     ("roster", &["revision", "rules", "task"]),
     ("rollout", &["rules", "task"]), // One layer with `task`, whose definitions and data it reads.
     ("parts", &[]),
+    ("plan", &["revision", "task"]),
     ("workspace", &[]),
     ("extensible", &[]), // Every module may use it.
     ("state", &["hold", "ids", "parts"]),
@@ -31,6 +32,7 @@ const CORE: &[(&str, &[&str])] = &[
             "journal",
             "keyring",
             "parts",
+            "plan",
             "revision",
             "rollout",
             "roster",
@@ -39,7 +41,7 @@ const CORE: &[(&str, &[&str])] = &[
         ],
     ),
     ("restore", &["cluster", "hold", "ids", "journal", "records", "state"]),
-    ("attempt", &["delegation", "records", "revision", "task"]),
+    ("attempt", &["delegation", "plan", "records", "revision", "task"]),
     ("commit", &["cluster", "records", "rules"]),
     (
         "coordinator",
@@ -52,6 +54,7 @@ const CORE: &[(&str, &[&str])] = &[
             "hold",
             "journal",
             "parts",
+            "plan",
             "records",
             "revision",
             "rollout",

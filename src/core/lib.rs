@@ -16,6 +16,7 @@ mod ids;
 pub mod journal;
 pub mod keyring;
 pub mod parts;
+pub mod plan;
 pub mod records;
 pub mod restore;
 pub mod revision;

@@ -15,7 +15,6 @@
 //! The rest of a revision and what makes a new one (`roster`), reading and writing files (`terraform::revision`).
 
 mod digest;
-pub mod first_run;
 mod layer;
 
 use std::collections::BTreeMap;

@@ -5,9 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use serde::Deserialize;
 use serde_json::{Value, json};
 
+use crate::plan::{Change, Resource, TerraformPlan};
 use crate::task::resource_changes::{Action, ResourceChange, Summary};
 
 /// Whether a plan was made with the inputs, module and secrets of the last apply.
@@ -30,15 +30,15 @@ pub struct Drift {
 
 /// Reads what `terraform show -json` has printed. `None`: there is no drift.
 pub fn find(printed: &str, inputs: PlanInputs) -> Result<Option<Drift>, serde_json::Error> {
-    let plan: Plan = serde_json::from_str(printed)?;
+    let plan = TerraformPlan::from_json(printed)?;
     let planned: BTreeMap<&str, &Change> = plan.resource_changes.iter().map(|it| (&*it.address, &it.change)).collect();
-    let undone = |Resource { address, change }: &Resource| {
-        Some((address.clone(), change.undone_by(planned.get(address.as_str())?)?))
+    let undone = |Resource { address, change, .. }: &Resource| {
+        Some((address.clone(), undone_by(change, planned.get(address.as_str())?)?))
     };
     let outside: BTreeMap<String, Action> = plan.resource_drift.iter().filter_map(undone).collect();
-    let mut resources = ResourceChange::of_plan(printed);
+    let mut resources = plan.changes();
     resources.retain(|it| match inputs {
-        PlanInputs::AsApplied => !planned.get(it.address.as_str()).is_some_and(|change| change.keeps_values()),
+        PlanInputs::AsApplied => !planned.get(it.address.as_str()).is_some_and(|change| keeps_values(change)),
         PlanInputs::Changed => outside.contains_key(&it.address),
     });
     if resources.is_empty() {
@@ -54,50 +54,20 @@ pub fn find(printed: &str, inputs: PlanInputs) -> Result<Option<Drift>, serde_js
     Ok(Some(Drift { text, resources }))
 }
 
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct Plan {
-    /// From the state to the real objects.
-    resource_drift: Vec<Resource>,
-    /// From the real objects to the configuration.
-    resource_changes: Vec<Resource>,
+/// Whether a change updates the state's bookkeeping alone, such as which values are sensitive.
+fn keeps_values(change: &Change) -> bool {
+    change.has("update") && change.before.is_object() && change.before == change.after
 }
 
-#[derive(Deserialize)]
-struct Resource {
-    address: String,
-    change: Change,
-}
-
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct Change {
-    actions: Vec<String>,
-    before: Value,
-    /// Without the attributes that are known only after the apply.
-    after: Value,
-}
-
-impl Change {
-    fn has(&self, action: &str) -> bool {
-        self.actions.iter().any(|it| it == action)
+/// The kind of a change outside of Terraform, if the planned change undoes it.
+fn undone_by(outside: &Change, planned: &Change) -> Option<Action> {
+    if outside.has("delete") {
+        return planned.has("create").then_some(Action::Gone);
     }
-
-    /// Whether it is an update of the state's bookkeeping alone, such as which values are sensitive.
-    fn keeps_values(&self) -> bool {
-        self.has("update") && self.before.is_object() && self.before == self.after
-    }
-
-    /// The kind of this change outside of Terraform, if the planned change undoes it.
-    fn undone_by(&self, planned: &Self) -> Option<Action> {
-        if self.has("delete") {
-            return planned.has("create").then_some(Action::Gone);
-        }
-        // A very large plan comes without its values.
-        let lacks_values = !self.after.is_object() || !planned.after.is_object();
-        let is_undone = lacks_values || is_overwritten(&self.before, &self.after, &planned.after);
-        (is_undone && (planned.has("update") || planned.has("create"))).then_some(Action::Changed)
-    }
+    // A very large plan comes without its values.
+    let lacks_values = !outside.after.is_object() || !planned.after.is_object();
+    let is_undone = lacks_values || is_overwritten(&outside.before, &outside.after, &planned.after);
+    (is_undone && (planned.has("update") || planned.has("create"))).then_some(Action::Changed)
 }
 
 /// Whether some part of the real value differs both from the stored and from the planned one.

@@ -9,9 +9,9 @@ use super::query::values;
 use super::time::rfc3339;
 use crate::agent::handle::{AskError, ChangeError, Handle, InputsView, Message, Request};
 use crate::api::bodies::{InputsBody, PlanBody, PlanDecided, PlanDecision, PlanText};
+use crate::plan::TerraformPlan;
 use crate::run::plans::PlanView;
 use crate::task::RunId;
-use crate::task::resource_changes::ResourceChange;
 
 /// Converts a plan for answers.
 pub(crate) fn shown(plan: &PlanView) -> PlanBody {
@@ -39,7 +39,8 @@ pub(crate) async fn show(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
     };
     // It was valid JSON when it was stored.
     let changes = serde_json::from_str(&detail.changes).unwrap_or_default();
-    let resources = ResourceChange::of_plan(&detail.changes).iter().map(Into::into).collect();
+    let resources =
+        TerraformPlan::from_json(&detail.changes).unwrap_or_default().changes().iter().map(Into::into).collect();
     let (task, plan) = (task.to_string(), shown(&detail.shown));
     Ok(json(StatusCode::OK, &PlanText { request_id: call.id(), task, plan, resources, text: detail.text, changes }))
 }

@@ -1,10 +1,9 @@
 //! Which plan an attempt applies, and whether a plan waits for a person.
 
-use serde_json::Value;
-
 use super::SavedPlan;
+use crate::plan::{Strictness, TerraformPlan};
 use crate::records::plans::{OUTDATED, Record};
-use crate::revision::{Deploying, Digest};
+use crate::revision::Deploying;
 use crate::task::{Fingerprint, Outcome, Start};
 
 /// Whether an attempt stops at its plan before it applies.
@@ -68,7 +67,11 @@ impl<'a> Review<'a> {
     /// Whether the approval counts for a new plan with these changes. `None`: it counts for no new plan.
     pub fn covers(self, changes: &str) -> Option<bool> {
         let (Self::SameAs(approved) | Self::First(approved)) = self else { return None };
-        Some(make_same_changes(&approved.changes, changes))
+        let (Ok(approved), Ok(plan)) = (TerraformPlan::from_json(&approved.changes), TerraformPlan::from_json(changes))
+        else {
+            return Some(false);
+        };
+        Some(plan.matches(approved.digest(Strictness::Values), Strictness::Values))
     }
 }
 
@@ -88,7 +91,11 @@ impl Verdict {
     pub fn of(start: &Start, deploying: Option<Deploying>, text: &str, destroys: u64, is_doubtful: bool) -> Self {
         match deploying {
             _ if is_doubtful || start.spec.run.review.approval.holds(destroys) => Self::NeedsApproval,
-            Some(Deploying::Apply(shown)) if shown.actions != actions(text) => Self::NotAsShown,
+            Some(Deploying::Apply(shown))
+                if !TerraformPlan::from_text(text).matches(shown.actions, Strictness::Actions) =>
+            {
+                Self::NotAsShown
+            }
             _ => Self::Apply,
         }
     }
@@ -98,32 +105,4 @@ impl Verdict {
 /// new plan has replaced it already.
 pub fn ends_waiting_plan(outcome: &Outcome) -> bool {
     !matches!(outcome, Outcome::Planned(_) | Outcome::Interrupted(_))
-}
-
-/// The hash of the lines of a plan that say what happens to each resource. Values may differ with each refresh, and so may
-/// the list of changes outside of Terraform, which comes first.
-pub fn actions(text: &str) -> Digest {
-    let planned = text.split_once("will perform the following actions:").map_or(text, |(_, rest)| rest);
-    Digest::of(&planned.lines().filter(|line| line.starts_with("  # ")).collect::<Vec<_>>())
-}
-
-/// Whether two plans, as [`Record::changes`] in JSON, make the same changes. Attributes that a plan leaves alone
-/// do not count, except for the id.
-pub fn make_same_changes(one: &str, other: &str) -> bool {
-    let essence = |text: &str| {
-        let mut plan: Value = serde_json::from_str(text).ok()?;
-        for resource in plan.get_mut("resource_changes")?.as_array_mut()? {
-            let change = resource.get_mut("change")?;
-            let before = change["before"].as_object().into_iter().flatten();
-            let kept = before.filter(|(name, value)| *name != "id" && change["after"].get(name) == Some(*value));
-            let kept: Vec<String> = kept.map(|(name, _)| name.clone()).collect();
-            for side in ["before", "after"] {
-                if let Some(Value::Object(attributes)) = change.get_mut(side) {
-                    attributes.retain(|name, _| !kept.contains(name));
-                }
-            }
-        }
-        Some(plan)
-    };
-    one == other || essence(one).is_some_and(|one| Some(one) == essence(other))
 }

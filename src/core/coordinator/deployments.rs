@@ -10,9 +10,9 @@ use super::context::Context;
 use super::state::State;
 use super::{Answer, ChangeError, Plan, definitions};
 use crate::access::Caller;
-use crate::attempt::actions;
 use crate::cluster::Feature;
 use crate::hold::{Change, Reason};
+use crate::plan::{Strictness, TerraformPlan};
 use crate::revision::{Cause, Deploying, Digest, RevisionId, ShownPlan};
 use crate::roster::{Source, Submission, TaskRevision};
 use crate::rules::Rule;
@@ -97,7 +97,11 @@ pub(super) fn show(run: RunId, submission: Submission, plan: Plan, state: &mut S
     let (id, from) = (Digest::of(&run).short(), submission.planned_on().cloned());
     let (to, planned) = (submission.revision.clone(), &mut state.leading.planned);
     planned.drain(..planned.len().saturating_sub(PLANNED_MAX - 1));
-    planned.push_back(Planned { id, submission, plan: ShownPlan { run, actions: actions(&plan.text) } });
+    planned.push_back(Planned {
+        id,
+        submission,
+        plan: ShownPlan { run, actions: TerraformPlan::from_text(&plan.text).digest(Strictness::Actions) },
+    });
     Answer::Deployment(Deployment { id, from, to, plan: Some(plan), has_run: false })
 }
 
@@ -112,7 +116,10 @@ pub(super) fn check(task: &TaskName, id: RevisionId, cx: &mut Context<'_>) -> Re
 pub(super) fn compare(id: RevisionId, again: &Submission, plan: &Plan, state: &State) -> Result<Answer, ChangeError> {
     let task = &again.spec.name;
     let first = find(task, id, state)?;
-    let what = match (first.submission.inputs == again.inputs, first.plan.actions == actions(&plan.text)) {
+    let what = match (
+        first.submission.inputs == again.inputs,
+        TerraformPlan::from_text(&plan.text).matches(first.plan.actions, Strictness::Actions),
+    ) {
         (true, true) => return Ok(Answer::Done),
         (false, _) => "inputs",
         (true, false) => "resources",

@@ -14,6 +14,7 @@ use tracing::warn;
 
 use super::{APPROVAL, PLAN, PLAN_BASIS, Values};
 use crate::parts::{Manifest, PartSet};
+use crate::plan::TerraformPlan;
 use crate::task::resource_changes::ResourceChange;
 pub use crate::task::resource_changes::Summary;
 use crate::task::review::Review;
@@ -52,7 +53,12 @@ impl Record {
     /// What it changes. Moves, imports and forgotten resources are only in `changes`.
     pub fn summary(&self) -> Summary {
         let [add, change, destroy, outputs] = self.counts;
-        Summary { add, change, destroy, outputs, ..Summary::of(&ResourceChange::of_plan(&self.changes)) }
+        Summary { add, change, destroy, outputs, ..Summary::of(&self.resources()) }
+    }
+
+    /// What the plan does to each resource.
+    pub fn resources(&self) -> Vec<ResourceChange> {
+        TerraformPlan::from_json(&self.changes).unwrap_or_default().changes()
     }
 
     /// The parts of its file, if that is large.

@@ -3,7 +3,6 @@
 use std::fmt;
 
 use quorate_proto::bincode_derive::{Decode, Encode};
-use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
 use crate::extensible::is_default;
@@ -81,47 +80,6 @@ impl ResourceChange {
     pub fn moved(from: &str, to: &str) -> Self {
         Self { action: Action::Move, address: to.to_owned(), previous_address: Some(from.to_owned()) }
     }
-
-    /// The changes of a plan in the format of `terraform show -json`, sorted. Other text has none.
-    pub fn of_plan(json: &str) -> Vec<Self> {
-        let planned = serde_json::from_str::<Plan>(json).map(|plan| plan.resource_changes).unwrap_or_default();
-        let mut all = Vec::new();
-        for Planned { address, previous_address, change } in planned {
-            let has = |action: &str| change.actions.iter().any(|it| it == action);
-            let actions = [
-                (has("delete") && has("create"), Action::Replace),
-                (has("delete") && !has("create"), Action::Delete),
-                (has("create") && !has("delete"), Action::Create),
-                (has("update"), Action::Update),
-                (has("forget"), Action::Forget),
-                (change.importing.is_some(), Action::Import),
-            ];
-            all.extend(actions.into_iter().filter(|(is, _)| *is).map(|(_, action)| Self::new(action, &address)));
-            all.extend(previous_address.filter(|from| *from != address).map(|from| Self::moved(&from, &address)));
-        }
-        all.sort();
-        all
-    }
-}
-
-#[derive(Deserialize)]
-struct Plan {
-    #[serde(default)]
-    resource_changes: Vec<Planned>,
-}
-
-#[derive(Deserialize)]
-struct Planned {
-    address: String,
-    previous_address: Option<String>,
-    change: PlannedActions,
-}
-
-#[derive(Deserialize)]
-struct PlannedActions {
-    #[serde(default)]
-    actions: Vec<String>,
-    importing: Option<IgnoredAny>,
 }
 
 /// How many resources change. A replacement counts as one to add and one to destroy, as Terraform counts.
@@ -237,35 +195,7 @@ impl ResourceChanges {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
-
-    #[test]
-    fn a_plan_that_only_changes_the_state_is_counted_and_listed() {
-        let plan = json!({"resource_changes": [
-            {"address": "a.new", "previous_address": "a.old", "change": {"actions": ["no-op"]}},
-            {"address": "a.found", "change": {"actions": ["no-op"], "importing": {"id": "7"}}},
-            {"address": "a.left", "change": {"actions": ["forget"]}},
-            {"address": "a.same", "previous_address": "a.same", "change": {"actions": ["no-op"]}},
-        ]});
-        let changes = ResourceChange::of_plan(&plan.to_string());
-        let expected = [
-            ResourceChange::new(Action::Forget, "a.left"),
-            ResourceChange::new(Action::Import, "a.found"),
-            ResourceChange::moved("a.old", "a.new"),
-        ];
-        assert_eq!(changes, expected);
-        assert_eq!(Summary::of(&changes).to_string(), "1 moved, 1 imported, 1 forgotten");
-        assert_eq!(ResourceChange::of_plan("no plan"), []);
-    }
-
-    #[test]
-    fn a_resource_that_is_moved_and_replaced_counts_for_each() {
-        let change = json!({"actions": ["create", "delete"]});
-        let plan = json!({"resource_changes": [{"address": "a.b", "previous_address": "a.a", "change": change}]});
-        assert_eq!(Summary::of(&ResourceChange::of_plan(&plan.to_string())).to_string(), "+1 ~0 -1, 1 moved");
-    }
 
     #[test]
     fn all_attempts_are_counted_and_what_destroys_is_named_first() {

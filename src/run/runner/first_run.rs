@@ -10,14 +10,15 @@ use std::sync::OnceLock;
 use tracing::{debug, warn};
 
 use super::fingerprint::for_module;
+use super::review::read_plan;
 use super::stopped::{Stopped, blocking};
 use super::working_dir::WorkingDir;
 use crate::guardian::Exit;
+use crate::plan::first_run::{deleted, moved};
 use crate::records::{LAST_APPLY, LastApply};
-use crate::revision::first_run::{deleted, moved};
 use crate::task::Inputs;
 use crate::terraform::revision::Placement;
-use crate::terraform::{StepKind, plan_json, steps, workspace};
+use crate::terraform::{StepKind, steps, workspace};
 
 /// The most resources that a message names. The plan has all.
 const NAMED_MAX: usize = 3;
@@ -68,9 +69,9 @@ impl<'a> FirstRun<'a> {
     /// `json`: the plan as Terraform prints it.
     pub(super) async fn judge(&self, json: &[u8]) -> Result<Verdict, Stopped> {
         let run = self.workspace.run;
-        let plan = plan_json::read(json).map_err(Stopped::Failed)?;
-        let changes = &plan.changes["resource_changes"];
-        let (moved, mut deleted) = (moved(changes, &self.paths), deleted(changes));
+        let plan = read_plan(json)?;
+        let moved = moved(&plan, &self.paths);
+        let mut deleted = deleted(&plan);
         if !moved.is_empty() {
             return Ok(self.waits("change", &moved, "because a nested module has another path there"));
         }
@@ -129,8 +130,8 @@ impl<'a> FirstRun<'a> {
                 _ => return Err(Stopped::Failed(ended.with_tail(kind.as_str()))),
             }
         }
-        let plan = plan_json::read(&json).map_err(Stopped::Failed)?;
-        Ok(deleted(&plan.changes["resource_changes"]).into_iter().map(str::to_owned).collect())
+        let plan = read_plan(&json)?;
+        Ok(deleted(&plan).into_iter().map(str::to_owned).collect())
     }
 
     async fn write(&self, inputs: &Inputs) -> Result<(), Stopped> {

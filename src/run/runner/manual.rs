@@ -1,16 +1,17 @@
 //! The steps of a manual run: one of Terraform's own commands, or the destruction of a task's resources.
 
-use serde_json::{Value, json};
-
+use super::review::read_plan;
 use super::state_migration::Migration;
 use super::state_move::StateMove;
 use super::steps::Steps;
 use super::stopped::Stopped;
 use super::working_dir::exit_of;
 use crate::guardian::Exit;
+use crate::plan::{Strictness, TerraformPlan};
+use crate::revision::Digest;
 use crate::task::manual::{DestroyPlan, ManualResult, ManualRun, Printed, TerraformCommand};
 use crate::task::{Outcome, RunKind};
-use crate::terraform::{self, Action, StepKind, plan_json};
+use crate::terraform::{self, Action, StepKind};
 
 /// Limit of standard output in bytes. With the escapes of JSON, it must fit into an answer between agents.
 const STDOUT_MAX: usize = 6 << 20;
@@ -29,7 +30,9 @@ impl Manual<'_> {
                 self.prepare(Migration { init_needed: true, ..self.migration }).await?;
                 StateMove { workspace: self.steps.workspace, from }.run().await
             }
-            ManualRun::PlanDestroy => self.plan().await.map(|(_, plan)| (Outcome::Success, ManualResult::Plan(plan))),
+            ManualRun::PlanDestroy => {
+                self.plan().await.map(|(steps, plan)| (Outcome::Success, self.describe(&steps, &plan)))
+            }
             ManualRun::Destroy { plan, .. } => self.destroy(plan).await,
         };
         self.steps.review.remove_plan().await;
@@ -82,24 +85,37 @@ impl Manual<'_> {
     }
 
     /// Plans the destruction and asks the policy. The returned run stands before its apply.
-    async fn plan(&self) -> Result<(terraform::Run, DestroyPlan), Stopped> {
+    async fn plan(&self) -> Result<(terraform::Run, TerraformPlan), Stopped> {
         let Steps { workspace, review, .. } = self.steps;
         self.prepare(self.migration).await?;
         let mut steps = workspace.steps(false, self.migration.is_copy).reviewed();
         let json = self.advance(&mut steps).await?;
-        let mut changes = Value::Null;
+        let mut plan = TerraformPlan::default();
         if let Some(json) = json {
-            changes = plan_json::read(&json).map_err(Stopped::Failed)?.changes;
+            plan = review.hide_secrets(&read_plan(&json)?)?;
             review.ask_policy(json).await?;
         }
-        let text = steps.plan().map(|plan| plan.text.clone()).unwrap_or_default();
-        Ok((steps, described(&workspace.run.start.task, &workspace.run.mask().hide_changes(&changes), text)))
+        Ok((steps, plan))
+    }
+
+    fn strictness(&self) -> Strictness<'_> {
+        Strictness::Objects { task: &self.steps.review.run.start.task }
+    }
+
+    /// The plan of a destruction for its caller, with the id that confirms it.
+    fn describe(&self, steps: &terraform::Run, plan: &TerraformPlan) -> ManualResult {
+        ManualResult::Plan(DestroyPlan {
+            id: plan.digest(self.strictness()).into(),
+            text: steps.plan().map(|plan| plan.text.clone()).unwrap_or_default(),
+            resources: plan.managed().map(|resource| resource.address.clone()).collect(),
+        })
     }
 
     async fn destroy(&self, wanted: &str) -> Result<(Outcome, ManualResult), Stopped> {
         let Steps { workspace, review, .. } = self.steps;
+        let seen = Digest::try_from(wanted.to_owned()).ok();
         let (mut steps, plan) = match self.plan().await {
-            Ok((_, plan)) if plan.id != wanted => {
+            Ok((_, plan)) if !seen.is_some_and(|seen| plan.matches(seen, self.strictness())) => {
                 let why = "nothing was destroyed: the task has other resources than that plan names. Make a new plan";
                 return Ok((Outcome::Unchanged, ManualResult::Conflict(why.to_owned())));
             }
@@ -109,12 +125,13 @@ impl Manual<'_> {
             }
             planned => planned?,
         };
+        let result = self.describe(&steps, &plan);
         // A waiting plan counts on the resources.
         review.forget_plan().await;
         steps.apply_plan();
         self.advance(&mut steps).await?;
         workspace.call_handlers().await?;
-        Ok((Outcome::Success, ManualResult::Plan(plan)))
+        Ok((Outcome::Success, result))
     }
 
     /// Runs steps until the run is over, or until its plan is to be reviewed. Returns that plan as JSON.
@@ -136,34 +153,5 @@ impl Manual<'_> {
                 }
             }
         }
-    }
-}
-
-/// A plan with its id, which covers the addresses and ids of the objects. Other attributes may differ with each refresh.
-fn described(task: &str, changes: &Value, text: String) -> DestroyPlan {
-    let changes = changes["resource_changes"].as_array().into_iter().flatten().filter(|it| it["mode"] != "data");
-    let object =
-        |it: &Value| json!([it["address"], it["deposed"], it["change"]["actions"], it["change"]["before"]["id"]]);
-    let mut objects: Vec<String> = changes.clone().map(|it| object(it).to_string()).collect();
-    objects.sort();
-    let id = blake3::hash(json!([task, objects]).to_string().as_bytes()).to_hex()[..32].to_owned();
-    DestroyPlan { id, text, resources: changes.filter_map(|it| Some(it["address"].as_str()?.to_owned())).collect() }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_id_of_a_plan_follows_its_objects() {
-        let id = |objects: &[(&str, &str, u32)]| {
-            let change = |(address, id, uptime): &(&str, &str, u32)| json!({"address": address, "change": {"actions": ["delete"], "before": {"id": id, "uptime": uptime}}});
-            let changes: Vec<Value> = objects.iter().map(change).collect();
-            described("web", &json!({"resource_changes": changes}), String::new()).id
-        };
-        let planned = id(&[("a.b", "1", 5), ("a.c", "2", 5)]);
-        assert_eq!(planned, id(&[("a.c", "2", 9), ("a.b", "1", 9)]));
-        assert_ne!(planned, id(&[("a.b", "1", 5), ("a.c", "3", 5)]), "one was replaced");
-        assert_ne!(planned, id(&[("a.b", "1", 5), ("a.c", "2", 5), ("a.d", "3", 5)]), "one was added");
     }
 }

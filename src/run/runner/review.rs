@@ -14,19 +14,25 @@ use crate::attempt::{self, Outdated, Review, SAVED_BYTES_MAX, SavedPlan, Verdict
 use crate::clock;
 use crate::guardian::Exit;
 use crate::hold::{Hold, Reason};
+use crate::plan::TerraformPlan;
 use crate::run::plans::Record;
 use crate::run::state::service::ClusterState;
 use crate::state::holds::mebibytes;
 use crate::state::parts::{Manifest, PLAIN_MAX};
 use crate::state::{CONTENT_MAX, StateAnswer, WHOLE_MAX};
-use crate::task::resource_changes::ResourceChange;
 use crate::terraform::directory::Directory;
-use crate::terraform::{self, PLAN_FILE, plan_json};
+use crate::terraform::{self, PLAN_FILE};
 
 /// The stored part of its text, in bytes.
 const CHANGES_MAX: usize = 4 << 20;
 /// Limit of the additional size of a stored plan, including its encryption.
 const OVERHEAD: usize = 64 << 10;
+
+/// Reads the output of `terraform show -json`, without the values that Terraform marks as sensitive.
+pub(super) fn read_plan(json: &[u8]) -> Result<TerraformPlan, Stopped> {
+    let plan = TerraformPlan::from_json(json).map(TerraformPlan::redacted);
+    plan.map_err(|error| Stopped::Failed(format!("cannot read the plan as JSON: {error}")))
+}
 
 /// The decision about a plan.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -66,7 +72,7 @@ impl PlanReview<'_> {
             }
             return Ok(None);
         }
-        let (id, changes) = (record.run, ResourceChange::of_plan(&record.changes));
+        let (id, changes) = (record.run, record.resources());
         self.run.resources.with(|it| it.handle_plan(changes));
         self.run.note(&format!("applying the plan {id}, approved by {by}"));
         if let Some(live) = self.run.log() {
@@ -167,10 +173,10 @@ impl PlanReview<'_> {
         doubt: Option<String>,
     ) -> Result<ReviewDecision, Stopped> {
         let (task, mut text) = (&self.run.start.task, plan.map(|plan| plan.text.clone()).unwrap_or_default());
-        let shown = plan_json::read(&json).map_err(Stopped::Failed)?;
+        let shown = read_plan(&json)?;
         self.ask_policy(json).await?;
-        let summary = shown.summary;
-        self.run.resources.with(|it| it.handle_plan(shown.resources));
+        let summary = shown.summary();
+        self.run.resources.with(|it| it.handle_plan(shown.changes()));
         match Verdict::of(self.run.start, self.run.deploying(), &text, summary.destroy, doubt.is_some()) {
             Verdict::Apply => {
                 self.run.note(&format!("the plan ({summary}) is applied"));
@@ -184,15 +190,7 @@ impl PlanReview<'_> {
             }
             Verdict::NeedsApproval => {}
         }
-        let hidden = self.run.mask().hide_changes(&shown.changes);
-        let mut changes = hidden.to_string();
-        if changes.len() > CHANGES_MAX {
-            let why = format!("{} MiB of changes are left out: read the text of the plan", changes.len() >> 20);
-            let hash = blake3::hash(changes.as_bytes()).to_hex();
-            let resources = plan_json::without_values(&hidden);
-            changes = serde_json::json!({"left_out": why, "blake3": hash.as_str(), "resource_changes": resources})
-                .to_string();
-        }
+        let changes = self.hide_secrets(&shown)?.to_stored(CHANGES_MAX);
         if let Some(is_covered) = reviewed.and_then(|review| review.covers(&changes)) {
             if is_covered {
                 self.run.note("made again, the plan makes the approved changes");
@@ -226,6 +224,11 @@ impl PlanReview<'_> {
         let text = format!("plan {summary} waits for approval");
         self.run.note(&format!("{text}: quorate task approve {task}"));
         Ok(ReviewDecision::Waits(text))
+    }
+
+    /// Hides the secrets that this agent knows, which Terraform may not have marked.
+    pub(super) fn hide_secrets(&self, plan: &TerraformPlan) -> Result<TerraformPlan, Stopped> {
+        serde_json::from_value(self.run.mask().hide_changes(&serde_json::json!(plan))).map_err(Stopped::failed)
     }
 
     /// Deletes the stored plan, because it was applied or this run has made it out of date.

@@ -144,7 +144,7 @@ impl World {
             attempt::Review::Stored(plan) | attempt::Review::First(plan) if reviews.plans[&plan.run] == wanted => true,
             review => {
                 Verdict::of(start, None, "", 0, false) == Verdict::Apply
-                    || review.covers(&format!("{wanted:?}")) == Some(true)
+                    || review.covers(&plan_json(wanted)) == Some(true)
             }
         };
         if applies || !attempt::is_reviewed(start, None) {
@@ -168,8 +168,7 @@ impl World {
         let (from, run, given) = (self.me(life), start.run, self.reviews.given.get(&start.run).copied());
         let call = match outcome {
             Outcome::Planned(_) => {
-                let (fingerprint, changes) =
-                    (self.fingerprint_of(life, run), format!("{:?}", self.reviews.plans[&run]));
+                let (fingerprint, changes) = (self.fingerprint_of(life, run), plan_json(self.reviews.plans[&run]));
                 let record = plans::Record { run, fingerprint, changes, ..plans::sample(0) };
                 let plan = PLAN.put(REVIEWED, &record).value.unwrap();
                 self.reviews.specs.insert(run, start.spec.clone());
@@ -208,4 +207,9 @@ impl World {
         }
         Ok(())
     }
+}
+
+/// A plan that gives one resource this value.
+fn plan_json(value: impl std::fmt::Debug) -> String {
+    format!(r#"{{"resource_changes": [{{"address": "a.b", "change": {{"after": "{value:?}"}}}}]}}"#)
 }

@@ -1,30 +1,29 @@
 //! Judges the first plan of a revision in a new place. The same revision with the same inputs should change nothing.
-//!
-//! A plan is given as its `resource_changes`, in the JSON of Terraform.
 
 use std::collections::BTreeSet;
 
 use serde_json::Value;
 
+use super::{Resource, TerraformPlan};
+
 /// The resources that a plan deletes and does not replace.
-pub fn deleted(changes: &Value) -> BTreeSet<&str> {
+pub fn deleted(plan: &TerraformPlan) -> BTreeSet<&str> {
     // A deposed object is the rest of an earlier replacement.
-    addresses(changes, |it| it["change"]["actions"] == serde_json::json!(["delete"]) && it["deposed"].is_null())
+    addresses(plan, |it| it.change.actions == ["delete"] && it.deposed.is_none())
 }
 
 /// The resources that a plan changes because a module has another path. Each of `paths` is a value of `path.module`, with
 /// its end that is the same on all agents.
-pub fn moved<'a>(changes: &'a Value, paths: &[(String, String)]) -> BTreeSet<&'a str> {
-    addresses(changes, |resource| {
+pub fn moved<'a>(plan: &'a TerraformPlan, paths: &[(String, String)]) -> BTreeSet<&'a str> {
+    addresses(plan, |resource| {
         // Each agent writes its own local files.
-        let is_file = resource["type"].as_str().is_some_and(|name| name.starts_with("local_"));
-        !is_file && has_moved(&resource["change"]["before"], &resource["change"]["after"], paths)
+        let is_file = resource.kind.as_ref().is_some_and(|name| name.starts_with("local_"));
+        !is_file && has_moved(&resource.change.before, &resource.change.after, paths)
     })
 }
 
-fn addresses(changes: &Value, is_it: impl Fn(&Value) -> bool) -> BTreeSet<&str> {
-    let resources = changes.as_array().into_iter().flatten().filter(|it| it["mode"] != "data" && is_it(it));
-    resources.filter_map(|resource| resource["address"].as_str()).collect()
+fn addresses(plan: &TerraformPlan, is_wanted: impl Fn(&Resource) -> bool) -> BTreeSet<&str> {
+    plan.managed().filter(|resource| is_wanted(resource)).map(|resource| resource.address.as_str()).collect()
 }
 
 fn has_moved(before: &Value, after: &Value, paths: &[(String, String)]) -> bool {
@@ -54,7 +53,8 @@ mod tests {
             {"address": "zip", "change": replaced("/old/part/x.zip", "/new/part/x.zip")},
             {"address": "file", "type": "local_file", "change": replaced("/old/part/x", "/new/part/x")},
         ]);
-        assert_eq!(deleted(&changes), ["gone"].into());
-        assert_eq!(moved(&changes, &[("/new/part".to_owned(), "part".to_owned())]), ["zip"].into());
+        let plan = TerraformPlan::from_json(json!({"resource_changes": changes}).to_string()).unwrap();
+        assert_eq!(deleted(&plan), ["gone"].into());
+        assert_eq!(moved(&plan, &[("/new/part".to_owned(), "part".to_owned())]), ["zip"].into());
     }
 }

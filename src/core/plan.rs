@@ -1,0 +1,251 @@
+//! A plan of Terraform: what it changes, and whether it is the one that a person has seen.
+//!
+//! [`TerraformPlan`] is the only reader of plans, and [`TerraformPlan::matches`] the only comparison.
+
+pub mod first_run;
+mod sensitive;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::revision::Digest;
+use crate::task::resource_changes::{Action, ResourceChange, Summary};
+
+/// The parts of a plan that Quorate uses, named as in `terraform show -json`.
+///
+/// It lacks the variables, the configuration and the earlier state, because their secrets are not marked.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct TerraformPlan {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    format_version: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    terraform_version: Option<String>,
+    /// Stands for the values that a very large plan lacks.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    left_out: Option<String>,
+    /// The hash of the whole plan, if [`Self::to_stored`] has dropped its values.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    blake3: Option<String>,
+    /// From the state to the real objects.
+    #[serde(skip_serializing)]
+    pub resource_drift: Vec<Resource>,
+    /// From the real objects to the configuration.
+    pub resource_changes: Vec<Resource>,
+    output_changes: BTreeMap<String, Change>,
+    /// The lines of the text that say what happens to each resource.
+    #[serde(skip)]
+    headings: Vec<String>,
+}
+
+/// One resource in a plan.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Resource {
+    /// Its address after the apply.
+    pub address: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    previous_address: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    mode: Option<String>,
+    #[serde(rename = "type", skip_serializing_if = "Option::is_none")]
+    kind: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    name: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    index: Option<Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    provider_name: Option<String>,
+    /// The key of an object that an earlier replacement has left behind.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    deposed: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    action_reason: Option<String>,
+    /// What happens to it.
+    pub change: Change,
+}
+
+/// What happens to a resource or an output.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Change {
+    actions: Vec<String>,
+    /// The value before the change.
+    pub before: Value,
+    /// The value afterwards, without the attributes that are known only after the apply.
+    pub after: Value,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    after_unknown: Option<Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    replace_paths: Option<Value>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    importing: Option<Import>,
+    #[serde(skip_serializing)]
+    before_sensitive: Option<Value>,
+    #[serde(skip_serializing)]
+    after_sensitive: Option<Value>,
+}
+
+/// An import has only its id here, which the text shows too. An identity has no marks for its sensitive parts.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+struct Import {
+    id: Option<String>,
+}
+
+/// How much two plans must have in common to count as the same.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Strictness<'a> {
+    /// The same actions on the same addresses; values may be newer. For deployments, roll-backs and upgrades.
+    ///
+    /// It needs a plan [from the text](TerraformPlan::from_text), which is all that a member sends its leader.
+    Actions,
+    /// The same actions on the same objects of one task, by address and id. For destructions.
+    Objects {
+        /// That task.
+        task: &'a str,
+    },
+    /// The same objects and the same changed values. For approvals.
+    Values,
+}
+
+impl TerraformPlan {
+    /// Reads the output of `terraform show -json`, or that of [`Self::to_stored`].
+    pub fn from_json(json: impl AsRef<[u8]>) -> Result<Self, serde_json::Error> {
+        serde_json::from_slice(json.as_ref())
+    }
+
+    /// Reads the planned actions from the text for people. The changes outside of Terraform, which come first, are skipped.
+    pub fn from_text(text: &str) -> Self {
+        let planned = text.split_once("will perform the following actions:").map_or(text, |(_, rest)| rest);
+        let headings = planned.lines().filter(|line| line.starts_with("  # "));
+        Self { headings: headings.map(str::to_owned).collect(), ..Self::default() }
+    }
+
+    /// Whether this is the plan that a person has seen, given the [`Self::digest`] of that one.
+    pub fn matches(&self, seen: Digest, strictness: Strictness<'_>) -> bool {
+        self.digest(strictness) == seen
+    }
+
+    /// Hashes what must stay the same. Agents of different releases exchange these hashes, so their form is fixed.
+    pub fn digest(&self, strictness: Strictness<'_>) -> Digest {
+        match strictness {
+            Strictness::Actions => Digest::of(&self.headings),
+            Strictness::Objects { task } => {
+                let object = |it: &Resource| json!([it.address, it.deposed, it.change.actions, it.change.before["id"]]);
+                let mut objects: Vec<String> = self.managed().map(|it| object(it).to_string()).collect();
+                objects.sort();
+                Digest::of(&(task, objects))
+            }
+            Strictness::Values => {
+                let mut plan = self.clone();
+                for resource in &mut plan.resource_changes {
+                    resource.change.drop_unchanged_attributes();
+                }
+                let mut json = json!(plan);
+                json.sort_all_objects();
+                Digest::of(&json)
+            }
+        }
+    }
+
+    /// The resources that are no data sources.
+    pub fn managed(&self) -> impl Iterator<Item = &Resource> {
+        self.resource_changes.iter().filter(|resource| resource.mode.as_deref() != Some("data"))
+    }
+
+    /// What happens to each resource, sorted.
+    pub fn changes(&self) -> Vec<ResourceChange> {
+        let mut changes: Vec<ResourceChange> = self.resource_changes.iter().flat_map(Resource::changes).collect();
+        changes.sort();
+        changes
+    }
+
+    /// Counts the changes.
+    pub fn summary(&self) -> Summary {
+        let outputs = self.output_changes.values().filter(|output| !output.has("no-op")).count();
+        Summary { outputs: outputs as u64, ..Summary::of(&self.changes()) }
+    }
+
+    /// Keeps what people may see: the resources and outputs that change, without their sensitive values.
+    #[must_use]
+    pub fn redacted(mut self) -> Self {
+        self.resource_drift.clear();
+        self.resource_changes.retain(Resource::is_changed);
+        self.output_changes.retain(|_, output| !output.has("no-op"));
+        let resources = self.resource_changes.iter_mut().map(|resource| &mut resource.change);
+        for change in resources.chain(self.output_changes.values_mut()) {
+            sensitive::hide(&mut change.before, change.before_sensitive.as_ref());
+            sensitive::hide(&mut change.after, change.after_sensitive.as_ref());
+        }
+        self
+    }
+
+    /// Writes the plan as JSON. Above `bytes_max` it has only addresses, actions and a hash of the rest.
+    pub fn to_stored(&self, bytes_max: usize) -> String {
+        let whole = json!(self).to_string();
+        if whole.len() <= bytes_max {
+            return whole;
+        }
+        let without_values = |Resource { address, previous_address, change, .. }: &Resource| {
+            let change = json!({"actions": change.actions, "importing": change.importing});
+            json!({"address": address, "previous_address": previous_address, "change": change})
+        };
+        json!({
+            "left_out": format!("{} MiB of changes are left out: read the text of the plan", whole.len() >> 20),
+            "blake3": blake3::hash(whole.as_bytes()).to_hex().as_str(),
+            "resource_changes": self.resource_changes.iter().map(without_values).collect::<Vec<_>>(),
+        })
+        .to_string()
+    }
+}
+
+impl Resource {
+    fn moved_from(&self) -> Option<&str> {
+        self.previous_address.as_deref().filter(|from| *from != self.address)
+    }
+
+    /// Whether the plan changes it or its place in the state, also by an action that this release does not know.
+    fn is_changed(&self) -> bool {
+        self.change.actions.iter().any(|action| action != "no-op" && action != "read")
+            || self.moved_from().is_some()
+            || self.change.importing.is_some()
+    }
+
+    fn changes(&self) -> impl Iterator<Item = ResourceChange> {
+        let has = |action| self.change.has(action);
+        let actions = [
+            (has("delete") && has("create"), Action::Replace),
+            (has("delete") && !has("create"), Action::Delete),
+            (has("create") && !has("delete"), Action::Create),
+            (has("update"), Action::Update),
+            (has("forget"), Action::Forget),
+            (self.change.importing.is_some(), Action::Import),
+        ];
+        let planned = actions.into_iter().filter(|(is_planned, _)| *is_planned);
+        let moved = self.moved_from().map(|from| ResourceChange::moved(from, &self.address));
+        planned.map(|(_, action)| ResourceChange::new(action, &self.address)).chain(moved)
+    }
+}
+
+impl Change {
+    /// Whether it includes this action of Terraform, such as `delete`.
+    pub fn has(&self, action: &str) -> bool {
+        self.actions.iter().any(|it| it == action)
+    }
+
+    /// Removes the attributes that it leaves alone, except the id. They may differ with each refresh.
+    fn drop_unchanged_attributes(&mut self) {
+        let (Value::Object(before), Value::Object(after)) = (&mut self.before, &mut self.after) else { return };
+        before.retain(|name, value| {
+            let is_unchanged = name != "id" && after.get(name) == Some(value);
+            if is_unchanged {
+                after.remove(name);
+            }
+            !is_unchanged
+        });
+    }
+}
