@@ -50,7 +50,7 @@ pub use settings::{
     ADMIN_SOCKET, ApiSettings, AtRest, CLUSTER_NAME, ClusterKey, DATA_DIR, EnvNames, FollowerRequests, GOSSIP_PORT,
     HTTP_ADDR, HTTP_PORT, HighAvailability, Metadata, Reporting, RunSettings, Settings, Sources,
 };
-pub use task_file::{TaskFile, task_file};
+pub use task_file::{TaskFile, task_directory, task_file};
 
 pub use crate::report::logging::{LogFormat, LogLevel, LogSettings};
 pub use crate::report::syslog::Syslog;

@@ -45,7 +45,7 @@ compilers() {
 
 prepare() {
     [ "$(id -u)" = 0 ] || { missing+=(root); echo "not root: no network namespaces, no small file systems"; }
-    tools curl ip:iproute2 nft:nftables strace openssl perl python3 haproxy shellcheck systemd-analyze:systemd \
+    tools curl git ip:iproute2 nft:nftables strace openssl perl python3 haproxy shellcheck systemd-analyze:systemd \
         dnsmasq:dnsmasq-base faketime chromium chromedriver:chromium-driver chromium-headless-shell
     if ! command -v terraform >/dev/null 2>&1 && ! command -v tofu >/dev/null 2>&1; then
         say "fetching OpenTofu"

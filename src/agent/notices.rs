@@ -6,6 +6,8 @@
 //! dies between a delivery and that write causes a repetition. Runs that ended before the first leader with this block
 //! cause no notices.
 
+mod rejection;
+
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,6 +18,7 @@ use quorate_proto::{MemberId, codec};
 use tokio::sync::watch;
 use tracing::{debug, info, warn};
 
+use self::rejection::Rejection;
 use super::event_stream::{ClusterEvent, Entry, EventStream};
 use super::settings::{Mode, Settings};
 use super::snapshot::ClusterSnapshot;
@@ -196,7 +199,7 @@ impl Notifier {
     /// Sends the notice for one entry, if there is one that was not delivered yet. `false`: the leadership has ended
     /// first.
     async fn send_notice(&self, lease: Lease, entry: &Entry, is_first: bool, delivered: &mut Delivered) -> bool {
-        let Some(notice) = self.notice(entry, lease.epoch().0, delivered) else { return true };
+        let Some(mut notice) = self.notice(entry, lease.epoch().0, delivered) else { return true };
         // Whether a member is down or back is news if the last notice about it said the opposite.
         if delivered.has(&notice.id) && !matches!(entry.happened, ClusterEvent::Member(_)) {
             return true;
@@ -207,7 +210,22 @@ impl Notifier {
             return true;
         }
         let is_wanted = |kind| self.sender.settings().on.contains(&kind);
-        let said_by = said_by(entry).filter(|kind| is_wanted(*kind));
+        let mut said_by = said_by(entry).filter(|kind| is_wanted(*kind));
+        let rejection = Rejection::cause_of(entry, &self.tasks.borrow());
+        if let Some(rejection) = rejection {
+            let is_told = delivered.has(&rejection.id);
+            match notice.kind {
+                Kind::Failure if !is_told => notice.text = rejection.text,
+                Kind::Behind if !is_told => {}
+                Kind::Behind => said_by = Some(Kind::Failure),
+                _ => {
+                    delivered.add(&notice.id);
+                    self.keep(lease, delivered).await;
+                    return true;
+                }
+            }
+            delivered.add(&rejection.id);
+        }
         if is_wanted(notice.kind) && said_by.is_none() && !self.deliver(lease, &notice).await {
             return false;
         }
@@ -218,9 +236,9 @@ impl Notifier {
         if let (Kind::Failure | Kind::Recovery, Subject::Task { task, .. }) = (notice.kind, &notice.subject) {
             delivered.set(&failing(task), notice.kind == Kind::Failure);
         }
+        // After a failure the recovery says that all is well again.
         if let (Kind::Behind | Kind::InSync, Subject::Task { task, .. }) = (notice.kind, &notice.subject)
-// A recovery follows a failure.
-&& !(said_by == Some(Kind::Failure) && is_wanted(Kind::Recovery))
+            && !(said_by == Some(Kind::Failure) && is_wanted(Kind::Recovery))
         {
             delivered.set(&behind(task), notice.kind == Kind::Behind);
         }
@@ -294,10 +312,17 @@ impl Notifier {
     }
 
     /// The recovery of a task whose newest run has succeeded, although the last notice told of a failure. The first success
-    /// is not among the results that a new leader repeats.
+    /// is not among the results that a new leader repeats, and the withdrawal of a rejected revision may need no run.
     fn lost_recovery(&self, entry: &Entry, delivered: &Delivered) -> Option<About> {
         let ClusterEvent::Task(event) = &entry.happened else { return None };
-        let (task, run) = (&event.task, event.result().filter(|run| run.result == RunResult::Success)?);
+        let task = &event.task;
+        if event.what == Happened::InSync {
+            let id = format!("recovery-{task}-{}", entry.at.timestamp_micros());
+            let subject = Subject::Task { task: task.to_string(), run: None };
+            let text = format!("task {task} is successful again");
+            return delivered.has(&failing(task)).then(|| (Kind::Recovery, id, subject, text, String::new()));
+        }
+        let run = event.result().filter(|run| run.result == RunResult::Success)?;
         let is_newest = |it: &Arc<TaskReport>| it.name == *task && it.events.first().is_some_and(|it| it.id == run.id);
         if !delivered.has(&failing(task)) || !self.tasks.borrow().tasks.iter().any(is_newest) {
             return None;

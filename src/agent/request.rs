@@ -33,6 +33,8 @@ pub enum Message {
     Differences(MemberId, BTreeMap<TaskName, Differs>),
     /// Read the plan of a task (leader only).
     ShowPlan(TaskName, ReplyTo<PlanDetail>),
+    /// Read the stored files of a revision's module.
+    ReadModule(Arc<roster::TaskRevision>, ReplyTo<crate::revision::Content>),
     /// Read this agent's own data about the tasks, while there is no leader.
     LastKnown(ReplyTo<LastKnown>),
     /// Check that the loop answers.

@@ -37,7 +37,10 @@ pub use self::access::{
     AccessBody, TokenBody, TokenMade, TokenRevoked, TokenRole, TokenSelf, TokenText, TokenWanted, Tokens,
 };
 pub use self::attention::{AttentionBody, ProblemBody, Severity, Subject};
-pub use self::deployments::{DefinitionChange, DeployRequest, DeploymentBody, ListedRevision, SentModule, TaskHistory};
+pub use self::deployments::{
+    BatchBody, ChangeOutcome, DefinitionChange, DeployRequest, DeploymentBody, FileDiff, ListedRevision, RevisionNote,
+    SentModule, TaskHistory,
+};
 pub use self::errors::{ErrorBody, ErrorCode, Failure};
 pub use self::executors::{DrainWanted, Drained, ExecutorBody, Executors};
 pub use self::health::{Check, Health, Liveness, Readiness, Reason, StandbyBody};

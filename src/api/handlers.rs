@@ -12,6 +12,7 @@ pub(super) mod call;
 pub(super) mod cancel;
 pub(super) mod cluster;
 pub(super) mod deploy;
+mod diff;
 pub(super) mod error;
 pub(super) mod events;
 pub(super) mod executors;

@@ -182,7 +182,8 @@ routes! {
         describe("deployTask", "Create a task, or change it in place; an addition to CTS")
             .about(
                 "With run=inspect the answer has what differs and the plan, and nothing changes. With plan the task gets \
-                 exactly that revision and runs; the answer comes at the end of the run. Without either, both happen.")
+                 exactly that revision and runs; the answer comes at the end of the run. Without either, both happen. \
+                 If the revision is stored and its run waits (409) or fails (500), the error has this answer in `change`.")
             .flag("force", "true: run although the cluster is paused or the window of the task is closed.")
             .one_of("run", &["inspect"], "inspect: only plan.")
             .text("plan", "Id of the plan; 409 if the task, its inputs, its state or the leader has changed since.")
@@ -196,6 +197,7 @@ routes! {
             .flag("force", "true: run although the cluster is paused or the window of the task is closed.")
             .one_of("run", &["inspect"], "inspect: only plan.")
             .text("plan", "Id of the plan; 409 if the task, its inputs, its state or the leader has changed since.")
+            .may_take::<super::bodies::RevisionNote>()
             .answers::<DeploymentBody>(200, "The plan, or what was deployed.")
             .fails(&[404, 409, 500]);
     POST "/v1/tasks/{name}/upgrade", UPGRADE_TASK => leader async upgrade::upgrade, ADMIN_TASK,
@@ -207,7 +209,8 @@ routes! {
                  task gets exactly that revision and runs; the answer comes at the end of the run. Without a parameter \
                  both happen.")
             .query("run", json!({"type": "string", "enum": ["inspect"]}), "inspect: only plan.")
-            .text("revision", "Id of the planned revision; 409 if the task or the leader has changed since.")
+            .text("revision", "Id of the plan or of its revision; 409 if the task, the plan or the leader has changed since.")
+            .may_take::<super::bodies::RevisionNote>()
             .answers::<Upgrade>(200, "The revisions before and after.")
             .fails(&[404, 409, 500]);
     POST "/v1/tasks/{name}/inspect", INSPECT_TASK => leader async manual::inspect, OPERATE_TASK,
@@ -237,9 +240,10 @@ routes! {
             .answers::<DestroyResult>(200, "The plan, and whether it was applied.")
             .fails(&[404, 409, 500]);
     // A plan shows values of the task's variables and resources.
-    GET "/v1/tasks/{name}/history", GET_TASK_HISTORY => leader fn history::list, READ_TASK,
+    GET "/v1/tasks/{name}/history", GET_TASK_HISTORY => leader async history::list, READ_TASK,
         [stale, audit("task.history")] =>
         describe("getTaskHistory", "The last revisions of a task; an addition to CTS")
+            .flag("diff", "true: add the changed lines of Terraform files, if the caller has the role admin.")
             .ok::<TaskHistory>()
             .fails(&[404]);
     GET "/v1/tasks/{name}/plan", GET_PLAN => leader async approve::show, OPERATE_TASK, [slashes, read_timeout] =>

@@ -9,11 +9,17 @@ const GROUPS: [&str; 7] = ["config", "inventory", "keyring", "snapshot", "state"
 /// The arguments (the program's name first) as clap takes them.
 pub(super) fn normalise(args: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
     let mut plain = false;
+    let mut is_free_text = false;
     let mut args: Vec<OsString> = args
         .into_iter()
         .enumerate()
         .map(|(position, arg)| {
+            // The message of a revision often comes from a commit, and may begin with a dash.
+            if std::mem::take(&mut is_free_text) {
+                return arg;
+            }
             plain |= arg == "--";
+            is_free_text = arg == "-message" || arg == "--message";
             if plain || position == 0 { arg } else { two_dashes(arg) }
         })
         .collect();
@@ -60,6 +66,7 @@ mod tests {
     fn one_dash_is_as_good_as_two() {
         check(&["start", "-config-file", "x"], &["start", "--config-file", "x"]);
         check(&["start", "-config-file=x", "--id", "a"], &["start", "--config-file=x", "--id", "a"]);
+        check(&["task", "deploy", "-message", "-force"], &["task", "deploy", "--message", "-force"]);
         check(&["status", "-h"], &["status", "-h"]);
         check(&["task", "-1", "-"], &["task", "-1", "-"]);
         check(&["task", "enable", "--", "-odd-name"], &["task", "enable", "--", "-odd-name"]);

@@ -236,13 +236,20 @@ impl Client {
     }
 
     fn refusal(&self, status: StatusCode, body: &[u8]) -> ClientError {
-        let Failure { error, request_id } = serde_json::from_slice(body).unwrap_or_else(|_| {
+        let Failure { error, request_id, change } = serde_json::from_slice(body).unwrap_or_else(|_| {
             let message = super::table::cut(String::from_utf8_lossy(body).trim(), 300);
-            Failure { error: ErrorBody { message, code: None }, request_id: None }
+            Failure { error: ErrorBody { message, code: None }, request_id: None, change: None }
         });
         let code = error.code_or_inferred(status.as_u16());
         let message = clean_lines(error.message.trim());
-        ClientError::Refusal { status, code, message, request_id, hint: self.hint(status) }
+        ClientError::Refusal {
+            status,
+            code,
+            message,
+            request_id,
+            hint: self.hint(status),
+            change: change.map(|it| Box::new(it.into())),
+        }
     }
 
     /// A hint what to do about a refusal.
@@ -375,7 +382,7 @@ mod tests {
         let status = StatusCode::BAD_REQUEST;
         let (message, request_id) = ("no".to_owned(), Some("r-1".to_owned()));
         let code = crate::api::bodies::ErrorCode::Invalid;
-        let refusal = ClientError::Refusal { status, code, message, request_id, hint: String::new() };
+        let refusal = ClientError::Refusal { status, code, message, request_id, hint: String::new(), change: None };
         assert_eq!(refusal.with_reason(), "400 Bad Request: no, see logs for more details (Request ID: r-1)");
         assert_eq!(refusal.to_string(), "request returned 400 status code with error: no");
     }

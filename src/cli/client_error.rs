@@ -47,6 +47,8 @@ pub(super) enum ClientError {
         request_id: Option<String>,
         /// A hint on a separate line; may be empty.
         hint: String,
+        /// The answer about a revision that is stored despite this error.
+        change: Option<Box<serde_json::Value>>,
     },
     /// The answer is not that of an agent.
     #[error("{0} does not answer as an agent does: {1}")]

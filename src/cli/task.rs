@@ -7,6 +7,7 @@ mod chain;
 mod change;
 mod create;
 mod deploy;
+mod dialogue;
 mod follow;
 mod hidden;
 mod history;
@@ -62,7 +63,9 @@ pub(super) enum TaskCommand {
     #[command(override_usage = "quorate task create [-help] [options] -task-file=<task config>")]
     Create(create::CreateArgs),
     /// Create a task or change it in place, after showing what differs and the plan
-    #[command(override_usage = "quorate task deploy [-help] [options] (-task-file=<task config> | <task name>)")]
+    #[command(
+        override_usage = "quorate task deploy [-help] [options] (-task-file=<task config> | -task-dir=<dir> | <task name>)"
+    )]
     Deploy(deploy::DeployArgs),
     /// List the last revisions of a task
     #[command(override_usage = "quorate task history [-help] [options] <task name>")]
@@ -104,7 +107,7 @@ pub(super) enum TaskCommand {
     Plan(approve::PlanArgs),
     /// Apply the waiting plan, after showing it
     #[command(override_usage = "quorate task approve [-help] [options] <task name>")]
-    Approve(approve::DecideArgs),
+    Approve(approve::ApproveArgs),
     /// Reject the waiting plan, after showing it
     #[command(override_usage = "quorate task reject [-help] [options] <task name>")]
     Reject(approve::DecideArgs),

@@ -12,7 +12,7 @@ use super::diagnostic::Problems;
 use super::object_context::ObjectContext;
 use super::raw::RawRoot;
 use super::raw::task::RawTask;
-use super::read::Read as _;
+use super::read::{Read as _, Spanned};
 use super::resolve::{ConfigContext, one_task};
 use super::source;
 use super::span::{Format, SourceFile};
@@ -21,9 +21,14 @@ use super::{Diagnostic, Report, hcl1, json as json_text, repeated};
 use crate::task::TaskSpec;
 use crate::terraform;
 
+/// The ends of names of Terraform's own files, which may lie beside those of tasks.
+const OF_TERRAFORM: [&str; 4] = [".tfvars.json", ".tf.json", ".terraform.lock.hcl", ".tftest.hcl"];
+
 /// The task of a file.
 #[derive(Debug)]
 pub struct TaskFile {
+    /// That file.
+    pub path: PathBuf,
     /// Its object for the API.
     pub object: Value,
     /// Its definition, with the paths of this machine.
@@ -43,8 +48,65 @@ pub fn task_file(path: &Path, cwd: &Path) -> Result<TaskFile, String> {
     } else {
         source::collect(&[path.to_owned()], cwd, &mut problems)
     };
+    let (raw, warnings) = parse_tasks(&files, problems)?;
+    let name = path.display();
+    match blocks(&raw) {
+        [] => Err(format!("task file {name} does not contain a task (write one `task {{ .. }}` block)")),
+        [block] => resolve(block, cwd.join(path), warnings, cwd),
+        more => Err(format!("task file {name} cannot contain more than 1 task, contains {} tasks", more.len())),
+    }
+}
+
+/// Reads every task in the files of a directory, without its subdirectories. `Err`: the errors of all files, as text.
+pub fn task_directory(path: &Path, cwd: &Path) -> Result<Vec<TaskFile>, String> {
+    let mut problems = Problems::default();
+    let files = source::collect(&[path.to_owned()], cwd, &mut problems);
+    let mut untold = warnings(problems)?;
+    let mut tasks: Vec<TaskFile> = Vec::new();
+    let mut errors = Vec::new();
+    for file in files.iter().filter(|file| !OF_TERRAFORM.iter().any(|end| file.name.ends_with(end))) {
+        let (raw, found) = match parse_tasks(std::slice::from_ref(file), Problems::default()) {
+            Ok(parsed) => parsed,
+            Err(why) => {
+                errors.push(why);
+                continue;
+            }
+        };
+        untold.extend(found);
+        for block in blocks(&raw) {
+            match resolve(block, cwd.join(&file.name), Vec::new(), cwd) {
+                Ok(task)
+                    if let Some(first) = tasks.iter().find(|it| it.spec.name.eq_ignore_ascii_case(&task.spec.name)) =>
+                {
+                    errors.push(format!(
+                        "{}: task '{}' is also defined in {}",
+                        file.name,
+                        task.spec.name,
+                        first.path.display()
+                    ));
+                }
+                Ok(task) => tasks.push(task),
+                Err(why) => errors.push(format!("{}: {why}", file.name)),
+            }
+        }
+    }
+    if !errors.is_empty() {
+        return Err(errors.join("\n"));
+    }
+    let first =
+        tasks.first_mut().ok_or_else(|| format!("no .hcl or .json file in {} has a `task` block", path.display()))?;
+    first.warnings.append(&mut untold);
+    Ok(tasks)
+}
+
+fn blocks(raw: &RawRoot) -> &[Spanned<RawTask>] {
+    raw.task.as_ref().map(|tasks| tasks.value.0.as_slice()).unwrap_or_default()
+}
+
+/// Parses these files. Returns their content with the warnings, those among the earlier `problems` included.
+fn parse_tasks(files: &[Arc<SourceFile>], mut problems: Problems) -> Result<(RawRoot, Vec<Diagnostic>), String> {
     let mut raw = RawRoot::default();
-    for file in &files {
+    for file in files {
         match parse(file) {
             Ok(mut object) => {
                 repeated::settle(&mut object, &mut problems);
@@ -57,17 +119,15 @@ pub fn task_file(path: &Path, cwd: &Path) -> Result<TaskFile, String> {
             Err(problem) => problems.add(problem),
         }
     }
-    let mut odd = warnings(problems)?;
-    if let ([], [skipped, ..]) = (files.as_slice(), odd.as_slice()) {
+    let odd = warnings(problems)?;
+    if let ([], [skipped, ..]) = (files, odd.as_slice()) {
         return Err(skipped.message.clone());
     }
-    let tasks = raw.task.as_ref().map(|tasks| tasks.value.0.as_slice()).unwrap_or_default();
-    let name = path.display();
-    let block = match tasks {
-        [] => return Err(format!("task file {name} does not contain a task (write one `task {{ .. }}` block)")),
-        [one] => one,
-        more => return Err(format!("task file {name} cannot contain more than 1 task, contains {} tasks", more.len())),
-    };
+    Ok((raw, odd))
+}
+
+/// Converts one block of the file at `path`. `odd`: the warnings so far.
+fn resolve(block: &Spanned<RawTask>, path: PathBuf, mut odd: Vec<Diagnostic>, cwd: &Path) -> Result<TaskFile, String> {
     let task = &block.value;
     deprecated(task)?;
     let context = ObjectContext {
@@ -95,7 +155,7 @@ pub fn task_file(path: &Path, cwd: &Path) -> Result<TaskFile, String> {
     }
     let variable_files =
         task.variable_files.iter().flat_map(|files| &files.value).map(|it| cwd.join(&it.value)).collect();
-    Ok(TaskFile { object, spec, variable_files, warnings: odd })
+    Ok(TaskFile { path, object, spec, variable_files, warnings: odd })
 }
 
 fn parse(file: &Arc<SourceFile>) -> Result<super::tree::Object, Diagnostic> {

@@ -18,6 +18,7 @@
 //! | [`removals`] | requests to remove a member that is down |
 //! | [`runs`] | the journal entries and the event of each run |
 //! | [`successes`] | which scheduled commands have succeeded although their agent could not store that |
+//! | [`turns`] | when a deployment gets a task that is busy |
 //! | [`revisions`] | the revision of each run |
 //! | [`definitions`] | what follows when files count, or a task gets another revision |
 //! | [`rollout`] | what is stored about chains and targets, and which names a task may have |
@@ -64,6 +65,7 @@ mod snapshot;
 mod state;
 mod successes;
 mod tenure;
+mod turns;
 mod workspaces;
 
 use std::collections::BTreeMap;
@@ -77,7 +79,7 @@ pub use self::ability::{Ability, AbilityReport, BlockedTasks};
 use self::context::Context;
 pub use self::definitions::own_process;
 use self::delegator::Delegator;
-pub use self::deployments::Deployment;
+pub use self::deployments::{BatchMember, DeployOptions, DeployOutcome, Deployment};
 pub use self::events::{Happened, Recap, TaskEvent};
 pub use self::last_seen::{LastSeen, NewQueries};
 pub use self::messages::{
@@ -300,9 +302,7 @@ impl Coordinator {
                 self.removals.begin(id, member.clone(), by, state);
             }
             request if self.tenure.may_answer(&request, state) => {
-                let progress =
-                    changes::serve(request, &mut Context::new(&self.tenure, &self.recovery, &mut self.runs, state));
-                callers::proceed(id, progress, state);
+                turns::serve(id, request, &mut Context::new(&self.tenure, &self.recovery, &mut self.runs, state));
             }
             _ => state.emit(Output::Answer(id, Err(ChangeError::NotLeading))),
         }
@@ -477,7 +477,7 @@ impl Coordinator {
         let (recovery, delegator) = (self.recovery.poll_timeout(), self.delegator.poll_timeout());
         let all = [tasks, state.recorder.poll_timeout(), self.tenure.poll_timeout(state.time.now), recovery, delegator];
         let more = [state.leading.pause.poll_timeout(), self.removals.poll_timeout(), state.successes.poll_timeout()];
-        all.into_iter().chain(more).flatten().min()
+        all.into_iter().chain(more).flatten().chain(state.leading.callers.poll_timeout()).min()
     }
 
     /// The next output. `load`: the work of the driver, after it has carried out the outputs so far.
@@ -521,7 +521,11 @@ impl Coordinator {
             if state.is_recovered && state.roster.has_changes() {
                 definitions::apply_roster_changes(None, &mut self.runs, &self.recovery, state);
             }
-            state.tasks.settle(state.time.moment());
+            // No other run may start between the plan of a deployment and its apply.
+            if !(state.leading.callers.has_deployment() && state.tasks.has_trial_result()) {
+                turns::serve_queued(&mut Context::new(&self.tenure, &self.recovery, &mut self.runs, state));
+                state.tasks.settle(state.time.moment());
+            }
             rollout::record(state);
             let Some(output) = state.tasks.poll_output() else { break };
             match output {

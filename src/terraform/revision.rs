@@ -11,6 +11,7 @@
 //! | `tree`, `ignore`, `path_uses`, `selection`, `outputs` | list a package, and decide which of its files count |
 //! | `files`, `pack`, `sources` | hash, compare and pack them |
 //! | `install`, `installed`, `placement`, `manifest`, `lock` | write the directory of a task |
+//! | `sending` | packs a module with those that it calls, for a deployment |
 //! | `capture` | reads it back |
 //! | `data_sources` | finds those that ask a server |
 //! | `providers` | keeps one copy of each provider for all tasks |
@@ -29,6 +30,7 @@ mod path_uses;
 mod placement;
 mod providers;
 mod selection;
+mod sending;
 mod sources;
 #[cfg(test)]
 mod tests;
@@ -40,4 +42,5 @@ pub use self::install::{InstallError, Installation, Program};
 pub use self::lock::unlock_outdated;
 pub use self::placement::{MovedModule, Placement};
 pub use self::providers::{ProviderStore, Providers, remove_all};
-pub use self::sources::{Sources, VariableFiles, Writing, pack_to_send};
+pub use self::sending::{ModuleToSend, packed_configuration};
+pub use self::sources::{Sources, VariableFiles, Writing};

@@ -1,5 +1,9 @@
 //! Deployments and roll-backs through a follower. Needs `terraform` or `tofu` on the PATH. Profile `lan`.
 
+mod checkout;
+mod outcomes;
+mod pipeline;
+
 use std::time::Duration;
 
 use serde_json::{Value, json};

@@ -360,6 +360,9 @@ impl EventLoop {
             Message::ShowPlan(task, reply) => {
                 requests::show_plan(self.coordinator.snapshot(), &self.peer.replica, task, reply);
             }
+            Message::ReadModule(revision, reply) => {
+                requests::read_module(self.execution.revisions.contents.clone(), revision, reply)
+            }
             Message::LastKnown(reply) => {
                 let roster = (!self.settings.is_witness).then(|| self.coordinator.roster().clone());
                 last_known::answer(&self.peer.replica, roster, self.published.history.current_until(), reply);

@@ -1,4 +1,4 @@
-//! Keeps the callers that wait for the coordinator, and reads plans for those who ask.
+//! Keeps the callers that wait for the coordinator, and reads plans and modules for those who ask.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,7 +10,10 @@ use crate::agent::request::{ChangeError, ReplyTo};
 use crate::coordinator::{Answer, ApprovedPlan, CallId, Snapshot};
 use crate::delegation::calls::Reply;
 use crate::peer::replica::Replica;
+use crate::revision::Content;
+use crate::roster::TaskRevision;
 use crate::run::plans::{self, PlanDetail};
+use crate::run::revisions::Contents;
 use crate::task::TaskName;
 
 /// Gives the coordinator's answer to a caller.
@@ -60,6 +63,13 @@ pub(super) fn show_plan(shown: Option<&Arc<Snapshot>>, replica: &Replica, task: 
             Ok(None) => Err(ChangeError::no_plan(&task)),
             Err(why) => Err(ChangeError::Failed(why.to_string())),
         }));
+    });
+}
+
+/// Answers with the stored files of a revision's module.
+pub(super) fn read_module(contents: Arc<Contents>, revision: Arc<TaskRevision>, reply: ReplyTo<Content>) {
+    tokio::spawn(async move {
+        drop(reply.send(contents.of(&revision).await.map_err(|why| ChangeError::Failed(why.to_string()))));
     });
 }
 

@@ -16,6 +16,72 @@ pub struct DeployRequest {
     /// The files of its local module. Without them, the leader reads the module from its own disk.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub module: Option<SentModule>,
+    /// Why this change is made, for the history. At most 4096 bytes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub message: Option<String>,
+    /// The Git commit of the sent files, for the history.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub commit: Option<String>,
+    /// The task is one of several, as with `-task-dir`. It is left alone if this revision was applied or rolled back.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub batch: Option<BatchBody>,
+}
+
+/// The place of a task among several that are deployed together.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(inline))]
+pub struct BatchBody {
+    /// A later task takes its outputs, so it must store them.
+    pub gives_outputs: bool,
+    /// A task on which it depends is not deployed yet. If it cannot be planned, it is only validated.
+    pub awaits_earlier: bool,
+}
+
+/// The body of a roll-back or an upgrade, which may be left out.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct RevisionNote {
+    /// Why this change is made, for the history. At most 4096 bytes.
+    pub message: Option<String>,
+}
+
+/// What has become of a deployment, a roll-back or an upgrade.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum ChangeOutcome {
+    /// It is only planned.
+    Planned,
+    /// It is valid, and can be planned only after an earlier task.
+    Deferred,
+    /// The task has this revision already.
+    Unchanged,
+    /// The task is left as it is, although it has another revision.
+    Skipped,
+    /// Nothing is stored. The API says so with an error that has no `change`.
+    Refused,
+    /// It is stored, and not applied yet.
+    Waiting,
+    /// It is stored and applied.
+    Applied,
+    /// It is stored, and its run has failed.
+    Failed,
+    /// It is stored, and a later revision came before its run.
+    Replaced,
+    /// No answer has come.
+    #[serde(other)]
+    Unknown,
+}
+
+/// The changed lines of one file of a module.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct FileDiff {
+    /// The file, such as `module/main.tf`.
+    pub file: String,
+    /// The lines of a unified diff. A long one is cut, and its last line says so.
+    pub lines: Vec<String>,
 }
 
 /// A local module as `quorate task deploy` packs it.
@@ -55,6 +121,20 @@ pub struct DeploymentBody {
     pub deployed: bool,
     /// Whether a run with it has succeeded. With `approval`, the plan of that run may wait.
     pub ran: bool,
+    /// What has become of the change. Not stored: `planned`, `deferred`, `unchanged` or `skipped`. Stored: `waiting`,
+    /// `applied`, `failed` or `replaced`. An older leader does not say.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schemars(with = "Option<String>"))]
+    pub outcome: Option<ChangeOutcome>,
+    /// Why it is not applied, for people.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
+    /// The handle of its run, for the parameter `request` of `GET /v1/runs`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub request: Option<String>,
+    /// The changed lines of the Terraform files, if this request has made the plan.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub diffs: Vec<FileDiff>,
 }
 
 /// One difference between two revisions.
@@ -63,7 +143,7 @@ pub struct DeploymentBody {
 pub struct DefinitionChange {
     /// A key such as `variables.group`, a file such as `module/main.tf`, or a module or provider with another version.
     pub name: String,
-    /// The value of a key before, if it was set. Secrets are hidden.
+    /// The value of a key before, if it was set. Secrets are hidden. Of a long value only the changed parts are given.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub from: Option<String>,
     /// Its value afterwards, if it is set.
@@ -103,6 +183,15 @@ pub struct ListedRevision {
     pub cause: String,
     /// What differs from the revision before it. Empty for the oldest one.
     pub changes: Vec<DefinitionChange>,
+    /// What its author has said about it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub message: Option<String>,
+    /// The Git commit from which its files were sent. It ends in `-dirty` if they had changes that were not committed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub commit: Option<String>,
+    /// The changed lines of the Terraform files: with `diff=true`, and only for the role `admin`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub diffs: Vec<FileDiff>,
     /// Why it was rejected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,

@@ -11,6 +11,9 @@ pub struct Failure {
     /// Id of the request; not in all answers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request_id: Option<String>,
+    /// The usual answer of a deployment, a roll-back or an upgrade, if its revision is stored despite this error.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub change: Option<serde_json::Map<String, serde_json::Value>>,
 }
 
 /// What went wrong, for people and for programs.

@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::ChangeOutcome;
+
 /// The module, providers and variables that every run of a task uses.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "Revision"))]
@@ -17,7 +19,7 @@ pub struct RevisionBody {
     pub since: String,
     /// The agent whose files it has.
     pub agent: String,
-    /// Why it was made: `first`, `definition`, `edit` or `upgrade`.
+    /// Why it was made: `first`, `definition`, `edit`, `upgrade`, `deploy` or `rollback`.
     pub cause: String,
     /// Whether the cluster stores all its files. If not, only agents with the same files can run the task.
     pub stored: bool,
@@ -75,4 +77,15 @@ pub struct Upgrade {
     pub upgraded: bool,
     /// Whether a run with it has succeeded. A disabled task does not run. With `approval`, its plan may wait.
     pub ran: bool,
+    /// The id of the plan. Send it as the parameter `revision` to apply exactly this plan.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub id: Option<String>,
+    /// What has become of the change. Not stored: `planned`, `deferred`, `unchanged` or `skipped`. Stored: `waiting`,
+    /// `applied`, `failed` or `replaced`. An older leader does not say.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(test, schemars(with = "Option<String>"))]
+    pub outcome: Option<ChangeOutcome>,
+    /// Why it is not applied, for people.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
 }

@@ -5,18 +5,23 @@ use std::sync::Arc;
 use actix_web::http::StatusCode;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 use super::call::{AtLeader, Call};
 use super::error::{ApiError, ApiResult, json};
 use super::query::form_pairs;
-use super::{history, tasks};
-use crate::agent::handle::{AskError, Request, RunMode};
-use crate::api::bodies::{DeployRequest, DeploymentBody, SentModule};
-use crate::coordinator::Deployment;
+use super::{diff, history, tasks};
+use crate::agent::handle::{ApiResponse, AskError, Request, RunMode};
+use crate::api::bodies::{ChangeOutcome, DeployRequest, DeploymentBody, RevisionNote, SentModule, TaskObject};
+use crate::coordinator::{BatchMember, DeployOptions, DeployOutcome, Deployment};
 use crate::revision::{Digest, FILES_SIZE_MAX, Package, Packed, RevisionId};
 use crate::roster::{Source, module_directory};
 use crate::task::TaskSpec;
 use crate::terraform::revision::list_packed;
+
+/// The most bytes of the message of a revision, and of its commit.
+const NOTE_MAX: usize = 4096;
 
 /// What a request asks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,80 +51,145 @@ impl Wanted {
 
 pub(crate) async fn deploy(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
     let wanted = Wanted::read(call.query, "plan", &[])?;
-    let source = source(at, call).await?;
-    if matches!((wanted, &source), (Wanted::Planned(_), Source::Sent { .. })) {
-        return Err(ApiError::invalid("a request with plan=ID deploys what was planned: send no task with it"));
+    let bytes = call.body.to_vec();
+    let read = move || {
+        body_or_default(&bytes).map_err(|error| ApiError::invalid(format!("request body has an error: {error}")))
+    };
+    let DeployRequest { task, module, message, commit, batch } = blocking(read).await?;
+    let source = source(at, call, task, module).await?;
+    if batch.is_some()
+        && !matches!(&source, Source::Sent { spec, module } if module.is_some() || module_directory(spec).is_none())
+    {
+        return Err(ApiError::invalid("a `batch` needs its `task`, and a local module must be sent with it"));
     }
-    answer(at, call, wanted, source).await
+    let batch = batch.map(|it| BatchMember { gives_outputs: it.gives_outputs, awaits_earlier: it.awaits_earlier });
+    let options = DeployOptions { message, commit, batch, ..DeployOptions::default() };
+    answer(at, call, ask(at, call, wanted, source, options).await?).await
 }
 
 pub(crate) async fn rollback(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
     let number = call.value("revision").map(|text| {
         text.parse().map_err(|_| ApiError::invalid(format!("revision must be a number from the history, not {text:?}")))
     });
-    if !matches!(call.body.trim_ascii(), b"" | b"{}") {
-        return Err(ApiError::invalid("a roll-back takes no body: name the revision with revision=NUMBER"));
-    }
-    answer(at, call, Wanted::read(call.query, "plan", &["revision"])?, Source::Earlier(number.transpose()?)).await
+    let RevisionNote { message } = body_or_default(call.body).map_err(|_| {
+        ApiError::invalid("the body of a roll-back can have only a `message`: name the revision with revision=NUMBER")
+    })?;
+    let wanted = Wanted::read(call.query, "plan", &["revision"])?;
+    let options = DeployOptions { message, ..DeployOptions::default() };
+    answer(at, call, ask(at, call, wanted, Source::Earlier(number.transpose()?), options).await?).await
 }
 
-async fn answer(at: &AtLeader<'_>, call: &Call<'_>, wanted: Wanted, source: Source) -> ApiResult {
-    let deployment = match wanted {
-        Wanted::Plan => plan(at, call, source).await?,
-        Wanted::Planned(id) => {
-            let checked = at
-                .handle
-                .ask_without_timeout::<()>(call.forced(Request::CheckPlan { task: call.task()?, planned: id }));
-            checked.await.map_err(|error| ApiError::of_run(RunMode::Inspect, error))?;
-            submit(at, call, id).await?
+fn body_or_default<T: DeserializeOwned + Default>(body: &[u8]) -> serde_json::Result<T> {
+    if body.trim_ascii().is_empty() { Ok(T::default()) } else { serde_json::from_slice(body) }
+}
+
+/// Sends the request to the coordinator, and waits for its plan or its run. `Err`: it was refused, or got no answer.
+pub(super) async fn ask(
+    at: &AtLeader<'_>,
+    call: &Call<'_>,
+    wanted: Wanted,
+    source: Source,
+    options: DeployOptions,
+) -> ApiResult<Deployment> {
+    for (name, text) in [("message", &options.message), ("commit", &options.commit)] {
+        if text.as_ref().is_some_and(|text| text.len() > NOTE_MAX) {
+            return Err(ApiError::invalid(format!("the {name} has more than {NOTE_MAX} bytes: shorten it")));
         }
-        Wanted::Both => {
-            let planned = plan(at, call, source).await?;
-            Deployment { plan: planned.plan, ..submit(at, call, planned.id).await? }
+    }
+    let by = call.by();
+    let task = call.task()?;
+    let request = if let Wanted::Planned(planned) = wanted {
+        if matches!(source, Source::Sent { .. }) || options.message.is_some() || options.commit.is_some() {
+            return Err(ApiError::invalid(
+                "this request deploys what was planned: send no task, message or commit with it",
+            ));
+        }
+        Request::SubmitRevision { by, task, planned }
+    } else {
+        Request::PlanRevision {
+            by,
+            task,
+            source,
+            options: DeployOptions { auto_approve: wanted == Wanted::Both, ..options },
         }
     };
-    let is_new = deployment.is_new();
-    let Deployment { id, from, to, plan, has_run: ran } = deployment;
-    let (changes_present, plan) = plan.map(|plan| (plan.changes_present, plan.text)).unzip();
-    let changes = from.as_ref().map(|from| history::changes(at, from, &to)).unwrap_or_default();
-    let from = from.map(|from| from.number);
+    at.handle.ask_without_timeout(call.forced(request)).await.map_err(|error| ApiError::of_run(RunMode::Inspect, error))
+}
+
+async fn answer(at: &AtLeader<'_>, call: &Call<'_>, deployment: Deployment) -> ApiResult {
+    let Deployment { from, to, plan, .. } = &deployment;
+    let (outcome, reason) = outcome(&deployment);
+    let diffs = match from {
+        Some(from) if plan.is_some() => diff::of_modules(at.handle, from, to).await,
+        _ => Vec::new(),
+    };
     let body = DeploymentBody {
         request_id: call.id(),
         task: to.spec.name.to_string(),
-        id: id.to_string(),
-        from,
-        to: from.filter(|_| !is_new).unwrap_or(to.number),
-        changes,
-        changes_present,
-        plan,
-        deployed: wanted != Wanted::Plan,
-        ran,
+        id: deployment.id.to_string(),
+        from: from.as_ref().map(|from| from.number),
+        to: match from {
+            Some(from) if !deployment.is_new() && !deployment.outcome.is_stored() => from.number,
+            _ => to.number,
+        },
+        changes: from.as_ref().map(|from| history::changes(at, from, to)).unwrap_or_default(),
+        changes_present: plan.as_ref().map(|plan| plan.changes_present),
+        plan: plan.as_ref().map(|plan| plan.text.clone()),
+        deployed: deployment.outcome.is_stored(),
+        ran: deployment.outcome.has_run(),
+        outcome: Some(outcome),
+        reason,
+        request: deployment.ticket.map(|ticket| ticket.to_string()),
+        diffs,
     };
-    Ok(json(StatusCode::OK, &body))
+    Ok(respond(call, &deployment, &body))
 }
 
-/// Makes a plan with a new revision, and stores nothing.
-pub(super) async fn plan(at: &AtLeader<'_>, call: &Call<'_>, source: Source) -> ApiResult<Deployment> {
-    let request = call.forced(Request::PlanRevision { by: call.by(), task: call.task()?, source });
-    at.handle.ask_without_timeout(request).await.map_err(|error| ApiError::of_run(RunMode::Inspect, error))
-}
-
-/// Stores a planned revision, and waits for its run.
-pub(super) async fn submit(at: &AtLeader<'_>, call: &Call<'_>, planned: RevisionId) -> ApiResult<Deployment> {
-    let request = call.forced(Request::SubmitRevision { by: call.by(), task: call.task()?, planned });
-    at.handle.ask_without_timeout(request).await.map_err(|error| ApiError::of_run(RunMode::Now, error))
-}
-
-/// What the body of a deployment has.
-async fn source(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult<Source> {
-    let (name, bytes) = (call.task()?, call.body.trim_ascii().to_vec());
-    if bytes.is_empty() {
-        return Ok(Source::Files);
+/// The outcome in the words of the API, and why the revision is not applied.
+pub(super) fn outcome(deployment: &Deployment) -> (ChangeOutcome, Option<String>) {
+    let task = &deployment.to.spec.name;
+    match deployment.outcome.clone() {
+        DeployOutcome::Planned => (ChangeOutcome::Planned, None),
+        DeployOutcome::Deferred(why) => (ChangeOutcome::Deferred, Some(why)),
+        DeployOutcome::Unchanged => (ChangeOutcome::Unchanged, None),
+        DeployOutcome::RolledBack => {
+            let why = "it was rolled back, and its files have not changed since. Correct them, or deploy them with -task-file";
+            (ChangeOutcome::Skipped, Some(why.to_owned()))
+        }
+        DeployOutcome::NotRun(why) | DeployOutcome::Blocked(why) => (ChangeOutcome::Waiting, Some(why)),
+        DeployOutcome::AwaitsApproval => {
+            (ChangeOutcome::Waiting, Some(format!("its plan waits for approval: quorate task approve {task}")))
+        }
+        DeployOutcome::Replaced(by) => {
+            (ChangeOutcome::Replaced, Some(format!("revision {by} has replaced it before it was applied")))
+        }
+        DeployOutcome::Failed(why) => (ChangeOutcome::Failed, Some(why)),
+        DeployOutcome::Applied => (ChangeOutcome::Applied, None),
     }
-    let DeployRequest { task, module } = blocking(move || {
-        serde_json::from_slice(&bytes).map_err(|error| ApiError::invalid(format!("request body has an error: {error}")))
-    })
-    .await?;
+}
+
+/// Answers with this body. If the run of a stored revision has failed or cannot start, the answer is an error that has it.
+pub(super) fn respond(call: &Call<'_>, deployment: &Deployment, body: &impl Serialize) -> ApiResponse {
+    let (status, why) = match &deployment.outcome {
+        DeployOutcome::Blocked(why) => (StatusCode::CONFLICT, format!("the requested run waits: {why}")),
+        DeployOutcome::Replaced(by) => (StatusCode::CONFLICT, format!("revision {by} has replaced it before its run")),
+        DeployOutcome::Failed(why) => (StatusCode::INTERNAL_SERVER_ERROR, format!("its run has failed: {why}")),
+        _ => return json(StatusCode::OK, body),
+    };
+    let error = ApiError::new(status, format!("the task has revision {}, but {why}", deployment.to.number));
+    let mut failure: serde_json::Value = serde_json::from_slice(&error.response(call).body).unwrap_or_default();
+    failure["change"] = serde_json::json!(body);
+    json(status, &failure)
+}
+
+/// Reads the definition and the module that a request has sent.
+async fn source(
+    at: &AtLeader<'_>,
+    call: &Call<'_>,
+    task: Option<TaskObject>,
+    module: Option<SentModule>,
+) -> ApiResult<Source> {
+    let name = call.task()?;
     let Some(task) = task else {
         return module.map_or(Ok(Source::Files), |_| Err(ApiError::invalid("a `module` needs its `task`")));
     };

@@ -106,7 +106,7 @@ impl ApiError {
     pub(crate) fn in_shape(&self, shape: Shape, request_id: &str) -> ApiResponse {
         let is_full = shape == Shape::WithId;
         let error = ErrorBody { message: self.to_string(), code: is_full.then(|| self.code()) };
-        json(self.status(), &Failure { error, request_id: is_full.then(|| request_id.to_owned()) })
+        json(self.status(), &Failure { error, request_id: is_full.then(|| request_id.to_owned()), change: None })
     }
 }
 

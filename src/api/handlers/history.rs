@@ -8,24 +8,26 @@ use chrono::DateTime;
 use serde_json::Value;
 
 use super::call::{AtLeader, Call};
+use super::diff;
 use super::error::{ApiError, ApiResult, json};
 use super::time::rfc3339;
+use crate::access::Role;
 use crate::api::bodies::{DefinitionChange, ListedRevision, TaskHistory};
 use crate::roster::{RevisionOutcome, TaskRevision};
 
-/// A value is shown up to so many bytes.
-const VALUE_MAX: usize = 200;
 /// Keys with a path, which may differ between two machines without being a change.
 const WITH_PATHS: [&str; 2] = ["module", "command"];
 /// The names of changes that the object of a task shows under other keys.
 const SHOWN_OTHERWISE: [&str; 5] = ["retry", "park", "retry_later", "lost_apply", "rollout"];
 
-pub(crate) fn list(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
+pub(crate) async fn list(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
     let name = call.task()?;
     let known = at.tasks.revisions.get(&name).and_then(|task| Some((task, task.current()?.number)));
     let (task, current) = known.ok_or_else(|| ApiError::unknown_task(&name))?;
     let all = &task.revisions;
-    let listed = all.iter().enumerate().rev().map(|(place, revision)| {
+    let shows_lines = call.flag("diff")? && at.roles.allow_task(Role::Admin, &name);
+    let mut revisions = Vec::new();
+    for (place, revision) in all.iter().enumerate().rev() {
         let before = all[..place].iter().rfind(|before| before.rejection.is_none());
         let status = match revision.number.cmp(&current) {
             Ordering::Equal => "current",
@@ -33,7 +35,11 @@ pub(crate) fn list(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
             Ordering::Greater => "candidate",
             Ordering::Less => "replaced",
         };
-        ListedRevision {
+        let diffs = match before {
+            Some(before) if shows_lines => diff::of_modules(at.handle, before, revision).await,
+            _ => Vec::new(),
+        };
+        revisions.push(ListedRevision {
             number: revision.number,
             status: status.to_owned(),
             outcome: task.outcome(revision.number).map_or("unknown", RevisionOutcome::as_str).to_owned(),
@@ -42,12 +48,12 @@ pub(crate) fn list(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
             cause: revision.cause.as_str().to_owned(),
             changes: before.map(|before| changes(at, before, revision)).unwrap_or_default(),
             error: revision.rejection.as_ref().map(|rejection| rejection.why.clone()),
-        }
-    });
-    Ok(json(
-        StatusCode::OK,
-        &TaskHistory { request_id: call.id(), task: name.to_string(), revisions: listed.collect() },
-    ))
+            message: revision.message.clone(),
+            commit: revision.commit.clone(),
+            diffs,
+        });
+    }
+    Ok(json(StatusCode::OK, &TaskHistory { request_id: call.id(), task: name.to_string(), revisions }))
 }
 
 /// What differs between two revisions, with the values that the API shows of a task.
@@ -66,7 +72,7 @@ fn described(names: &[String], from: &Value, to: &Value) -> Vec<DefinitionChange
     let keys: BTreeSet<&String> = from.keys().chain(to.keys()).filter(|key| from.get(*key) != to.get(*key)).collect();
     let has_key = |name: &str| keys.iter().any(|key| *key == name || key.split('.').next() == Some(name));
     let shown = keys.iter().filter(|key| !WITH_PATHS.contains(&key.as_str()) || names.contains(key)).map(|key| {
-        let [from, to] = [&from, &to].map(|values| values.get(*key).map(|text| shortened(text)));
+        let [from, to] = diff::of_values(from.get(*key), to.get(*key));
         DefinitionChange { name: (*key).clone(), from, to }
     });
     let others = names.iter().filter(|name| !has_key(name) && !SHOWN_OTHERWISE.contains(&name.as_str()));
@@ -85,12 +91,4 @@ fn values(path: &str, value: &Value) -> BTreeMap<String, String> {
         other => other.to_string(),
     };
     (!text.is_empty()).then(|| (path.to_owned(), text)).into_iter().collect()
-}
-
-fn shortened(text: &str) -> String {
-    if text.len() <= VALUE_MAX {
-        text.to_owned()
-    } else {
-        format!("{}...", &text[..text.floor_char_boundary(VALUE_MAX)])
-    }
 }

@@ -70,7 +70,7 @@ pub(super) async fn run(
 
 pub(crate) async fn inspect(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
     let (task, run) = (call.task()?, RunMode::Inspect);
-    let request = Request::SetEnabled { by: call.by(), task: task.clone(), enabled: true, run };
+    let request = Request::Inspect { task: task.clone() };
     let plan: Option<Plan> =
         at.handle.ask_without_timeout(request).await.map_err(|error| ApiError::of_run(run, error))?;
     let Plan { changes_present, text: plan } = plan.unwrap_or_default();

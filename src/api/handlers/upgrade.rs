@@ -1,14 +1,13 @@
 //! `POST /v1/tasks/{name}/upgrade`: plans the newest revision that the constraints allow, and gives it to the task.
 
-use actix_web::http::StatusCode;
 use chrono::DateTime;
 
 use super::call::{AtLeader, Call};
 use super::deploy::{self, Wanted};
-use super::error::{ApiError, ApiResult, json};
+use super::error::{ApiError, ApiResult};
 use super::time::rfc3339;
-use crate::api::bodies::{RevisionBody, RevisionModule, Upgrade};
-use crate::coordinator::Deployment;
+use crate::api::bodies::{RevisionBody, RevisionModule, RevisionNote, Upgrade};
+use crate::coordinator::DeployOptions;
 use crate::revision::Package;
 use crate::roster::{Source, TaskRevision};
 
@@ -34,21 +33,26 @@ pub(super) fn shown(of: &TaskRevision) -> Option<RevisionBody> {
 }
 
 pub(crate) async fn upgrade(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
-    let (task, wanted) = (call.task()?.to_string(), wanted(call.query)?);
-    let mut report = match wanted {
-        Wanted::Planned(id) => deploy::submit(at, call, id).await?,
-        Wanted::Plan | Wanted::Both => deploy::plan(at, call, Source::Upgrade).await?,
+    let task = call.task()?.to_string();
+    // Clients may send any other body, which has never had an effect.
+    let RevisionNote { message } = serde_json::from_slice(call.body).unwrap_or_default();
+    let options = DeployOptions { message, ..DeployOptions::default() };
+    let deployment = deploy::ask(at, call, wanted(call.query)?, Source::Upgrade, options).await?;
+    let (outcome, reason) = deploy::outcome(&deployment);
+    let body = Upgrade {
+        request_id: call.id(),
+        from: deployment.from.as_deref().and_then(shown),
+        to: shown(&deployment.to).ok_or_else(|| ApiError::conflict(format!("task '{task}' has no module now")))?,
+        task,
+        changes_present: deployment.plan.as_ref().map(|plan| plan.changes_present),
+        plan: deployment.plan.as_ref().map(|plan| plan.text.clone()),
+        upgraded: deployment.outcome.is_stored() && deployment.is_new(),
+        ran: deployment.outcome.has_run(),
+        id: Some(deployment.id.to_string()),
+        outcome: Some(outcome),
+        reason,
     };
-    if wanted == Wanted::Both && report.is_new() {
-        let done = deploy::submit(at, call, report.id).await?;
-        report = Deployment { plan: report.plan, ..done };
-    }
-    let upgraded = wanted != Wanted::Plan && report.is_new();
-    let Deployment { from, to, plan, has_run: ran, .. } = report;
-    let (changes_present, plan) = plan.map(|plan| (plan.changes_present, plan.text)).unzip();
-    let (request_id, from, to) = (call.id(), from.as_deref().and_then(shown), shown(&to));
-    let to = to.ok_or_else(|| ApiError::conflict(format!("task '{task}' has no module now")))?;
-    Ok(json(StatusCode::OK, &Upgrade { request_id, task, from, to, changes_present, plan, upgraded, ran }))
+    Ok(deploy::respond(call, &deployment, &body))
 }
 
 fn wanted(query: &str) -> ApiResult<Wanted> {

@@ -34,6 +34,8 @@ pub(super) struct Description {
 /// The body of a request.
 pub(super) enum Takes {
     Type(SchemaOf),
+    /// The same, but the body may be empty.
+    Optional(SchemaOf),
     /// A schema of `bodies/schemas.json`.
     Written(&'static str),
     /// A file.
@@ -109,6 +111,10 @@ impl Description {
 
     pub(super) fn takes<T: JsonSchema>(self) -> Self {
         Self { takes: Some(Takes::Type(SchemaGenerator::subschema_for::<T>)), ..self }
+    }
+
+    pub(super) fn may_take<T: JsonSchema>(self) -> Self {
+        Self { takes: Some(Takes::Optional(SchemaGenerator::subschema_for::<T>)), ..self }
     }
 
     pub(super) fn takes_written(self, schema: &'static str) -> Self {

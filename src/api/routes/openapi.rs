@@ -133,12 +133,13 @@ fn operation(
     }
     if let Some(takes) = description.takes {
         let media = if matches!(takes, Takes::Bytes) { "application/octet-stream" } else { "application/json" };
+        let is_required = !matches!(takes, Takes::Optional(_));
         let schema = match takes {
             Takes::Bytes => json!({"type": "string", "format": "binary"}),
-            Takes::Type(schema) => schema(requests).to_value(),
+            Takes::Type(schema) | Takes::Optional(schema) => schema(requests).to_value(),
             Takes::Written(name) => json!({"$ref": format!("#{SCHEMAS}/{name}")}),
         };
-        operation["requestBody"] = json!({"required": true, "content": {media: {"schema": schema}}});
+        operation["requestBody"] = json!({"required": is_required, "content": {media: {"schema": schema}}});
     }
     let of_leader = ERRORS_OF_LEADER.iter().filter(|_| route.is_of_leader());
     let mut responses = BTreeMap::new();

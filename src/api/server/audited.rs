@@ -177,6 +177,8 @@ impl Draft {
         if outcome == Outcome::Success {
             line.after = inner.after.take();
             add_from_response(line, &answer.body);
+        } else if let Some(stored) = serde_json::from_slice::<Value>(&answer.body).unwrap_or_default().get("change") {
+            add_from_response(line, stored.to_string().as_bytes());
         }
         if inner.change == Change::Known || inner.begun {
             // The trail counts and reports lost lines.

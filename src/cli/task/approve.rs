@@ -8,9 +8,9 @@ use super::super::color::{Color, Style, clean};
 use super::super::confirm::{Approval, indented};
 use super::super::output::{Failure, pretty, print_stdout};
 use super::super::pause::Force;
+use super::follow::{Requested, follow};
 use super::names::one_name;
-use super::resources;
-use crate::api::Endpoint;
+use super::{logs, resources};
 use crate::api::bodies::{PlanBody, PlanText};
 use crate::api::endpoints::{APPROVE_PLAN, GET_PLAN, REJECT_PLAN};
 
@@ -54,18 +54,56 @@ pub(super) fn plan(args: &PlanArgs) -> Result<(), Failure> {
     print_stdout(&text(&client.typed(&value)?, Color::detect()))
 }
 
-pub(super) fn approve(args: &DecideArgs) -> Result<(), Failure> {
-    decide(args, APPROVE_PLAN, "approve", "approving")
+/// Flags of `task approve`.
+#[derive(Debug, Args)]
+pub(in super::super) struct ApproveArgs {
+    #[command(flatten)]
+    decide: DecideArgs,
+    /// Print the log of the run until its end; the exit code is 0 if it has applied the plan, else 11
+    #[arg(long)]
+    wait: bool,
+}
+
+pub(super) fn approve(ApproveArgs { decide: args, wait }: &ApproveArgs) -> Result<(), Failure> {
+    let name = one_name(&args.names, "approve")?;
+    let client = Client::new(&args.address)?;
+    let shown = clean(name);
+    let Some(plan) = confirmed_plan(&client, args, name, "approve", "approving")? else { return Ok(()) };
+    let requested = Requested::send(&client, name, args.force.on(APPROVE_PLAN.of(name).with("plan", plan)))
+        .map_err(|error| Failure::new(format!("unable to approve the plan of '{shown}'\n{error}")))?;
+    print_stdout(&format!("==> The plan of '{shown}' is approved\n{}", args.force.window_note(&client, name)))?;
+    if !wait {
+        return print_stdout(&format!("    To follow its run: quorate task logs {shown}\n"));
+    }
+    let run = follow(&client, name, &requested, true)?;
+    logs::verdict(&run).map_err(|why| Failure::new(format!("the plan of '{shown}' is approved, but {why}")))?;
+    if run.outcome.as_deref() == Some("planned") {
+        return Err(Failure::new(format!(
+            "the approved plan of '{shown}' was out of date, so nothing is applied\nA new one waits: quorate task approve {shown}"
+        )));
+    }
+    print_stdout(&format!("==> The plan of '{shown}' is applied\n"))
 }
 
 pub(super) fn reject(args: &DecideArgs) -> Result<(), Failure> {
-    decide(args, REJECT_PLAN, "reject", "rejecting")
+    let name = one_name(&args.names, "reject")?;
+    let client = Client::new(&args.address)?;
+    let shown = clean(name);
+    let Some(plan) = confirmed_plan(&client, args, name, "reject", "rejecting")? else { return Ok(()) };
+    client
+        .call(args.force.on(REJECT_PLAN.of(name).with("plan", plan)))
+        .map_err(|error| Failure::new(format!("unable to reject the plan of '{shown}'\n{error}")))?;
+    print_stdout(&format!("==> The plan of '{shown}' is rejected: nothing is changed\n"))
 }
 
-/// Shows the plan, asks for confirmation, and approves or rejects exactly this plan.
-fn decide(args: &DecideArgs, endpoint: Endpoint, what: &str, doing: &str) -> Result<(), Failure> {
-    let name = one_name(&args.names, what)?;
-    let client = Client::new(&args.address)?;
+/// Shows the waiting plan, and asks whether to do `what` with it. Returns its id if the answer is yes.
+fn confirmed_plan(
+    client: &Client,
+    args: &DecideArgs,
+    name: &str,
+    what: &str,
+    doing: &str,
+) -> Result<Option<String>, Failure> {
     let shown = clean(name);
     let failed = |error: String| Failure::new(format!("unable to {what} the plan of '{shown}'\n{error}"));
     let value = client.call(GET_PLAN.of(name)).map_err(|error| failed(error.to_string()))?;
@@ -74,22 +112,12 @@ fn decide(args: &DecideArgs, endpoint: Endpoint, what: &str, doing: &str) -> Res
     if let Some(wanted) = args.plan.as_ref().filter(|wanted| *wanted != id) {
         return Err(failed(format!("the waiting plan is {}, not {}", clean(id), clean(wanted))));
     }
-    if what == "approve" && super::current(&client, name)?.is_some_and(|task| !task.enabled) {
+    if what == "approve" && super::current(client, name)?.is_some_and(|task| !task.enabled) {
         return Err(failed(format!("task '{shown}' is disabled, enable it to run it: quorate task enable {shown}")));
     }
     print_stdout(&text(&plan, Color::detect()))?;
-    if !args.approval.given(&format!("\n==> Do you want to {what} this plan of '{shown}'?"), doing, name)? {
-        return Ok(());
-    }
-    client.call(args.force.on(endpoint.of(name).with("plan", id))).map_err(|error| failed(error.to_string()))?;
-    let waits = args.force.window_note(&client, name);
-    match what {
-        "approve" if !waits.is_empty() => print_stdout(&format!("==> The plan of '{shown}' is approved\n{waits}")),
-        "approve" => print_stdout(&format!(
-            "==> The plan of '{shown}' is approved and is applied now: quorate task logs {shown}\n"
-        )),
-        _ => print_stdout(&format!("==> The plan of '{shown}' is rejected: nothing is changed\n")),
-    }
+    let question = format!("\n==> Do you want to {what} this plan of '{shown}'?");
+    Ok(args.approval.given(&question, doing, name)?.then(|| id.clone()))
 }
 
 /// The plan as text, beginning with its resources.

@@ -98,7 +98,12 @@ pub(super) fn enable(args: &ApproveArgs) -> Result<(), Failure> {
     }
     if changes_present && !args.force.run_must_wait(&client)? {
         print_stdout(&format!("==> Enabling and running '{shown}'...\n\n"))?;
-        patch(Some("now")).map_err(|error| failed("enable and run", &error))?;
+        patch(Some("now")).map_err(|error| match super::current(&client, name) {
+            Ok(Some(task)) if task.enabled => {
+                Failure::new(format!("'{shown}' is enabled, but its changes are not applied\n{error}"))
+            }
+            _ => failed("enable and run", &error),
+        })?;
     } else {
         patch(None).map_err(|error| failed("enable", &error))?;
     }

@@ -113,11 +113,15 @@ pub(super) fn create(args: &CreateArgs) -> Result<(), Failure> {
 pub(super) fn read_task_file(file: &Path) -> Result<TaskFile, Failure> {
     let task = task_file(file, &Environment::read().cwd)
         .map_err(|why| Failure::with(Exit::Config, format!("unable to read task file\n{why}")))?;
+    print_warnings(&task);
+    Ok(task)
+}
+
+pub(super) fn print_warnings(task: &TaskFile) {
     for finding in &task.warnings {
         let help = finding.help.as_ref().map(|help| format!(" ({help})")).unwrap_or_default();
         print_stderr(&format!("==> {finding}{help}"));
     }
-    Ok(task)
 }
 
 /// The task as it may be shown. A template only names its secret.

@@ -1,46 +1,20 @@
 //! `quorate task deploy` and `task rollback`: show what differs and the plan, ask, and apply exactly that revision.
 
-use std::path::{Path, PathBuf};
+mod directory;
+mod git;
+mod sent;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
+use std::path::PathBuf;
+
 use clap::Args;
-use reqwest::StatusCode;
-use serde_json::json;
 
-use super::super::address::Address;
-use super::super::client::Client;
-use super::super::client_error::ClientError;
-use super::super::color::clean;
-use super::super::confirm::{Approval, indented};
-use super::super::exit::Exit;
-use super::super::output::{Failure, pretty, print_stderr, print_stdout};
-use super::super::pause::Force;
+use self::sent::SentTask;
+use super::super::output::Failure;
 use super::create::read_task_file;
-use super::history::change_line;
+use super::dialogue::{Change, Flags, change_task};
+use super::history::{change_line, diff_lines};
 use super::names::one_name;
-use super::upgrade::when_free;
-use crate::api::Endpoint;
-use crate::api::bodies::{DeployRequest, DeploymentBody, SentModule, TaskObject};
-use crate::api::endpoints::{DEPLOY_TASK, GET_PLAN, ROLL_BACK_TASK};
-use crate::config::TaskFile;
-use crate::revision::Content;
-use crate::roster::module_directory;
-use crate::terraform::revision::pack_to_send;
-
-/// The flags of both commands.
-#[derive(Debug, Args)]
-struct Flags {
-    #[command(flatten)]
-    force: Force,
-    #[command(flatten)]
-    address: Address,
-    #[command(flatten)]
-    approval: Approval,
-    /// Print JSON and do not ask; without -auto-approve nothing is changed
-    #[arg(long)]
-    json: bool,
-}
+use crate::api::bodies::{DeployRequest, DeploymentBody};
 
 /// Flags of `task deploy`.
 #[derive(Debug, Args)]
@@ -50,6 +24,9 @@ pub(in super::super) struct DeployArgs {
     /// File with one task block; its local module and its variable files are sent along
     #[arg(long, value_name = "FILE")]
     task_file: Option<PathBuf>,
+    /// Directory whose .hcl and .json files have task blocks; deploys those that have changed, earlier tasks first
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["task_file", "names"])]
+    task_dir: Option<PathBuf>,
     /// Name of the task, to deploy it from the leader's files
     #[arg(value_name = "TASK NAME", conflicts_with = "task_file")]
     names: Vec<String>,
@@ -69,89 +46,26 @@ pub(in super::super) struct RollbackArgs {
 }
 
 pub(super) fn deploy(args: &DeployArgs) -> Result<(), Failure> {
-    let (name, request) = match &args.task_file {
-        Some(file) => request_of(file)?,
-        None => (one_name(&args.names, "deploy")?.to_owned(), DeployRequest::default()),
+    let flags = &args.flags;
+    if let Some(dir) = &args.task_dir {
+        return directory::deploy(flags, dir);
+    }
+    let Some(file) = &args.task_file else {
+        return change_task(flags, Change::Deploy, one_name(&args.names, "deploy")?, &DeployRequest::default());
     };
-    carry_out(&args.flags, &name, ("deploy", "deploying"), &DEPLOY_TASK.of(&name), &request)
+    let task = read_task_file(file).and_then(|task| SentTask::pack(&task, std::slice::from_ref(&task)));
+    let task = task.map_err(|failure| flags.refuse(failure))?;
+    task.list_files(flags)?;
+    change_task(flags, Change::Deploy, &task.spec.name, &task.request)
 }
 
 pub(super) fn rollback(args: &RollbackArgs) -> Result<(), Failure> {
     let name = one_name(args.name.as_slice(), "rollback")?;
-    let endpoint = ROLL_BACK_TASK.of(name).with_some("revision", args.number);
-    carry_out(&args.flags, name, ("roll back", "rolling back"), &endpoint, &DeployRequest::default())
+    change_task(&args.flags, Change::Rollback(args.number), name, &DeployRequest::default())
 }
 
-/// The name of the task in a file, and the request with its definition and its local module.
-fn request_of(file: &Path) -> Result<(String, DeployRequest), Failure> {
-    let TaskFile { mut object, spec, variable_files, .. } = read_task_file(file)?;
-    let mut module = None;
-    if let Some(directory) = module_directory(&spec) {
-        // These files may lie in the module, and have secrets.
-        let (private, mut content) = ([variable_files, vec![file.to_owned()]].concat(), Content::default());
-        let (package, warnings) = pack_to_send(&spec.name, &directory, &private, &mut content).map_err(|why| {
-            let hint = "A relative path starts at the current directory.";
-            Failure::with(Exit::Config, format!("unable to send the module {}\n{why}\n{hint}", clean(&directory)))
-        })?;
-        for warning in warnings {
-            print_stderr(&format!("==> Warning: {}", clean(&warning)));
-        }
-        let archive = STANDARD.encode(content.packages.remove(spec.name.as_str()).unwrap_or_default());
-        module = Some(SentModule { hash: package.digest.into(), archive });
-        object["module"] = json!(spec.module());
-    }
-    Ok((spec.name.to_string(), DeployRequest { task: Some(TaskObject(object)), module }))
-}
-
-fn carry_out(
-    flags: &Flags,
-    name: &str,
-    (verb, doing): (&str, &str),
-    endpoint: &Endpoint,
-    request: &DeployRequest,
-) -> Result<(), Failure> {
-    let (client, shown) = (Client::without_timeout(&flags.address)?, clean(name));
-    let post = |endpoint: Endpoint, request: &DeployRequest| {
-        let answer = when_free(&client, name, || client.send(flags.force.on(endpoint.clone()), &json!(request)));
-        answer.map_err(|error| {
-            Failure::new(match &error {
-                ClientError::Unreachable(..) | ClientError::Refusal { status: StatusCode::GATEWAY_TIMEOUT, .. } => {
-                    format!(
-                        "the request to {verb} '{shown}' got no answer\n{error}\n\
-                         Before you repeat it, see whether the task has a new revision: quorate task history {shown}"
-                    )
-                }
-                _ => format!("unable to {verb} '{shown}'\n{error}"),
-            })
-        })
-    };
-    let first = if flags.approval.is_given() { endpoint.clone() } else { endpoint.clone().with("run", "inspect") };
-    if flags.json {
-        return print_stdout(&pretty(&post(first, request)?));
-    }
-    print_stdout(&format!("==> Planning to {verb} '{shown}'...\n\n"))?;
-    let mut deployment: DeploymentBody = client.typed(&post(first, request)?)?;
-    let plan = deployment.plan.as_deref().unwrap_or_default();
-    print_stdout(&format!("{}\n{}\n", indented(plan), indented(&differences(&deployment))))?;
-    if !deployment.deployed {
-        let question = format!("==> Do you want to {verb} '{shown}' and perform the actions described above?\n");
-        if !flags.approval.given(&question, doing, name)? {
-            return Ok(());
-        }
-        deployment = client.typed(&post(endpoint.clone().with("plan", &deployment.id), &DeployRequest::default())?)?;
-    }
-    let end = match deployment.ran {
-        false => format!("it has not run with it yet: quorate task show {shown}"),
-        true if client.call(GET_PLAN.of(name)).is_ok() => {
-            format!("its plan waits for approval: quorate task approve {shown}")
-        }
-        true => "it is applied".to_owned(),
-    };
-    print_stdout(&format!("==> '{shown}' has revision {}; {end}\n", deployment.to))
-}
-
-/// One line for the revision, and one for each difference.
-fn differences(DeploymentBody { from, to, changes, .. }: &DeploymentBody) -> String {
+/// One line for the revision, one for each difference, and the changed lines.
+pub(super) fn differences(DeploymentBody { from, to, changes, diffs, .. }: &DeploymentBody) -> String {
     let head = match from {
         None => "The task is new.".to_owned(),
         Some(from) if from == to => {
@@ -159,5 +73,5 @@ fn differences(DeploymentBody { from, to, changes, .. }: &DeploymentBody) -> Str
         }
         Some(from) => format!("Revision {from} -> {to}"),
     };
-    [head].into_iter().chain(changes.iter().map(change_line)).collect::<Vec<_>>().join("\n  ")
+    [head].into_iter().chain(changes.iter().map(change_line)).chain(diff_lines(diffs)).collect::<Vec<_>>().join("\n  ")
 }

@@ -14,7 +14,7 @@ use crate::cli::client_error::ClientError;
 use crate::cli::color::clean;
 use crate::cli::interrupt::StartedRun;
 use crate::cli::output::{Failure, print_stderr};
-use crate::task::Trigger;
+use crate::task::{ObstacleKind, Trigger};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The number of looks in a row that may find no leader: a minute.
@@ -103,6 +103,34 @@ pub(super) fn follow(
                 ));
             }
             _ => {}
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+}
+
+/// Fails if the newest revision of a task is still rejected after the requested run `tried`. The revision before it then
+/// serves the request, so this first waits for that run.
+pub(super) fn check_not_rejected(client: &Client, name: &str, tried: &RunBody) -> Result<(), Failure> {
+    loop {
+        let Some(task) = current(client, name)? else { return Ok(()) };
+        let Some(rejection) = task.obstacles.iter().find(|it| it.name == ObstacleKind::RevisionRejected.name()) else {
+            return Ok(());
+        };
+        let runs = runs(client, name, None)?.runs;
+        // A run has a revision only if that is valid.
+        let served = if tried.revision.is_some() {
+            Some(tried)
+        } else {
+            runs.iter().take_while(|run| run.id != tried.id).filter(|run| is_over(run)).last()
+        };
+        let is_stuck = task.obstacles.iter().any(|it| it != rejection && (it.chosen || it.command.is_some()));
+        if served.is_some() || task.activity.state == "idle" || task.activity.state == "waiting" && is_stuck {
+            let result = served.and_then(|run| run.outcome.as_deref()).unwrap_or("it has not run");
+            return Err(Failure::new(format!(
+                "the newest revision of '{}' is rejected, and is not applied\n{}\nThe run with the earlier revision: {result}",
+                clean(name),
+                rejection.text
+            )));
         }
         std::thread::sleep(POLL_INTERVAL);
     }

@@ -4,19 +4,19 @@ use clap::Args;
 
 use super::super::address::Address;
 use super::super::client::Client;
-use super::super::color::{Color, Style, clean};
+use super::super::color::{Color, Style, clean, clean_lines};
 use super::super::output::{Failure, pretty, print_stdout};
 use super::super::table::{Table, plain};
 use super::super::time;
 use super::names::one_name;
-use crate::api::bodies::{DefinitionChange, TaskHistory};
+use crate::api::bodies::{DefinitionChange, FileDiff, TaskHistory};
 use crate::api::endpoints::GET_TASK_HISTORY;
 use crate::clock;
 
 /// The most changes that are listed for one revision.
 const CHANGES_MAX: usize = 10;
 /// The most lines of one change or error.
-const LINES_MAX: usize = 5;
+const LINES_MAX: usize = 25;
 
 /// Flags of `task history`.
 #[derive(Debug, Args)]
@@ -37,7 +37,7 @@ pub(in super::super) struct HistoryArgs {
 pub(super) fn history(args: &HistoryArgs) -> Result<(), Failure> {
     let name = one_name(&args.names, "history")?;
     let client = Client::new(&args.address)?;
-    let value = client.call(GET_TASK_HISTORY.of(name))?;
+    let value = client.call(GET_TASK_HISTORY.of(name).flag("diff", true))?;
     if args.json {
         return print_stdout(&pretty(&value));
     }
@@ -47,11 +47,16 @@ pub(super) fn history(args: &HistoryArgs) -> Result<(), Failure> {
         let when = time::parse(&revision.at, &now).map_or(revision.at, |at| time::moment(at, now));
         let row = [revision.number.to_string(), revision.status, revision.outcome, when, revision.cause, revision.by];
         table.row(row.map(plain).into());
+        let commit = revision.commit.map(|commit| format!("commit {commit}"));
+        for line in revision.message.map(|message| format!("message: {message}")).into_iter().chain(commit) {
+            table.note(Style::Plain, &line, LINES_MAX);
+        }
         let more = revision.changes.len().saturating_sub(CHANGES_MAX);
         let more = (more > 0).then(|| format!("and {more} more, which -json lists"));
         for line in revision.changes.iter().take(CHANGES_MAX).map(change_line).chain(more).chain(revision.error) {
             table.note(Style::Plain, &line, LINES_MAX);
         }
+        table.lines(Style::Plain, diff_lines(&revision.diffs));
     }
     print_stdout(&table.render(Color::detect()))
 }
@@ -60,4 +65,14 @@ pub(super) fn history(args: &HistoryArgs) -> Result<(), Failure> {
 pub(super) fn change_line(DefinitionChange { name, from, to }: &DefinitionChange) -> String {
     let [old, new] = [from, to].map(|value| value.as_deref().unwrap_or("(not set)"));
     clean(&if from.is_none() && to.is_none() { name.clone() } else { format!("{name}: {old} -> {new}") })
+}
+
+/// The name of each changed file, and below it its changed lines.
+pub(super) fn diff_lines(diffs: &[FileDiff]) -> Vec<String> {
+    let mut lines = Vec::new();
+    for diff in diffs {
+        lines.push(format!("--- {}", clean(&diff.file)));
+        lines.extend(diff.lines.iter().map(|line| clean_lines(line)));
+    }
+    lines
 }

@@ -14,7 +14,7 @@ use super::super::confirm::Approval;
 use super::super::output::{Failure, pretty, print_stdout};
 use super::super::pause::Force;
 use super::batch::{Batch, Done};
-use super::follow::{Requested, follow};
+use super::follow::{Requested, check_not_rejected, follow};
 use super::logs;
 use super::names::{has_pattern, one_name};
 use crate::api::bodies::{RunBody, RunText};
@@ -57,13 +57,18 @@ pub(super) fn run(args: &RunArgs) -> Result<(), Failure> {
     }
     let requested = Requested::send(&client, name, endpoint).map_err(failed)?;
     let run = follow(&client, name, &requested, !args.json)?;
+    let rejection = check_not_rejected(&client, name, &run);
     let verdict = logs::verdict(&run);
     if args.json {
-        print_stdout(&pretty(&as_json(run, &requested)))?;
+        let mut json = as_json(run, &requested);
+        if let Err(why) = &rejection {
+            json["rejection"] = why.to_string().into();
+        }
+        print_stdout(&pretty(&json))?;
     } else if is_planned(&run) {
         print_stdout(&format!("==> Nothing was applied: the plan waits for approval ('task approve {shown}').\n"))?;
     }
-    verdict
+    rejection.and(verdict)
 }
 
 /// Requests all runs before it waits for any, so that the leader decides their order.
@@ -88,6 +93,7 @@ fn run_all(args: &RunArgs) -> Result<(), Failure> {
     batch.each(|name, _| {
         let requested = all().remove(name).expect("a task without a request has failed");
         let run = follow(&client, name, &requested, false)?;
+        check_not_rejected(&client, name, &run)?;
         logs::verdict(&run).map_err(|why| Failure::new(format!("{why}\nquorate task logs -run {} {name}", run.id)))?;
         let summary = if is_planned(&run) { "its plan waits for approval" } else { "success" };
         Ok(Done::new(summary, as_json(run, &requested)))

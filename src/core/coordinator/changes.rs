@@ -3,7 +3,7 @@
 //! As in CTS, a module is initialised and validated before it is created or enabled. With `run=now` a new task must also
 //! have run successfully.
 
-use super::callers::{Progress, Purpose, store_request, try_out};
+use super::callers::{Progress, Purpose, rejected_revision, start_trial, store_request};
 use super::context::Context;
 use super::pausing::Pausing;
 use super::state::State;
@@ -31,7 +31,11 @@ pub(super) fn serve(request: Request, cx: &mut Context<'_>) -> Result<Progress, 
         Request::Create { by, spec, run } => create(*spec, run, by, cx),
         Request::Delete { by, task } => cx.delete(&task, &by).map(done),
         Request::SetEnabled { by, task, enabled, run } => set_enabled(task, enabled, run, by, cx),
-        Request::Run { by, task } => Ok(Changed(Answer::Ticket(request_run(&task, &by, cx)?))),
+        Request::Run { by, task } => {
+            let ticket = request_run(&task, &by, cx)?;
+            retry_rejected(&task, cx);
+            Ok(Changed(Answer::Ticket(ticket)))
+        }
         Request::Manual { by, task, run } => manual::begin(task, run, by, cx),
         Request::ReplaceState { task } => {
             super::plans::note_state_replaced(&task, cx.state);
@@ -48,9 +52,9 @@ pub(super) fn serve(request: Request, cx: &mut Context<'_>) -> Result<Progress, 
             Ok(Changed(Answer::Decided(decided, if approved { request_run(&task, &by, cx)? } else { None })))
         }
         Request::Drain { by, member, drained } => cx.drain(&member, drained, &by).map(done),
-        Request::PlanRevision { by, task, source } => deployments::plan(&task, source, &by, cx),
-        Request::CheckPlan { task, planned } => deployments::check(&task, planned, cx),
-        Request::SubmitRevision { by, task, planned } => deployments::submit(&task, planned, &by, cx),
+        Request::Inspect { task } => inspect(&task, cx),
+        Request::PlanRevision { by, task, source, options } => deployments::plan(&task, source, &options, by, cx),
+        Request::SubmitRevision { by, task, planned } => deployments::confirm(&task, planned, by, cx),
         Request::ChangeHolds { task, changes } => {
             cx.state.check_decodable(&task)?;
             for change in &changes {
@@ -71,6 +75,7 @@ pub(super) fn serve(request: Request, cx: &mut Context<'_>) -> Result<Progress, 
     }
 }
 
+/// Creates a task, or starts the trial run that must succeed first.
 fn create(spec: TaskSpec, run: RunMode, by: Caller, cx: &mut Context<'_>) -> Result<Progress, ChangeError> {
     cx.check_new(&spec)?;
     let source = Source::Sent { spec: spec.clone().into(), module: None };
@@ -83,9 +88,10 @@ fn create(spec: TaskSpec, run: RunMode, by: Caller, cx: &mut Context<'_>) -> Res
         _ if cx.state.tasks.spec(&spec.name).is_some() => return Err(TaskError::Active(spec.name).into()),
         _ => return cx.create(&submission).map(|()| Progress::Changed(Answer::Done)),
     };
-    try_out(submission.spec.clone(), Some(submission), purpose, cx)
+    start_trial(submission.spec.clone(), Some(submission), purpose, cx)
 }
 
+/// Enables or disables a task, with the inspection or the run that the caller asks for.
 fn set_enabled(
     task: TaskName,
     enabled: bool,
@@ -94,12 +100,14 @@ fn set_enabled(
     cx: &mut Context<'_>,
 ) -> Result<Progress, ChangeError> {
     let before = cx.task(&task)?;
-    let needs_check = enabled && !before.enabled && before.module().is_some();
+    let was_enabled = before.enabled;
+    let needs_check = enabled && !was_enabled && before.module().is_some();
     let spec = TaskSpec { enabled, ..before };
     match run {
         RunMode::Inspect if !enabled => return Ok(Progress::Unchanged(Answer::Plan(Plan::default()))),
-        RunMode::Inspect => return try_out(spec, None, Purpose::ShowPlan, cx),
-        RunMode::Later if needs_check => return try_out(spec, None, Purpose::Enable(by), cx),
+        RunMode::Inspect if was_enabled => return inspect(&task, cx),
+        RunMode::Inspect => return start_trial(spec, None, Purpose::ShowPlan, cx),
+        RunMode::Later if needs_check => return start_trial(spec, None, Purpose::Enable(by), cx),
         // The answer would wait for a run that may hang.
         RunMode::Now if enabled && cx.state.tasks.is_running(&task) => return Err(TaskError::Active(task).into()),
         RunMode::Now if enabled && cx.tenure.is_handing_over() => return Err(ChangeError::NotLeading),
@@ -111,10 +119,36 @@ fn set_enabled(
     }
     let ticket = cx.state.tasks.trigger_confirmed(&task, Some(by.kept()), cx.state.time.moment())?;
     cx.waive(&task, ticket);
+    if was_enabled {
+        retry_rejected(&task, cx);
+    }
     Ok(Progress::Waits(task, ticket, None))
 }
 
-/// Returns the ticket, if events can name it.
+/// Starts a plan with the revision that a requested run would try first.
+fn inspect(task: &TaskName, cx: &mut Context<'_>) -> Result<Progress, ChangeError> {
+    let mut spec = cx.task(task)?;
+    if let Some(rejected) = cx.state.roster.entry(task).newest()
+        && let Some(rejection) = &rejected.rejection
+    {
+        if !rejected.is_draft() {
+            return Err(ChangeError::Failed(format!("revision {} is rejected: {}", rejected.number, rejection.why)));
+        }
+        spec = cx.state.roster.spec_of(rejected);
+    }
+    start_trial(TaskSpec { enabled: true, ..spec }, None, Purpose::InspectNewest, cx)
+}
+
+/// Lets the run that was just requested try a rejected revision again, unless it has an approved plan to apply.
+fn retry_rejected(task: &TaskName, cx: &mut Context<'_>) {
+    let has_approved_plan = cx.state.leading.plan(task).is_some_and(|plan| plan.is_approved());
+    if rejected_revision(task, cx.state).is_some() && !has_approved_plan {
+        cx.state.roster.retry(task, &definitions::leader(cx.state));
+        definitions::apply_roster_changes(Some(task), cx.runs, cx.recovery, cx.state);
+    }
+}
+
+/// Requests a run, and stores the request. Returns its ticket, if the cluster version lets runs name it.
 fn request_run(task: &TaskName, by: &Caller, cx: &mut Context<'_>) -> Result<Option<u64>, ChangeError> {
     cx.task(task)?;
     let ticket = cx.state.tasks.trigger(task, Some(by.kept()), cx.state.time.moment())?;
@@ -122,7 +156,7 @@ fn request_run(task: &TaskName, by: &Caller, cx: &mut Context<'_>) -> Result<Opt
     Ok(cx.state.view.version.allows(Feature::ExtensibleRecords).then_some(ticket))
 }
 
-/// Asks the gate about the run that a request would start. A request for an unknown task is refused later.
+/// Refuses a request whose run would meet a lasting obstacle. A request for an unknown task is refused later.
 fn admit(request: &Request, force: bool, state: &State) -> Result<(), ChangeError> {
     let ask = |task: &TaskName, run| state.roster.task(task).map_or(Ok(()), |spec| state.admit(&spec, run, force));
     let ask_enabled = |spec: TaskSpec, force| state.admit(&TaskSpec { enabled: true, ..spec }, RunKind::Apply, force);

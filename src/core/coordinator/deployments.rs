@@ -1,11 +1,17 @@
 //! A deployment, a roll-back or an upgrade, from its plan to the run that applies it.
 //!
-//! The leader plans a revision without storing it. After a person has read the plan, a second one shows whether it still
+//! The leader plans a revision without storing it. When a person confirms the plan, a second one shows whether it still
 //! holds. Then the revision is stored, and the next apply gets the plan that was shown. Another leader knows only the revision.
+
+mod batch;
+mod report;
 
 use std::sync::Arc;
 
-use super::callers::{Progress, Purpose, store_request, try_out};
+use chrono::{DateTime, Utc};
+
+pub use self::report::{BatchMember, DeployOptions, DeployOutcome, Deployment};
+use super::callers::{Progress, Purpose, start_trial, store_request};
 use super::context::Context;
 use super::state::State;
 use super::{Answer, ChangeError, Plan, definitions};
@@ -21,29 +27,7 @@ use crate::task::{ObstacleKind, RunId, RunKind, Start, TaskError, TaskName, Task
 /// The most revisions that wait for their confirmation.
 const PLANNED_MAX: usize = 32;
 
-/// A revision that a person has planned or confirmed.
-#[derive(Debug, Clone, PartialEq)]
-pub struct Deployment {
-    /// The name with which it is confirmed.
-    pub id: RevisionId,
-    /// The revision before.
-    pub from: Option<Arc<TaskRevision>>,
-    /// The new one.
-    pub to: Arc<TaskRevision>,
-    /// The plan with the new one, if this request has made it.
-    pub plan: Option<Plan>,
-    /// A run with the new one has succeeded.
-    pub has_run: bool,
-}
-
-impl Deployment {
-    /// Whether the two revisions differ.
-    pub fn is_new(&self) -> bool {
-        self.from.as_ref().is_none_or(|from| from.digest() != self.to.digest())
-    }
-}
-
-/// A revision whose plan was shown.
+/// A revision with its plan.
 #[derive(Debug, Clone)]
 pub(super) struct Planned {
     id: RevisionId,
@@ -51,33 +35,134 @@ pub(super) struct Planned {
     plan: ShownPlan,
 }
 
-/// An upgrade confirms versions, not a plan. It is also known by the name of its module.
-fn is_upgrade(submission: &Submission) -> bool {
-    submission.revision.cause == Cause::Upgrade
+/// What a trial run does for a deployment, and what follows it.
+#[derive(Debug)]
+pub(super) enum Step {
+    /// Make the plan that a person reads. `may_defer`: it may fail only because an earlier task is not deployed yet.
+    Show { may_defer: bool },
+    /// Only validate the module. The text says why it cannot be planned yet.
+    Validate(String),
+    /// Make a plan, and deploy it unread.
+    AutoApprove { by: Caller, force: bool },
+    /// Plan again, and deploy the plan with this id if both are the same.
+    Confirm { by: Caller, force: bool, id: RevisionId },
 }
 
-fn find<'a>(task: &TaskName, id: RevisionId, state: &'a State) -> Result<&'a Planned, ChangeError> {
-    let has_id = |it: &Planned| it.id == id || is_upgrade(&it.submission) && it.submission.revision.id() == Some(id);
-    state.leading.planned.iter().rfind(|it| it.submission.spec.name == *task && has_id(it)).ok_or_else(|| {
-        ChangeError::Conflict(format!(
-            "no revision {id} of task '{task}' is planned under this leader and for the present state: plan it again"
-        ))
-    })
-}
-
-fn check_definition(spec: &TaskSpec, cx: &Context<'_>) -> Result<(), ChangeError> {
-    super::rollout::check_definition(spec, cx.state)?;
-    if cx.state.roster.has(&spec.name) { cx.check_providers(spec) } else { cx.check_new(spec) }
-}
-
-/// Starts the plan of a new revision.
+/// Drafts a new revision, and starts its plan.
 pub(super) fn plan(
     task: &TaskName,
     source: Source,
-    by: &Caller,
+    options: &DeployOptions,
+    by: Caller,
     cx: &mut Context<'_>,
 ) -> Result<Progress, ChangeError> {
-    let (state, is_upgrade) = (&*cx.state, matches!(source, Source::Upgrade));
+    let submission = draft(task, source, options, &by, cx)?;
+    if let Some(outcome) = options.batch.and_then(|member| batch::reason_to_skip(&submission, member, cx.state)) {
+        let mut deployment = unstored(&submission, outcome);
+        deployment.to = deployment.from.clone().unwrap_or(deployment.to);
+        return Ok(Progress::Unchanged(Answer::Deployment(deployment)));
+    }
+    let may_defer = options.batch.is_some_and(|member| member.awaits_earlier);
+    let step = if options.auto_approve {
+        check_storable(&submission, cx)?;
+        Step::AutoApprove { by, force: cx.force }
+    } else if may_defer && let Some(why) = batch::missing_dependency(&submission.spec, cx.state) {
+        check_definition(&batch::without_dependencies(&submission.spec), cx)?;
+        Step::Validate(why)
+    } else {
+        check_definition(&submission.spec, cx)?;
+        Step::Show { may_defer }
+    };
+    start_step(submission, step, cx)
+}
+
+/// Starts the second plan of a revision that a person has confirmed.
+pub(super) fn confirm(
+    task: &TaskName,
+    id: RevisionId,
+    by: Caller,
+    cx: &mut Context<'_>,
+) -> Result<Progress, ChangeError> {
+    let Planned { id, submission, .. } = find_planned(task, id, cx.state)?.clone();
+    cx.state.roster.check_base(&submission)?;
+    check_storable(&submission, cx)?;
+    start_step(submission, Step::Confirm { by, force: cx.force, id }, cx)
+}
+
+fn start_step(submission: Submission, step: Step, cx: &mut Context<'_>) -> Result<Progress, ChangeError> {
+    if cx.state.tasks.has_run(&submission.spec.name) {
+        return Ok(Progress::Busy(submission.spec.name));
+    }
+    start_trial(submission.spec.clone(), Some(submission), Purpose::Deploy(step), cx)
+}
+
+/// Continues a deployment whose trial run has ended with this plan or error.
+pub(super) fn finish_step(
+    step: Step,
+    run: RunId,
+    submission: Submission,
+    plan: Result<Plan, ChangeError>,
+    cx: &mut Context<'_>,
+) -> Result<Progress, ChangeError> {
+    let deployment = match (step, plan) {
+        (Step::Show { may_defer: true }, Err(ChangeError::Failed(error))) if !submission.revision.is_draft() => {
+            let why = format!("its plan fails while the earlier tasks are not deployed: {error}");
+            unstored(&submission, DeployOutcome::Deferred(why))
+        }
+        (_, Err(error)) => return Err(error),
+        (Step::Validate(why), Ok(_)) => unstored(&submission, DeployOutcome::Deferred(why)),
+        (Step::Show { .. }, Ok(plan)) => keep_for_confirmation(Planned::new(run, submission, &plan), plan, cx.state),
+        (Step::AutoApprove { by, force }, Ok(plan)) => {
+            let unchanged = unstored(&submission, DeployOutcome::Unchanged);
+            if unchanged.is_new() || !is_upgrade(&submission) {
+                cx.force = force;
+                return store_and_run(Planned::new(run, submission, &plan), Some(plan), &by, cx);
+            }
+            Deployment { plan: Some(plan), ..unchanged }
+        }
+        (Step::Confirm { by, force, id }, Ok(plan)) => {
+            let shown = find_planned(&submission.spec.name, id, cx.state)?.clone();
+            shown.check_still_holds(&submission, &plan)?;
+            cx.force = force;
+            return store_and_run(shown, None, &by, cx);
+        }
+    };
+    Ok(Progress::Unchanged(Answer::Deployment(deployment)))
+}
+
+impl Planned {
+    /// The id comes from the run, so two plans of one revision have different ids.
+    fn new(run: RunId, submission: Submission, plan: &Plan) -> Self {
+        let actions = TerraformPlan::from_text(&plan.text).digest(Strictness::Actions);
+        Self { id: Digest::of(&run).short(), submission, plan: ShownPlan { run, actions } }
+    }
+
+    /// Checks that a second plan has the inputs and the actions of this one.
+    fn check_still_holds(&self, again: &Submission, plan: &Plan) -> Result<(), ChangeError> {
+        let (what, advice) = if self.submission.inputs != again.inputs {
+            ("inputs", ". If they keep changing, -auto-approve takes the newest")
+        } else if TerraformPlan::from_text(&plan.text).matches(self.plan.actions, Strictness::Actions) {
+            return Ok(());
+        } else {
+            ("resources", "")
+        };
+        let task = &again.spec.name;
+        Err(ChangeError::Conflict(format!(
+            "nothing was deployed, because the {what} of task '{task}' have changed since the plan: plan it again{advice}"
+        )))
+    }
+}
+
+/// Builds the revision that a caller asks for.
+fn draft(
+    task: &TaskName,
+    mut source: Source,
+    options: &DeployOptions,
+    by: &Caller,
+    cx: &Context<'_>,
+) -> Result<Submission, ChangeError> {
+    let state = &*cx.state;
+    let is_upgrade = matches!(source, Source::Upgrade);
     state.check_decodable(task)?;
     if is_upgrade && cx.task(task)?.module().is_none() {
         return Err(ChangeError::Invalid(format!("task '{task}' runs a command: only a module can be upgraded")));
@@ -87,123 +172,171 @@ pub(super) fn plan(
     }
     let feature = if is_upgrade { Feature::Revisions } else { Feature::WholeRevisions };
     state.view.version.require(feature).map_err(|why| ChangeError::Conflict(why.to_string()))?;
-    let submission = state.roster.plan(task, source, by.kept(), &definitions::leader(state))?;
-    check_definition(&submission.spec, cx)?;
-    try_out(submission.spec.clone(), Some(submission), Purpose::ShowRevision, cx)
+    if let Source::Sent { spec, .. } = &mut source
+        && options.batch.is_some_and(|member| member.gives_outputs)
+    {
+        batch::store_outputs(spec, state);
+    }
+    let mut submission = state.roster.plan(task, source, by.kept(), &definitions::leader(state))?;
+    let revision = Arc::make_mut(&mut submission.revision);
+    revision.message.clone_from(&options.message);
+    // A roll-back keeps the commit of the files that it brings back.
+    revision.commit = options.commit.clone().or(revision.commit.take());
+    Ok(submission)
 }
 
-/// Keeps a submission whose plan a person gets now. Two plans of one revision have different ids.
-pub(super) fn show(run: RunId, submission: Submission, plan: Plan, state: &mut State) -> Answer {
-    let (id, from) = (Digest::of(&run).short(), submission.planned_on().cloned());
-    let (to, planned) = (submission.revision.clone(), &mut state.leading.planned);
-    planned.drain(..planned.len().saturating_sub(PLANNED_MAX - 1));
-    planned.push_back(Planned {
-        id,
-        submission,
-        plan: ShownPlan { run, actions: TerraformPlan::from_text(&plan.text).digest(Strictness::Actions) },
-    });
-    Answer::Deployment(Deployment { id, from, to, plan: Some(plan), has_run: false })
+fn is_upgrade(submission: &Submission) -> bool {
+    submission.revision.cause == Cause::Upgrade
 }
 
-/// Starts the second plan.
-pub(super) fn check(task: &TaskName, id: RevisionId, cx: &mut Context<'_>) -> Result<Progress, ChangeError> {
-    let submission = find(task, id, cx.state)?.submission.clone();
-    cx.state.roster.check_base(&submission)?;
-    try_out(submission.spec.clone(), Some(submission), Purpose::CheckPlan(id), cx)
+/// The answer about a revision that is not stored.
+fn unstored(submission: &Submission, outcome: DeployOutcome) -> Deployment {
+    let from = submission.planned_on().cloned();
+    Deployment { id: RevisionId::default(), from, to: submission.revision.clone(), plan: None, ticket: None, outcome }
 }
 
-/// Checks that the second plan is the one that a person has read.
-pub(super) fn compare(id: RevisionId, again: &Submission, plan: &Plan, state: &State) -> Result<Answer, ChangeError> {
-    let task = &again.spec.name;
-    let first = find(task, id, state)?;
-    let what = match (
-        first.submission.inputs == again.inputs,
-        TerraformPlan::from_text(&plan.text).matches(first.plan.actions, Strictness::Actions),
-    ) {
-        (true, true) => return Ok(Answer::Done),
-        (false, _) => "inputs",
-        (true, false) => "resources",
-    };
+/// Remembers a plan until a person confirms it, and returns the answer that shows it.
+fn keep_for_confirmation(planned: Planned, plan: Plan, state: &mut State) -> Deployment {
+    let answer =
+        Deployment { id: planned.id, plan: Some(plan), ..unstored(&planned.submission, DeployOutcome::Planned) };
+    if state.leading.planned.len() >= PLANNED_MAX {
+        state.leading.planned.pop_front();
+    }
+    state.leading.planned.push_back(planned);
+    answer
+}
+
+/// Finds a plan that was shown. The API also lets a caller confirm an upgrade by the id of its module.
+fn find_planned<'a>(task: &TaskName, id: RevisionId, state: &'a State) -> Result<&'a Planned, ChangeError> {
+    let has_id = |it: &Planned| it.id == id || is_upgrade(&it.submission) && it.submission.revision.id() == Some(id);
+    state.leading.planned.iter().rfind(|it| it.submission.spec.name == *task && has_id(it)).ok_or_else(|| {
+        ChangeError::Conflict(format!(
+            "no revision {id} of task '{task}' is planned under this leader and for the present state: plan it again"
+        ))
+    })
+}
+
+/// Checks a definition against the other tasks and the leader's files.
+fn check_definition(spec: &TaskSpec, cx: &Context<'_>) -> Result<(), ChangeError> {
+    super::rollout::check_definition(spec, cx.state)?;
+    if cx.state.roster.has(&spec.name) { cx.check_providers(spec) } else { cx.check_new(spec) }
+}
+
+/// Checks that a revision may be stored now.
+fn check_storable(submission: &Submission, cx: &Context<'_>) -> Result<(), ChangeError> {
+    let spec = &submission.spec;
+    check_definition(spec, cx)?;
+    if submission.revision.cause == Cause::Rollback && !cx.force {
+        check_keeps_window(spec, cx.state)?;
+    }
+    Ok(())
+}
+
+/// Refuses a definition that would let its task apply while the present one keeps its window closed.
+fn check_keeps_window(earlier: &TaskSpec, state: &State) -> Result<(), ChangeError> {
+    let task = &earlier.name;
+    let now = state.time.wall.to_utc();
+    let closed = |spec: &TaskSpec| state.tasks.blocks().hours(&spec.run.rollout).closed(now);
+    let Some(present) = state.roster.task(task).as_ref().and_then(closed) else { return Ok(()) };
+    let never = DateTime::<Utc>::MAX_UTC;
+    let opens = closed(earlier).map_or(now, |closed| closed.until.unwrap_or(never));
+    if opens >= present.until.unwrap_or(never) {
+        return Ok(());
+    }
     Err(ChangeError::Conflict(format!(
-        "nothing was deployed, because the {what} of task '{task}' have changed since the plan: plan it again"
+        "this roll-back would lift the closed window of task '{task}': {}, and the earlier revision has other windows. \
+         To roll back nevertheless, add -force (in the API: force=true)",
+        present.why
     )))
 }
 
-/// Stores a planned revision, and requests its run.
-pub(super) fn submit(
-    task: &TaskName,
-    id: RevisionId,
+/// Says why a task does not run for a new revision, if it does not.
+fn reason_not_to_run(spec: &TaskSpec) -> Option<String> {
+    if spec.enabled {
+        spec.runs_only_on_schedule().then(|| "the task runs at the next time of its schedule".to_owned())
+    } else {
+        Some(format!("the task is disabled: quorate task enable {}", spec.name))
+    }
+}
+
+/// Stores a planned revision, and requests its run. `plan`: what the answer shows.
+fn store_and_run(
+    planned: Planned,
+    plan: Option<Plan>,
     by: &Caller,
     cx: &mut Context<'_>,
 ) -> Result<Progress, ChangeError> {
-    let planned = find(task, id, cx.state)?.clone();
+    let task = &planned.submission.spec.name.clone();
+    let at = cx.state.time.moment();
     if cx.tenure.is_handing_over() {
         return Err(ChangeError::NotLeading);
     }
-    let (mut roster, at) = (cx.state.roster.clone(), cx.state.time.moment());
+    let mut roster = cx.state.roster.clone();
     let from = roster.entry(task).newest().cloned();
     roster.submit(&planned.submission, &definitions::leader(cx.state))?;
-    let to = roster.revision(task).cloned().ok_or_else(|| ChangeError::Unknown(task.clone()))?;
+    check_storable(&planned.submission, cx)?;
+    let to = roster.revision(task).cloned().ok_or_else(|| TaskError::Unknown(task.clone()))?;
     let spec = roster.spec_of(&to);
-    if cx.state.tasks.is_provisional(task) {
-        return Err(TaskError::Active(task.clone()).into());
-    }
-    check_definition(&spec, cx)?;
-    // A new revision may be what ends another obstacle, so only a pause refuses it.
-    let runs = spec.enabled && !spec.runs_only_on_schedule();
-    let refusals = cx.state.tasks.refusals(&spec, RunKind::Apply, cx.force, at);
-    if let Some(pause) = refusals.iter().find(|it| runs && it.kind == ObstacleKind::Paused) {
-        return Err(ChangeError::stopped(task, pause));
+    let not_run = reason_not_to_run(&spec);
+    let is_advised = ["rollback", "deploy"].iter().any(|verb| cx.state.tasks.advises(task, verb));
+    if not_run.is_none() && !is_advised {
+        // A new revision may be what ends another obstacle, so only a pause refuses it. Advice works also in a pause.
+        let refusals = cx.state.tasks.refusals(&spec, RunKind::Apply, cx.force, at);
+        if let Some(pause) = refusals.iter().find(|it| it.kind == ObstacleKind::Paused) {
+            return Err(ChangeError::stopped(task, pause));
+        }
     }
     cx.state.roster = roster;
-    definitions::apply_roster_changes(runs.then_some(task), cx.runs, cx.recovery, cx.state);
+    definitions::apply_roster_changes(not_run.is_none().then_some(task), cx.runs, cx.recovery, cx.state);
     cx.state.change_holds(task, &Change::Release(Reason::OutdatedFiles));
-    let deployment = Deployment { id, from, to, plan: None, has_run: runs };
-    if !runs {
+    let mut deployment = Deployment { id: planned.id, from, to, plan, ticket: None, outcome: DeployOutcome::Planned };
+    if let Some(why) = not_run {
+        deployment.outcome = DeployOutcome::NotRun(why);
         return Ok(Progress::Changed(Answer::Deployment(deployment)));
     }
     // A pipeline may deploy at any time, also while a guard holds back a loss of instances.
     let trigger = if is_upgrade(&planned.submission) { Tasks::trigger_confirmed } else { Tasks::trigger_guarded };
     let ticket = trigger(&mut cx.state.tasks, task, Some(by.kept()), at)?;
     store_request(task, ticket, by, cx);
-    cx.state.leading.entry(task).confirmed = (!is_upgrade(&planned.submission)).then(|| planned.into());
+    cx.state.leading.entry(task).confirmed = Some(planned.into());
+    deployment.ticket = Some(ticket);
     Ok(Progress::Waits(task.clone(), ticket, Some(deployment)))
 }
 
-/// The part that an attempt with this revision has in a deployment. A confirmed plan stays until an apply enters the
-/// journal, because a member may refuse an attempt.
+/// Returns the part that an attempt with this revision has in a deployment, if it has one.
 pub(super) fn part_of(start: &Start, revision: &TaskRevision, state: &State) -> Option<Deploying> {
     if let Some(trial) = state.leading.callers.trial(start.run) {
         return match trial.purpose {
-            Purpose::ShowRevision if revision.cause != Cause::Upgrade => Some(Deploying::Plan),
-            Purpose::CheckPlan(_) => Some(Deploying::Check),
+            Purpose::Deploy(Step::Show { .. } | Step::AutoApprove { .. }) => Some(Deploying::Plan),
+            Purpose::Deploy(Step::Confirm { .. }) => Some(Deploying::Check),
             _ => None,
         };
     }
-    let Planned { submission, plan, .. } =
-        state.leading.get(&start.task)?.confirmed.as_deref().filter(|_| start.kind.applies())?;
+    if !start.kind.applies() || !state.settings.rules.keep(Rule::DeploymentAppliesPlan) {
+        return None;
+    }
+    let Planned { submission, plan, .. } = state.leading.get(&start.task)?.confirmed.as_deref()?;
     let has_inputs = submission.inputs == Some(start.inputs.data_hash(&start.spec));
-    let is_current = has_inputs && submission.revision.digest() == revision.digest();
-    (is_current && state.settings.rules.keep(Rule::DeploymentAppliesPlan)).then_some(Deploying::Apply(*plan))
+    (has_inputs && submission.revision.digest() == revision.digest()).then_some(Deploying::Apply(*plan))
 }
 
-/// An attempt enters the journal. If it has the confirmed plan, no later one gets that.
+/// Uses up the confirmed plan when its attempt enters the journal. Until then a member may refuse that attempt.
 pub(super) fn note_entered(task: &TaskName, run: RunId, state: &mut State) {
     if let Some(Deploying::Apply(shown)) = state.leading.revisions.deploying(run) {
         state.leading.entry(task).confirmed.take_if(|confirmed| confirmed.plan == shown);
     }
 }
 
-/// The caller of this deployment waits no longer. A run that begins hours later makes its own plan.
-pub(super) fn drop_confirmed(task: &TaskName, deployment: Option<&Deployment>, state: &mut State) {
-    if let Some((memory, deployment)) = state.leading.get_mut(task).zip(deployment) {
-        memory.confirmed.take_if(|confirmed| confirmed.id == deployment.id);
+/// Drops the confirmed plan with this id, because its caller waits no longer. A run hours later makes its own plan.
+pub(super) fn drop_confirmed(task: &TaskName, id: RevisionId, state: &mut State) {
+    if let Some(memory) = state.leading.get_mut(task) {
+        memory.confirmed.take_if(|confirmed| confirmed.id == id);
     }
 }
 
-/// A person changes the state of a task, so no earlier plan is for it.
+/// Drops the plans of a task whose state a person changes.
 pub(super) fn note_state_replaced(task: &TaskName, state: &mut State) {
-    state.leading.planned.retain(|it| it.submission.spec.name != *task || is_upgrade(&it.submission));
+    state.leading.planned.retain(|it| it.submission.spec.name != *task);
     if let Some(memory) = state.leading.get_mut(task) {
         memory.confirmed = None;
     }

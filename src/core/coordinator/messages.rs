@@ -9,7 +9,7 @@ use chrono::{DateTime, Local};
 use quorate_proto::message::Entry;
 use quorate_proto::{Epoch, MemberId};
 
-use super::{Deployment, Recap, TaskEvent};
+use super::{DeployOptions, Deployment, Recap, TaskEvent};
 use crate::access::{Caller, ScopedRoles};
 use crate::cluster::view::MemberChange;
 use crate::cluster::{Lease, Now};
@@ -120,11 +120,11 @@ pub enum Request {
     Decide { by: Caller, task: TaskName, plan: RunId, approved: bool },
     /// Give a member no new runs, or end that.
     Drain { by: Caller, member: MemberId, drained: bool },
-    /// Plan a new revision of a task, which need not exist. Nothing changes.
-    PlanRevision { by: Caller, task: TaskName, source: Source },
-    /// Plan a planned revision again, and refuse it if its inputs or the planned actions have changed.
-    CheckPlan { task: TaskName, planned: RevisionId },
-    /// Store the planned revision with this [`Deployment::id`], and run the task. The answer waits for the run.
+    /// Plan the newest revision of a task, also a rejected one. Nothing changes.
+    Inspect { task: TaskName },
+    /// Plan a new revision of a task, which need not exist. Nothing changes without [`DeployOptions::auto_approve`].
+    PlanRevision { by: Caller, task: TaskName, source: Source, options: DeployOptions },
+    /// Store the revision with this [`Deployment::id`] if its plan still holds, and run the task. The answer waits for the run.
     SubmitRevision { by: Caller, task: TaskName, planned: RevisionId },
     /// Change the holds of a task, which need not exist. Without changes this only asks whether it is held.
     ChangeHolds { task: TaskName, changes: Vec<hold::Change> },

@@ -30,7 +30,7 @@ pub struct ApprovedPlan {
 }
 
 impl ApprovedPlan {
-    /// The stored plan in the form for the run, which then asks [`crate::attempt::check_approved`].
+    /// Marks the stored plan as outdated unless it may still hold. The run then asks [`crate::attempt::check_approved`].
     pub fn for_run(&self, record: Record) -> Record {
         match (self.comparison, record.fingerprint) {
             (Comparison::Same, _) | (Comparison::Unknown, Some(_)) => record,
@@ -66,12 +66,17 @@ fn unknown_basis(plan: RunId, review: Review) -> Basis {
     Basis { plan, review, inputs: None, data: None, revision: None, is_state_replaced: false }
 }
 
+/// Compares what the stored plan of a task was made for with the basis of a run.
 fn compare(task: &TaskName, now: &Basis, state: &State) -> Comparison {
     let Some(then) = basis(task, state) else { return Comparison::Unknown };
     let has_other_revision = then.revision.is_some() && then.revision != revision(task, now.plan, state);
+    if then.is_state_replaced || then.review != now.review || has_other_revision {
+        return Comparison::Changed;
+    }
+    if !state.settings.rules.keep(Rule::PlanNamesInputs) {
+        return Comparison::Same;
+    }
     match then.data.zip(now.data) {
-        _ if then.is_state_replaced || then.review != now.review || has_other_revision => Comparison::Changed,
-        _ if !state.settings.rules.keep(Rule::PlanNamesInputs) => Comparison::Same,
         Some((then, now)) if then != now => Comparison::Changed,
         Some(_) if then.revision.is_some() => Comparison::Same,
         // This hash includes the definition.
@@ -86,12 +91,15 @@ pub(super) fn is_current(spec: &TaskSpec, state: &State) -> bool {
     state.leading.plan(&spec.name).is_some_and(|plan| compare(&spec.name, &now(plan), state) == Comparison::Same)
 }
 
-/// A run is about to start. Returns whether it is needed: it is not, if it would only make the waiting plan again.
+/// Decides whether a run that is about to start is needed. It is not if it would only make the waiting plan again.
 pub(super) fn handle_start(start: &mut Start, state: &mut State) -> bool {
     if start.kind == RunKind::Terraform && start.writes_state() {
         note_state_replaced(&start.task, state);
     }
-    let Some(plan) = state.leading.plan(&start.task).filter(|_| start.kind == RunKind::Apply) else { return true };
+    if start.kind != RunKind::Apply {
+        return true;
+    }
+    let Some(plan) = state.leading.plan(&start.task) else { return true };
     let comparison = compare(&start.task, &basis_of(start.run, &start.spec, &start.inputs), state);
     // A new plan might need no approval, and the former leader would have waited for one.
     if comparison == Comparison::Changed && start.trigger != Trigger::TakeOver {
@@ -150,24 +158,27 @@ pub(super) fn check_guards(spec: &TaskSpec, state: &State) -> Result<(), ChangeE
     )))
 }
 
-/// A person is about to change or delete the state of a task. Neither its last success nor its plan is for the new one.
+/// Marks the last success and the plans of a task as outdated, because a person is about to change or delete its state.
 pub(super) fn note_state_replaced(task: &TaskName, state: &mut State) {
     state.tasks.note_state_edited(task);
     super::deployments::note_state_replaced(task, state);
-    let Some(plan) = state.leading.plan(task).filter(|_| !state.leading.is_undecodable(task)) else { return };
+    if state.leading.is_undecodable(task) {
+        return;
+    }
+    let Some(plan) = state.leading.plan(task) else { return };
     let known = basis(task, state).cloned().unwrap_or_else(|| unknown_basis(plan.id, present_review(task, state)));
     record_basis(task, Basis { is_state_replaced: true, ..known }, state);
 }
 
-/// A reload has changed this task. Call it before the task is triggered.
+/// Deletes the plan of a task whose `approval` or `policy` has changed. Call it before the task is triggered.
 pub(super) fn handle_reload(task: &TaskName, state: &mut State) {
-    if has_other_review(task, state).is_some() {
+    if spec_if_review_changed(task, state).is_some() {
         discard(task, state);
     }
 }
 
-/// This agent has taken over, with its own files. They may be behind, so it deletes no plan whose changes its run would
-/// then apply without a person.
+/// Shows the stored plans under a new leader, and deletes those that were made under another `approval` or `policy`.
+/// The leader's files may be outdated, so a plan stays if the next run would apply its changes without a person.
 pub(super) fn take_over(state: &mut State) {
     for (task, plan) in state.leading.plans() {
         state.show_plan(&task);
@@ -176,15 +187,15 @@ pub(super) fn take_over(state: &mut State) {
         let is_harmless = |spec: TaskSpec| {
             is_of_first_run || spec.module().is_none() || spec.run.review.approval.holds(plan.summary.destroy)
         };
-        if has_other_review(&task, state).is_some_and(is_harmless) {
+        if spec_if_review_changed(&task, state).is_some_and(is_harmless) {
             discard(&task, state);
             state.recorder.end_decision();
         }
     }
 }
 
-/// An attempt that had this review has ended. Returns whether it counts: its plan does not, if a reload has changed the
-/// review meanwhile.
+/// Deletes the plan that an ended attempt leaves outdated. Returns `false` if that is the attempt's own plan, because a
+/// reload has changed `approval` or `policy` meanwhile.
 pub(super) fn handle_end(task: &TaskName, review: &Review, outcome: &Outcome, state: &mut State) -> bool {
     let is_other = state.tasks.spec(task).is_some_and(|spec| spec.run.review != *review);
     let is_void = is_other && matches!(outcome, Outcome::Planned(_));
@@ -196,7 +207,7 @@ pub(super) fn handle_end(task: &TaskName, review: &Review, outcome: &Outcome, st
 }
 
 /// The definition of a task, if it has a plan that was made under another review.
-fn has_other_review(task: &TaskName, state: &State) -> Option<TaskSpec> {
+fn spec_if_review_changed(task: &TaskName, state: &State) -> Option<TaskSpec> {
     if state.leading.plan(task).is_none() || state.leading.is_undecodable(task) {
         return None;
     }
@@ -206,13 +217,14 @@ fn has_other_review(task: &TaskName, state: &State) -> Option<TaskSpec> {
     })
 }
 
+/// Deletes a plan, and makes sure that the next run is not skipped.
 fn discard(task: &TaskName, state: &mut State) {
     info!(task = task.as_str(), "the plan is deleted: the task has another `approval` or `policy` now");
     forget(task, state);
     state.forbid_skip(task);
 }
 
-/// `None`: there is no plan, or an older version has made it.
+/// What the stored plan of a task was made for. `None`: there is no plan, or an older version has made it.
 fn basis<'a>(task: &TaskName, state: &'a State) -> Option<&'a Basis> {
     let plan = state.leading.plan(task)?;
     state

@@ -155,6 +155,9 @@ pub(super) fn take_copy(
     let stored = state.roster.revision(task).cloned();
     let mut preview = is_preview.then(|| state.roster.clone());
     let roster = preview.as_mut().unwrap_or(&mut state.roster);
+    if state.leading.callers.inspects_newest(run) {
+        roster.retry(task, &leader);
+    }
     adopt_module_edit(task, copy, roster, &leader);
     let Some(wanted) = roster.revision(task) else { return false };
     // The run has got its inputs for one definition, so only its module can still change.
@@ -317,5 +320,8 @@ pub(super) fn end(task: &TaskName, run: RunId, outcome: &Outcome, state: &mut St
             format!("`quorate task logs -run {run} {task}` has the error"),
             state.time.wall.timestamp(),
         );
+        if callers::rejected_revision(task, state) == Some(revision.number) {
+            state.tasks.reopen_requests(task, state.time.moment());
+        }
     }
 }

@@ -58,7 +58,13 @@ impl<'a> Chains<'a> {
         if let Some(unknown) = task.depends_on().find(|name| !self.0.contains_key(name.as_str())) {
             return Err(ChainError::Unknown(task.name.clone(), unknown.clone()));
         }
-        if let Some(command) = task.takes_outputs_of().find(|name| self.0[name.as_str()].module().is_none()) {
+        self.check_known(task)
+    }
+
+    /// The same, but the task may name others that are defined elsewhere.
+    pub fn check_known(&self, task: &'a TaskSpec) -> Result<(), ChainError> {
+        let is_command = |name: &&TaskName| self.0.get(name.as_str()).is_some_and(|it| it.module().is_none());
+        if let Some(command) = task.takes_outputs_of().find(is_command) {
             return Err(ChainError::NoModule(task.name.clone(), command.clone()));
         }
         let named_by = self.reach(task, TaskSpec::depends_on);

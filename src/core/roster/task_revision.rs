@@ -43,6 +43,12 @@ pub struct TaskRevision {
     pub at: i64,
     /// Why.
     pub cause: Cause,
+    /// What its author has said about it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub message: Option<String>,
+    /// The Git commit from which its files were sent.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub commit: Option<String>,
     /// The definition, with empty values in the place of secrets.
     pub spec: TaskSpec,
     /// The program of its command, if a deployment has changed it. No agent supplies its own directory then.
@@ -86,6 +92,8 @@ impl TaskRevision {
             by: String::new(),
             at: 0,
             cause: Cause::First,
+            message: None,
+            commit: None,
             spec: Secrets::split(spec).0,
             sent_program: None,
             providers: providers.of(spec),
@@ -274,6 +282,11 @@ impl TaskRevision {
             names.extend(providers.map(|(name, _)| format!("provider {name}")));
         }
         names
+    }
+
+    /// Whether it has the block, the variables and the local module of another revision. Pins do not count.
+    pub fn has_files_of(&self, other: &Self) -> bool {
+        Self::differences(Some(self), Some(other)).is_empty()
     }
 
     /// What `own` has wherever it differs from `other`, without pins.

@@ -39,6 +39,7 @@ mod settle;
 mod slots;
 mod sources;
 mod trials;
+mod turns;
 mod views;
 mod wait;
 

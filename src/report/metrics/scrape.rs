@@ -116,8 +116,12 @@ fn leader(to: &mut DescriptorEncoder<'_>, snapshot: &TasksSnapshot) -> Result<()
     labelled(
         to,
         "task_last_run_success",
-        "1 if the last run was successful, by task",
-        of(|task| task.events.first().map(|event| i64::from(event.is_success()))),
+        "1 if the last run was successful and the newest revision is not rejected, by task",
+        of(|task| {
+            task.events
+                .first()
+                .map(|event| i64::from(event.is_success() && task.status != crate::task::report::Status::Errored))
+        }),
     )?;
     labelled(
         to,

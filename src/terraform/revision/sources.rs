@@ -203,26 +203,6 @@ impl Sources {
     }
 }
 
-/// Packs a module that no agent needs to have. Returns it with warnings for the person who sends it.
-pub fn pack_to_send(
-    key: &str,
-    directory: &str,
-    variable_files: &[PathBuf],
-    content: &mut Content,
-) -> Result<(Package, Vec<String>), PackError> {
-    let sources = Sources { variable_files: VariableFiles::of(variable_files), ..Sources::default() };
-    let (tree, files) = sources.read(directory)?;
-    if let Some(path) = files.private_configuration("") {
-        return Err(PackError::Incomplete(path));
-    }
-    let (package, stored) = store(key, &tree, &files, content);
-    stored?;
-    let mut missing = files.private_inputs("");
-    missing.extend(files.uses.all().filter(|it| it.is_outside()).map(|it| it.fixed_part().to_owned()));
-    let missing = missing.iter().map(|path| format!("the module uses {path:?}, which is not sent with it"));
-    Ok((package, missing.chain(files.exposed(Path::new(directory))).collect()))
-}
-
 /// Describes a package, and puts its files into `content` if they can be stored.
 pub(super) fn store(key: &str, tree: &Tree, files: &Files, content: &mut Content) -> (Package, Result<(), PackError>) {
     content.packages.remove(key);
@@ -239,7 +219,7 @@ fn record_name(path: &str) -> String {
     format!("{}.json", Digest::of(&path).short())
 }
 
-fn inodes<'a>(paths: impl Iterator<Item = &'a PathBuf>) -> Vec<Inode> {
+pub(super) fn inodes<'a>(paths: impl Iterator<Item = &'a PathBuf>) -> Vec<Inode> {
     paths.filter_map(|path| rustix::fs::stat(path).ok()).map(|about| (about.st_dev, about.st_ino)).collect()
 }
 

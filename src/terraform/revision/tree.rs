@@ -16,6 +16,7 @@ use rustix::io::Errno;
 
 use super::ignore::{self, IgnoreRules};
 use crate::terraform::initialised::is_configuration;
+use crate::text_file;
 
 /// The most entries and levels that are listed. Beyond the first limit only configuration files are.
 const ENTRIES_MAX: usize = 1_000_000;
@@ -80,9 +81,14 @@ impl Tree {
     /// The entries in the order of their names, a directory before its entries. `enters_ignored`: with those of ignored
     /// directories.
     pub(super) fn list(&self, enters_ignored: bool) -> io::Result<Vec<Entry>> {
+        self.list_where(enters_ignored, &|_| true)
+    }
+
+    /// The same, without the paths that `is_listed` refuses and without anything below them.
+    pub(super) fn list_where(&self, enters_ignored: bool, is_listed: &dyn Fn(&Path) -> bool) -> io::Result<Vec<Entry>> {
         let root = rustix::fs::fstat(&self.root)?;
         let (above, rules) = (vec![(root.st_dev, root.st_ino)], IgnoreRules::default());
-        let mut walk = Walk { tree: self, enters_ignored, above, rules, entries: Vec::new() };
+        let mut walk = Walk { tree: self, enters_ignored, is_listed, above, rules, entries: Vec::new() };
         walk.enter(self.root.as_fd(), &[])?;
         Ok(walk.entries)
     }
@@ -103,16 +109,18 @@ impl Tree {
         if file.metadata()?.is_file() { Ok(file) } else { Err(io::Error::other("it is not a regular file")) }
     }
 
+    /// Reads a text file. Bytes of an unknown encoding are replaced, because they may be only in a comment.
     pub(super) fn text(&self, path: &[u8]) -> io::Result<String> {
         let mut bytes = Vec::new();
         self.open(path)?.take(TEXT_MAX).read_to_end(&mut bytes)?;
-        Ok(String::from_utf8_lossy(&bytes).into_owned())
+        Ok(text_file::decode(bytes.clone()).unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into_owned()))
     }
 }
 
 struct Walk<'a> {
     tree: &'a Tree,
     enters_ignored: bool,
+    is_listed: &'a dyn Fn(&Path) -> bool,
     /// The directories on the way to the present one.
     above: Vec<Inode>,
     rules: IgnoreRules,
@@ -129,6 +137,9 @@ impl Walk<'_> {
         }
         for name in names.iter().filter(|name| !is_foreign(name.to_bytes())) {
             let Some(entry) = self.entry(dir, prefix, name) else { continue };
+            if !(self.is_listed)(Path::new(OsStr::from_bytes(&entry.path))) {
+                continue;
+            }
             let is_wanted = !entry.is_ignored || self.enters_ignored || self.rules.has_exceptions();
             let is_entered = entry.kind == Kind::Directory && is_wanted && self.above.len() <= DEPTH_MAX;
             let (inode, prefix) = (entry.inode, [&entry.path[..], b"/"].concat());

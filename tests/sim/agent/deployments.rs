@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use quorate_core::attempt::{self, Review, SavedPlan, Verdict};
 use quorate_core::coordinator::{Deployment, Plan, TrialResult};
-use quorate_core::revision::Deploying;
+use quorate_core::revision::{Deploying, Digest};
 use quorate_core::task::{RunId, Start};
 
 use super::checks::consul_value;
@@ -19,17 +19,20 @@ use super::world::{Life, World};
 pub(super) struct Deployments {
     /// The number of changes by other people. Each gives a plan other actions.
     outside: u64,
-    /// What a leader is being asked to deploy at this moment.
-    pub(super) confirming: Option<Deployment>,
-    /// The attempts that such a request has started.
-    started: BTreeMap<(RunId, u32), Deployment>,
+    /// The first attempt for each ticket, unless it serves other requests too.
+    first_attempts: BTreeMap<u64, Option<(RunId, u32)>>,
+    /// The plan and the revision that each attempt has applied.
+    applied: BTreeMap<(RunId, u32), (String, Digest)>,
 }
 
 impl Deployments {
     /// A leader decides to start an attempt.
     pub(super) fn note_start(&mut self, start: &Start) {
-        let shown = self.confirming.take_if(|_| start.task == SITE && start.kind.applies());
-        self.started.extend(shown.map(|shown| ((start.run, start.attempt), shown)));
+        for ticket in &start.tickets {
+            self.first_attempts
+                .entry(*ticket)
+                .or_insert((start.tickets.len() == 1).then_some((start.run, start.attempt)));
+        }
     }
 
     /// A line with the inputs, and one with the actions.
@@ -55,6 +58,10 @@ impl World {
             let plan = SavedPlan { task: SITE.into(), run, module: order.id(), fingerprint, text, file: Vec::new() };
             self.process(life)?.saved_plans.keep(plan);
         }
+        // An apply follows its plan at once, so a change at a random time would seldom come between them.
+        if !self.is_calm() && self.rng.percent(20) {
+            self.deployments.outside += 1;
+        }
         Some(TrialResult::Plan(Plan { changes_present: true, text }))
     }
 
@@ -78,13 +85,19 @@ impl World {
                 return false;
             }
         }
-        if let Some(Deployment { to, plan: Some(shown), .. }) =
-            self.deployments.started.remove(&(start.run, start.attempt))
-            && has_inputs(&shown.text)
-            && (shown.text != *applied || to.digest() != revision.digest())
-        {
-            self.fail("deployed plan", format!("{} applies {applied:?} of {revision:?}, not {shown:?}", start.run));
-        }
+        self.deployments.applied.insert((start.run, start.attempt), (applied.clone(), revision.digest()));
         true
+    }
+
+    /// Checks that the run with this ticket has applied what was shown, if it had the same inputs.
+    pub(super) fn check_applied_plan(&mut self, planned: &Deployment, ticket: Option<u64>) {
+        let attempt = ticket.and_then(|ticket| self.deployments.first_attempts.remove(&ticket)?);
+        if let Some((applied, revision)) = attempt.and_then(|attempt| self.deployments.applied.remove(&attempt))
+            && let Some(shown) = &planned.plan
+            && shown.text.lines().next() == applied.lines().next()
+            && (shown.text != applied || planned.to.digest() != revision)
+        {
+            self.fail("deployed plan", format!("{attempt:?} applies {applied:?}, not {shown:?}"));
+        }
     }
 }

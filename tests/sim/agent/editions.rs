@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use quorate_core::coordinator::{Answer, Request};
+use quorate_core::coordinator::{Answer, DeployOptions, Request};
 use quorate_core::roster::Source;
 use quorate_core::task::TaskSpec;
 use quorate_core::task::spec::ModuleInput;
@@ -60,7 +60,12 @@ impl World {
                     );
                 }
             };
-            let request = Request::PlanRevision { by: self.caller(life), task: EDITED.into(), source: Source::Files };
+            let request = Request::PlanRevision {
+                by: self.caller(life),
+                task: EDITED.into(),
+                source: Source::Files,
+                options: DeployOptions::default(),
+            };
             self.later(life, 0, move |world| world.request(life, request, Box::new(then)));
         }
     }

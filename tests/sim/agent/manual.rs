@@ -1,6 +1,6 @@
 //! A person who uses Terraform on a module, destroys its resources and upgrades it, and the revisions of that module.
 
-use quorate_core::coordinator::{Answer, ChangeError, Request, RunMode, TrialResult};
+use quorate_core::coordinator::{Answer, ChangeError, DeployOptions, Request, RunMode, TrialResult};
 use quorate_core::revision::RevisionId;
 use quorate_core::roster::{Source, TaskRevision};
 use quorate_core::task::manual::{DestroyPlan, ManualResult, ManualRun, Printed, TerraformCommand};
@@ -60,7 +60,9 @@ impl World {
             4..=7 if let Some(planned) = self.lab.planned.take() => {
                 return Request::SubmitRevision { by, task, planned };
             }
-            4..=7 => return Request::PlanRevision { by, task, source: Source::Upgrade },
+            4..=7 => {
+                return Request::PlanRevision { by, task, source: Source::Upgrade, options: DeployOptions::default() };
+            }
             n => {
                 self.lab.note_enabled(self.now);
                 return Request::SetEnabled { by, task, enabled: true, run: [RunMode::Later, RunMode::Now][n % 2] };

@@ -11,7 +11,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_core::coordinator::{Answer, ChangeError, Deployment, Request};
+use quorate_core::coordinator::{Answer, ChangeError, DeployOptions, Deployment, Request};
 use quorate_core::revision::{Cause, Digest};
 use quorate_core::roster::{Difference, Source, TaskRevision, plain_variables};
 use quorate_core::task::manual::{ManualRun, TerraformCommand};
@@ -157,52 +157,52 @@ impl World {
         self.submit(life, Source::Sent { spec: spec.into(), module: Some(pack(SITE, None, edition).into()) });
     }
 
-    /// Plans a revision, reads the plan for a while, and confirms it.
+    /// Deploys a revision: as a pipeline, or as a person who reads the plan for a while.
     pub(super) fn submit(&mut self, life: Life, source: Source) {
+        let auto_approve = self.is_calm() || self.rng.percent(50);
+        let asked = self.now;
         let sent = if let Source::Sent { spec, .. } = &source { Some(plain_variables(spec)) } else { None };
         let then = move |world: &mut Self, result: Result<Answer, ChangeError>| {
             let Ok(Answer::Deployment(planned)) = result else { return };
             if sent.is_some_and(|sent| sent != plain_variables(&planned.to.spec)) {
                 world.fail("new task", format!("the plan is for other variables than those sent: {:?}", planned.to));
             }
+            if auto_approve {
+                return world.judge_deployment(&planned, &planned, asked);
+            }
             let delay = world.rng.range(0, 900 * MS);
-            // A pipeline confirms without a second plan.
-            let next = if world.is_calm() || world.rng.percent(50) { Self::confirm } else { Self::check_plan };
-            world.later(life, delay, move |world| next(world, life, planned));
+            world.later(life, delay, move |world| world.confirm(life, planned));
         };
-        let request = Request::PlanRevision { by: self.caller(life), task: SITE.into(), source };
+        let options = DeployOptions { auto_approve, ..DeployOptions::default() };
+        let request = Request::PlanRevision { by: self.caller(life), task: SITE.into(), source, options };
         self.later(life, 0, move |world| world.request(life, request, Box::new(then)));
     }
 
-    fn check_plan(&mut self, life: Life, planned: Deployment) {
-        let request = Request::CheckPlan { task: SITE.into(), planned: planned.id };
+    fn confirm(&mut self, life: Life, planned: Deployment) {
+        let request = Request::SubmitRevision { by: self.caller(life), task: SITE.into(), planned: planned.id };
+        let asked = self.now;
         let then = move |world: &mut Self, result: Result<Answer, ChangeError>| {
-            if result.is_ok() {
-                world.later(life, 0, move |world| world.confirm(life, planned));
+            if let Ok(Answer::Deployment(done)) = result {
+                world.judge_deployment(&planned, &done, asked);
             }
         };
         self.request(life, request, Box::new(then));
     }
 
-    fn confirm(&mut self, life: Life, planned: Deployment) {
-        self.deployments.confirming = Some(planned.clone());
-        let (request, asked) =
-            (Request::SubmitRevision { by: self.caller(life), task: SITE.into(), planned: planned.id }, self.now);
-        let then = move |world: &mut Self, result: Result<Answer, ChangeError>| {
-            let Ok(Answer::Deployment(done)) = result else { return };
-            world.stats.count("deployments");
-            let [seen, replaced] = [&planned, &done].map(|it| it.from.as_ref().map(|from| from.number));
-            if seen != replaced || done.to.digest() != planned.to.digest() {
-                world.fail("new revision", format!("a revision that was planned on {seen:?} replaces {replaced:?}"));
+    /// Compares the answer to a deployment with its plan, and with what has run.
+    fn judge_deployment(&mut self, planned: &Deployment, done: &Deployment, asked: Real) {
+        self.stats.count("deployments");
+        let [seen, replaced] = [planned, done].map(|it| it.from.as_ref().map(|from| from.number));
+        if seen != replaced || done.to.digest() != planned.to.digest() {
+            self.fail("new revision", format!("a revision that was planned on {seen:?} replaces {replaced:?}"));
+        }
+        if done.outcome.has_run() {
+            if !self.site.started.contains(&done.to.spec.description) {
+                self.fail("deployed plan", format!("revision {} is called applied, and no run had it", done.to.number));
             }
-            if done.has_run && !world.site.started.contains(&done.to.spec.description) {
-                world
-                    .fail("deployed plan", format!("revision {} is called applied, and no run had it", done.to.number));
-            }
-            world.acknowledge(done.to.number, asked);
-        };
-        self.request(life, request, Box::new(then));
-        self.deployments.confirming = None;
+            self.check_applied_plan(planned, done.ticket);
+        }
+        self.acknowledge(done.to.number, asked);
     }
 
     pub(super) fn note_reloaded(&mut self, difference: &Difference, asked: Real) {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_core::coordinator::{Answer, ChangeError, Request, RunMode};
+use quorate_core::coordinator::{Answer, ChangeError, DeployOptions, Request, RunMode};
 use quorate_core::hold::Change;
 use quorate_core::roster::Source;
 use quorate_core::task::{ObstacleKind, RunKind, Start, TaskName, TaskReport};
@@ -100,7 +100,12 @@ impl World {
     }
 
     fn deploy_from(&mut self, life: Life, task: TaskName, source: Source) {
-        let request = Request::PlanRevision { by: self.caller(life), task: task.clone(), source };
+        let request = Request::PlanRevision {
+            by: self.caller(life),
+            task: task.clone(),
+            source,
+            options: DeployOptions::default(),
+        };
         let then = move |world: &mut Self, result: Result<Answer, ChangeError>| {
             if let Ok(Answer::Deployment(planned)) = result {
                 let by = world.caller(life);

@@ -2,7 +2,7 @@
 
 use super::{BufferState, Run, Slot, Step};
 use crate::hold::Hold;
-use crate::task::report::{ActiveRun, Activity, TaskReport};
+use crate::task::report::{ActiveRun, Activity, Status, TaskReport};
 use crate::task::spec::Work;
 use crate::task::{Obstacle, ObstacleKind, RunKind};
 
@@ -16,7 +16,7 @@ impl Slot {
         TaskReport {
             name: self.definition.spec.name.clone(),
             enabled: self.definition.enabled,
-            status: self.history.status(),
+            status: self.status(),
             events: self.history.events(),
             activity: self.activity(),
             obstacles: self.shown_obstacles(),
@@ -34,6 +34,15 @@ impl Slot {
             drift: self.history.kept().drift.clone(),
             agent: self.last_run.home.clone(),
             unplaced: self.unplaced.as_ref().filter(|unplaced| unplaced.is_for_good()).map(ToString::to_string),
+        }
+    }
+
+    /// The status of CTS. While a revision is rejected, a success of the one before does not make the task successful.
+    fn status(&self) -> Status {
+        let is_rejected = self.obstacles.iter().any(|it| it.kind == ObstacleKind::RevisionRejected);
+        match self.history.status() {
+            Status::Successful if is_rejected => Status::Errored,
+            status => status,
         }
     }
 

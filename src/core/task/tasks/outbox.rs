@@ -18,6 +18,10 @@ impl Outbox {
         self.0.pop_front()
     }
 
+    pub(super) fn has_trial_result(&self) -> bool {
+        self.0.iter().any(|output| matches!(output, Output::Tried { .. }))
+    }
+
     /// The reports may have changed.
     pub(super) fn changed(&mut self) {
         if !matches!(self.0.back(), Some(Output::Changed)) {

@@ -1,0 +1,146 @@
+//! Finds what people must see of a change: the changed lines of a module, and the changed parts of a long value.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use similar::TextDiff;
+
+use crate::agent::handle::{Handle, Message};
+use crate::api::bodies::FileDiff;
+use crate::revision::Content;
+use crate::roster::TaskRevision;
+use crate::terraform::revision::packed_configuration;
+
+/// A value of up to so many bytes is shown whole.
+const VALUE_MAX: usize = 200;
+/// The characters that are shown on each side of a changed part.
+const CONTEXT: usize = 20;
+/// The most bytes of one line, and of the changed parts of one value.
+const LINE_MAX: usize = 1000;
+/// The most lines for one revision.
+const LINES_MAX: usize = 500;
+/// After this time a comparison settles for a diff that is longer than necessary.
+const SEARCH_MAX: Duration = Duration::from_millis(200);
+
+/// The changed lines of the Terraform files in two revisions. They may have secrets, so they are only for the role `admin`.
+pub(super) async fn of_modules(handle: &Handle, from: &Arc<TaskRevision>, to: &Arc<TaskRevision>) -> Vec<FileDiff> {
+    let Some((before, after)) = from.module.as_ref().zip(to.module.as_ref()) else { return Vec::new() };
+    if before.code() == after.code() {
+        return Vec::new();
+    }
+    let read = |revision: &Arc<TaskRevision>| {
+        let revision = revision.clone();
+        handle.send(|reply| Message::ReadModule(revision, reply))
+    };
+    let task = to.spec.name.clone();
+    match tokio::try_join!(read(from), read(to)) {
+        Ok((from, to)) => tokio::task::spawn_blocking(move || of_contents(&task, &from, &to)).await.unwrap_or_default(),
+        Err(why) => vec![FileDiff { file: "module".to_owned(), lines: vec![format!("(not compared: {why})")] }],
+    }
+}
+
+fn of_contents(task: &str, from: &Content, to: &Content) -> Vec<FileDiff> {
+    let [from, to] = [(from, to), (to, from)].map(|(own, other)| changed_packages(task, own, other));
+    let files: BTreeSet<&String> = from.keys().chain(to.keys()).collect();
+    let mut room = LINES_MAX;
+    let mut diffs = Vec::new();
+    for file in files.into_iter().filter(|file| from.get(*file) != to.get(*file)) {
+        if room == 0 {
+            diffs.push(FileDiff {
+                file: file.clone(),
+                lines: vec!["(this file and later ones are left out)".to_owned()],
+            });
+            break;
+        }
+        let [old, new] = [&from, &to].map(|texts| texts.get(file).map_or("", String::as_str));
+        let text =
+            TextDiff::configure().timeout(SEARCH_MAX).diff_lines(old, new).unified_diff().context_radius(2).to_string();
+        let mut lines: Vec<String> = text.lines().take(room).map(|line| cut(line, LINE_MAX)).collect();
+        room -= lines.len();
+        let left_out = text.lines().count() - lines.len();
+        if left_out > 0 {
+            lines.push(format!("(and {left_out} more lines)"));
+        }
+        diffs.push(FileDiff { file: file.clone(), lines });
+    }
+    diffs
+}
+
+/// The Terraform files of those packages in `own` that `other` has in another version, by their shown names.
+fn changed_packages(task: &str, own: &Content, other: &Content) -> BTreeMap<String, String> {
+    let mut texts = BTreeMap::new();
+    for (key, packed) in &own.packages {
+        if other.packages.get(key).is_some_and(|other| other != packed) {
+            let package = if key == task { "module".to_owned() } else { format!("module {key}") };
+            let files = packed_configuration(packed).unwrap_or_default();
+            texts.extend(files.into_iter().map(|(path, text)| (format!("{package}/{path}"), text)));
+        }
+    }
+    texts
+}
+
+/// Shortens the values of a key before and after a change, so that what differs stays visible.
+pub(super) fn of_values(from: Option<&String>, to: Option<&String>) -> [Option<String>; 2] {
+    match (from, to) {
+        (Some(from), Some(to)) if from.len().max(to.len()) > VALUE_MAX => changed_parts(from, to).map(Some),
+        _ => [from, to].map(|text| text.map(|text| cut(text, VALUE_MAX))),
+    }
+}
+
+/// Replaces the long stretches that two texts share by dots.
+fn changed_parts(from: &str, to: &str) -> [String; 2] {
+    let [old, new] = [from, to].map(|text| {
+        let words = text.split_inclusive([',', ' ', '\n']);
+        words.flat_map(|word| pieces(word, 2 * CONTEXT)).collect::<Vec<&str>>()
+    });
+    let diff = TextDiff::configure().timeout(SEARCH_MAX).diff_slices(&old, &new);
+    let mut shown = [String::new(), String::new()];
+    for operation in diff.ops() {
+        let parts = [old[operation.old_range()].concat(), new[operation.new_range()].concat()];
+        let is_shared = parts[0] == parts[1];
+        for (shown, part) in shown.iter_mut().zip(parts) {
+            if is_shared && part.len() > 3 * CONTEXT {
+                let head = &part[..part.floor_char_boundary(CONTEXT)];
+                let tail = &part[part.floor_char_boundary(part.len() - CONTEXT)..];
+                shown.extend([head, "...", tail]);
+            } else {
+                shown.push_str(&cut(&part, LINE_MAX / 2));
+            }
+        }
+    }
+    shown.map(|text| cut(&text, LINE_MAX))
+}
+
+/// Splits a text into pieces of at most so many bytes.
+fn pieces(mut text: &str, bytes_max: usize) -> impl Iterator<Item = &str> {
+    std::iter::from_fn(move || {
+        let (piece, rest) = text.split_at(text.floor_char_boundary(bytes_max));
+        text = rest;
+        (!piece.is_empty()).then_some(piece)
+    })
+}
+
+fn cut(text: &str, bytes_max: usize) -> String {
+    if text.len() <= bytes_max {
+        text.to_owned()
+    } else {
+        format!("{}...", &text[..text.floor_char_boundary(bytes_max)])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_changed_part_of_a_long_value_is_shown() {
+        let list = (0..200).map(|n| format!("10.20.{n}.0/24")).collect::<Vec<_>>().join(",");
+        let [from, to] = changed_parts(&list, &(list.replace("10.20.70.0/24,", "") + ",0.0.0.0/0"));
+        assert!(from.contains("10.20.70.0/24") && !to.contains("10.20.70.0/24"), "{from}");
+        assert!(to.ends_with(",0.0.0.0/0") && to.len() < VALUE_MAX, "{to}");
+        let word = "é".repeat(2000);
+        let [from, to] = changed_parts(&format!("{word}old{word}"), &format!("{word}new{word}"));
+        assert!(from.contains("old") && to.contains("new"), "{from} {to}");
+    }
+}

@@ -1,0 +1,165 @@
+//! `quorate task deploy -task-dir`: deploys every task of a directory that has changed.
+//!
+//! The first pass plans or validates all tasks, and changes nothing. The second deploys them, earlier tasks first.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use serde_json::json;
+
+use super::sent::SentTask;
+use crate::api::bodies::{BatchBody, ChangeOutcome, DeployRequest};
+use crate::cli::client::Client;
+use crate::cli::env::Environment;
+use crate::cli::exit::Exit;
+use crate::cli::output::{Failure, pretty, print_stdout};
+use crate::cli::task::create::print_warnings;
+use crate::cli::task::current;
+use crate::cli::task::dialogue::{Change, Dialogue, Flags, Report};
+use crate::config::task_directory;
+use crate::rollout::chain::{ChainError, Chains};
+use crate::task::TaskName;
+
+pub(super) fn deploy(flags: &Flags, dir: &Path) -> Result<(), Failure> {
+    let client = Client::without_timeout(&flags.address)?;
+    let tasks = read_tasks(dir, &client).map_err(|failure| flags.refuse(failure))?;
+    let directory = Directory { client, flags, tasks };
+    let mut reports = directory.plan_all()?;
+    let result = if reports.iter().any(Report::is_error) {
+        Err(Failure::new("unable to deploy the directory: a task has not passed its check, and nothing is changed"))
+    } else if flags.only_plans() {
+        Ok(())
+    } else {
+        directory.deploy_all(&mut reports)
+    };
+    if flags.json {
+        let tasks: Vec<_> = reports.iter().map(|report| &report.json).collect();
+        print_stdout(&pretty(&json!({"tasks": tasks})))?;
+    }
+    result
+}
+
+/// Reads and packs the tasks of a directory. Each comes after those on which it depends.
+fn read_tasks(dir: &Path, client: &Client) -> Result<Vec<SentTask>, Failure> {
+    let invalid = |why: String| Failure::with(Exit::Config, format!("unable to read the task directory\n{why}"));
+    let files = task_directory(dir, &Environment::read().cwd).map_err(invalid)?;
+    files.iter().for_each(print_warnings);
+    let is_here = |name: &TaskName| files.iter().any(|file| file.spec.name == *name);
+    let chains = Chains::new(files.iter().map(|file| &file.spec));
+    for spec in files.iter().map(|file| &file.spec) {
+        for other in spec.depends_on().filter(|other| !is_here(other)) {
+            if current(client, other)?.is_none() {
+                return Err(invalid(ChainError::Unknown(spec.name.clone(), other.clone()).to_string()));
+            }
+        }
+        chains.check_known(spec).map_err(|why| invalid(why.to_string()))?;
+    }
+    let mut sorted: Vec<_> = files.iter().collect();
+    sorted.sort_by_cached_key(|file| chains.rank(&file.spec));
+    sorted.into_iter().map(|file| SentTask::pack(file, &files)).collect()
+}
+
+/// Whether the first pass has found something to deploy.
+fn is_pending(report: &Report) -> bool {
+    matches!(report.outcome, ChangeOutcome::Planned | ChangeOutcome::Deferred)
+}
+
+struct Directory<'a> {
+    client: Client,
+    flags: &'a Flags,
+    tasks: Vec<SentTask>,
+}
+
+impl Directory<'_> {
+    /// Plans each task. Returns the reports in the order of the tasks.
+    fn plan_all(&self) -> Result<Vec<Report>, Failure> {
+        let mut changed = BTreeSet::new();
+        let mut reports = Vec::new();
+        for task in &self.tasks {
+            let dialogue = self.dialogue(task);
+            self.flags.say(&format!("==> Checking '{}'...\n", task.spec.name))?;
+            let awaits_earlier = task.spec.depends_on().any(|other| changed.contains(other));
+            let report = dialogue.plan(&self.request(task, awaits_earlier));
+            if is_pending(&report) {
+                task.list_files(self.flags)?;
+            }
+            if is_pending(&report) || report.is_error() {
+                changed.insert(&task.spec.name);
+            }
+            // With -auto-approve the second pass prints the plans that it applies.
+            if !self.flags.approval.is_given() {
+                dialogue.show_plan(&report)?;
+            }
+            if report.outcome != ChangeOutcome::Planned {
+                dialogue.tell(&report).unwrap_or_else(|failure| failure.print_stderr());
+            }
+            reports.push(report);
+        }
+        Ok(reports)
+    }
+
+    /// Asks once, deploys the tasks that have changed, and replaces their reports.
+    fn deploy_all(&self, reports: &mut [Report]) -> Result<(), Failure> {
+        let question = "==> Do you want to deploy these tasks and perform the actions described above?\n";
+        let action = "deploying the directory";
+        if !reports.iter().any(is_pending) || !self.flags.approval.given_for(question, action, action)? {
+            return Ok(());
+        }
+        let mut failed: Option<&TaskName> = None;
+        let mut unapplied = BTreeSet::new();
+        let mut unfinished: Vec<&str> = Vec::new();
+        for (task, report) in self.tasks.iter().zip(reports).filter(|(_, report)| is_pending(report)) {
+            let name = &task.spec.name;
+            *report = if let Some(failed) = failed {
+                Report::skipped(name, &format!("the deployment has stopped at '{failed}'"))
+            } else if let Some(other) = task.spec.depends_on().find(|other| unapplied.contains(other)) {
+                Report::skipped(name, &format!("it needs '{other}', which is not applied yet"))
+            } else {
+                self.deploy_one(task, report)?
+            };
+            self.dialogue(task).tell(report).unwrap_or_else(|failure| failure.print_stderr());
+            match report.outcome {
+                ChangeOutcome::Applied | ChangeOutcome::Unchanged => {}
+                // A command with a schedule never runs for a deployment.
+                ChangeOutcome::Waiting if task.spec.runs_only_on_schedule() => {}
+                ChangeOutcome::Waiting | ChangeOutcome::Skipped => {
+                    unapplied.insert(name);
+                }
+                _ => failed = Some(name),
+            }
+            if report.is_error() || report.outcome == ChangeOutcome::Skipped {
+                unfinished.push(name);
+            }
+        }
+        if unfinished.is_empty() {
+            return Ok(());
+        }
+        let names = unfinished.join(", ");
+        Err(Failure::new(format!(
+            "these tasks are not applied: {names}\nRepeat this command to go on; it passes those that are done."
+        )))
+    }
+
+    /// Applies the plan of the first pass if a person has read it and it still holds. Otherwise the task is planned anew.
+    fn deploy_one(&self, task: &SentTask, planned: &Report) -> Result<Report, Failure> {
+        let dialogue = self.dialogue(task);
+        if planned.outcome == ChangeOutcome::Planned && !self.flags.approval.is_given() {
+            let report = dialogue.confirm(planned);
+            if report.outcome != ChangeOutcome::Refused {
+                return Ok(report);
+            }
+            self.flags.say(&format!("==> The plan of '{}' cannot be applied as it was shown\n", task.spec.name))?;
+        }
+        let report = dialogue.run(&self.request(task, false))?;
+        Ok(report.unwrap_or_else(|| Report::skipped(&task.spec.name, "its plan was not approved")))
+    }
+
+    fn dialogue<'a>(&'a self, task: &'a SentTask) -> Dialogue<'a> {
+        Dialogue { client: &self.client, flags: self.flags, change: Change::Deploy, task: &task.spec.name }
+    }
+
+    fn request(&self, task: &SentTask, awaits_earlier: bool) -> DeployRequest {
+        let gives_outputs = self.tasks.iter().flat_map(|it| it.spec.takes_outputs_of()).any(|it| *it == task.spec.name);
+        DeployRequest { batch: Some(BatchBody { gives_outputs, awaits_earlier }), ..task.request.clone() }
+    }
+}

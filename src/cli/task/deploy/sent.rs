@@ -1,0 +1,83 @@
+//! Builds the request that sends a task from this machine, with its local module.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+
+use super::git;
+use crate::api::bodies::{DeployRequest, SentModule, TaskObject};
+use crate::cli::color::clean;
+use crate::cli::exit::Exit;
+use crate::cli::output::{Failure, print_stderr};
+use crate::cli::task::dialogue::Flags;
+use crate::config::TaskFile;
+use crate::roster::module_directory;
+use crate::task::TaskSpec;
+use crate::terraform::revision::ModuleToSend;
+
+/// The most files that are listed for one task.
+const LISTED_MAX: usize = 200;
+
+/// A task that is ready to be sent.
+pub(super) struct SentTask {
+    /// Its definition, with the paths of this machine.
+    pub(super) spec: TaskSpec,
+    pub(super) request: DeployRequest,
+    /// The files of its module.
+    files: Vec<String>,
+}
+
+impl SentTask {
+    /// Packs a task, and prints the warnings about its module. The task files and variable files of `all` are left out of
+    /// the module, because they may have secrets.
+    pub(super) fn pack(task: &TaskFile, all: &[TaskFile]) -> Result<Self, Failure> {
+        let mut object = task.object.clone();
+        let mut paths: BTreeSet<PathBuf> = own_files(task).collect();
+        let mut sent = Self { spec: task.spec.clone(), request: DeployRequest::default(), files: Vec::new() };
+        if let Some((source, directory)) = task.spec.module().zip(module_directory(&task.spec)) {
+            let private: Vec<PathBuf> = all.iter().flat_map(own_files).collect();
+            let module = ModuleToSend::pack(source, Path::new(&directory), &private).map_err(|why| {
+                let hint = "A relative path starts at the current directory.";
+                Failure::with(Exit::Config, format!("unable to send the module {}\n{why}\n{hint}", clean(&directory)))
+            })?;
+            print_warnings(&module);
+            paths.extend(module.files.iter().filter_map(|file| module.root.join(file).parent().map(Path::to_owned)));
+            object["module"] = module.source.into();
+            sent.request.module =
+                Some(SentModule { hash: module.digest.into(), archive: STANDARD.encode(module.archive) });
+            sent.files = module.files;
+        }
+        sent.request.task = Some(TaskObject(object));
+        sent.request.commit = task.path.parent().and_then(|dir| git::commit(dir, &paths));
+        Ok(sent)
+    }
+
+    /// Prints the names of the files that are sent.
+    pub(super) fn list_files(&self, flags: &Flags) -> Result<(), Failure> {
+        if self.files.is_empty() {
+            return Ok(());
+        }
+        let mut lines = vec![format!("==> Sending these files with '{}':", clean(&self.spec.name))];
+        lines.extend(self.files.iter().take(LISTED_MAX).map(|file| clean(file)));
+        if self.files.len() > LISTED_MAX {
+            lines.push(format!("and {} more", self.files.len() - LISTED_MAX));
+        }
+        flags.say(&(lines.join("\n    ") + "\n"))
+    }
+}
+
+fn own_files(task: &TaskFile) -> impl Iterator<Item = PathBuf> {
+    task.variable_files.iter().chain([&task.path]).cloned()
+}
+
+fn print_warnings(module: &ModuleToSend) {
+    let root = module.root.display();
+    let ignored = git::ignored(&module.root, &module.files).into_iter().map(|file| {
+        format!("{file:?} in {root} is sent, although git ignores it: name it in .terraformignore to keep it here")
+    });
+    for warning in module.warnings.iter().cloned().chain(ignored) {
+        print_stderr(&format!("==> Warning: {}", clean(&warning)));
+    }
+}

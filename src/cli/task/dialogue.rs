@@ -1,0 +1,309 @@
+//! The dialogue of `task deploy`, `rollback` and `upgrade`: show the plan, ask, apply it, and say what has happened.
+
+use std::time::Duration;
+
+use clap::Args;
+use reqwest::StatusCode;
+use serde::Deserialize as _;
+use serde_json::{Value, json};
+
+use super::{deploy, upgrade};
+use crate::api::Endpoint;
+use crate::api::bodies::{ChangeOutcome, DeployRequest, ErrorCode};
+use crate::api::endpoints::{DEPLOY_TASK, GET_PLAN, ROLL_BACK_TASK, UPGRADE_TASK};
+use crate::cli::address::Address;
+use crate::cli::client::Client;
+use crate::cli::client_error::ClientError;
+use crate::cli::color::{clean, clean_lines};
+use crate::cli::confirm::{Approval, indented};
+use crate::cli::interrupt::during_run;
+use crate::cli::output::{Failure, pretty, print_stderr, print_stdout};
+use crate::cli::pause::Force;
+
+/// The pause before a request for a busy task is repeated.
+const REPEAT_PAUSE: Duration = Duration::from_millis(250);
+
+/// The flags of the three commands.
+#[derive(Debug, Args)]
+pub(super) struct Flags {
+    #[command(flatten)]
+    force: Force,
+    #[command(flatten)]
+    pub(super) address: Address,
+    #[command(flatten)]
+    pub(super) approval: Approval,
+    /// Print JSON and do not ask; without -auto-approve nothing is changed
+    #[arg(long)]
+    pub(super) json: bool,
+    /// Only show the plan: do not ask, and change nothing
+    #[arg(long, conflicts_with = "auto_approve")]
+    inspect: bool,
+    /// Why this change is made; `task history` shows it
+    #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
+    message: Option<String>,
+}
+
+impl Flags {
+    /// Whether the command ends with its plan.
+    pub(super) fn only_plans(&self) -> bool {
+        self.inspect || self.json && !self.approval.is_given()
+    }
+
+    /// Prints a text for people, unless the command prints JSON.
+    pub(super) fn say(&self, text: &str) -> Result<(), Failure> {
+        if self.json { Ok(()) } else { print_stdout(text) }
+    }
+
+    /// Prints the JSON for a failure that came before any request, and passes the failure on.
+    pub(super) fn refuse(&self, failure: Failure) -> Failure {
+        if self.json {
+            let error = json!({"message": failure.to_string()});
+            drop(print_stdout(&pretty(&json!({"outcome": ChangeOutcome::Refused, "error": error}))));
+        }
+        failure
+    }
+}
+
+/// The kind of change.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Change {
+    Deploy,
+    /// With the number of the revision, if the person names one.
+    Rollback(Option<u64>),
+    Upgrade,
+}
+
+impl Change {
+    fn verb(self) -> &'static str {
+        match self {
+            Self::Deploy => "deploy",
+            Self::Rollback(_) => "roll back",
+            Self::Upgrade => "upgrade",
+        }
+    }
+
+    fn gerund(self) -> &'static str {
+        match self {
+            Self::Deploy => "deploying",
+            Self::Rollback(_) => "rolling back",
+            Self::Upgrade => "upgrading",
+        }
+    }
+}
+
+/// What has become of one request.
+#[derive(Debug)]
+pub(super) struct Report {
+    pub(super) outcome: ChangeOutcome,
+    /// What `-json` prints.
+    pub(super) json: Value,
+}
+
+impl Report {
+    /// The report about a task that has got no request.
+    pub(super) fn skipped(task: &str, reason: &str) -> Self {
+        let outcome = ChangeOutcome::Skipped;
+        Self { outcome, json: json!({"task": task, "outcome": outcome, "reason": reason}) }
+    }
+
+    /// Whether the command must end with an error.
+    pub(super) fn is_error(&self) -> bool {
+        self.json.get("error").is_some()
+    }
+}
+
+/// One change of one task.
+pub(super) struct Dialogue<'a> {
+    pub(super) client: &'a Client,
+    pub(super) flags: &'a Flags,
+    pub(super) change: Change,
+    pub(super) task: &'a str,
+}
+
+/// Carries out a command that changes one task.
+pub(super) fn change_task(flags: &Flags, change: Change, task: &str, request: &DeployRequest) -> Result<(), Failure> {
+    let client = &Client::without_timeout(&flags.address)?;
+    let dialogue = Dialogue { client, flags, change, task };
+    let Some(report) = dialogue.run(request)? else { return Ok(()) };
+    if flags.json {
+        print_stdout(&pretty(&report.json))?;
+    }
+    dialogue.tell(&report)
+}
+
+impl Dialogue<'_> {
+    /// Shows the plan, and applies it if the flags or the person say so. `None`: the person has said no.
+    pub(super) fn run(&self, request: &DeployRequest) -> Result<Option<Report>, Failure> {
+        let verb = self.change.verb();
+        let shown = clean(self.task);
+        self.flags.say(&format!("==> Planning to {verb} '{shown}'...\n\n"))?;
+        let mut report =
+            if self.flags.approval.is_given() { self.begin(&self.endpoint(), request) } else { self.plan(request) };
+        if self.change == Change::Upgrade
+            && report.outcome == ChangeOutcome::Planned
+            && report.json["from"]["id"] == report.json["to"]["id"]
+        {
+            report.outcome = ChangeOutcome::Unchanged;
+        }
+        self.show_plan(&report)?;
+        if report.outcome != ChangeOutcome::Planned || self.flags.only_plans() {
+            return Ok(Some(report));
+        }
+        let question = format!("==> Do you want to {verb} '{shown}' and perform the actions described above?\n");
+        let is_confirmed = self.flags.approval.given(&question, self.change.gerund(), self.task)?;
+        Ok(is_confirmed.then(|| self.confirm(&report)))
+    }
+
+    /// Asks for the plan. Nothing changes.
+    pub(super) fn plan(&self, request: &DeployRequest) -> Report {
+        self.begin(&self.endpoint().with("run", "inspect"), request)
+    }
+
+    /// Applies a plan that the person has read.
+    pub(super) fn confirm(&self, planned: &Report) -> Report {
+        let parameter = if self.change == Change::Upgrade { "revision" } else { "plan" };
+        // An older leader knows the plan of an upgrade only by its revision.
+        let id = planned.json["id"].as_str().or(planned.json["to"]["id"].as_str()).unwrap_or_default();
+        self.report(self.send(&self.endpoint().with(parameter, id), &DeployRequest::default()))
+    }
+
+    /// Prints the plan in a report, and what differs between its revisions.
+    pub(super) fn show_plan(&self, report: &Report) -> Result<(), Failure> {
+        if report.json["to"].is_null() || matches!(report.outcome, ChangeOutcome::Unchanged | ChangeOutcome::Skipped) {
+            return Ok(());
+        }
+        let differences = match self.change {
+            Change::Upgrade => upgrade::differences(&self.client.typed(&report.json)?),
+            Change::Deploy | Change::Rollback(_) => deploy::differences(&self.client.typed(&report.json)?),
+        };
+        let plan = report.json["plan"].as_str().unwrap_or_default();
+        self.flags.say(&format!("{}\n{}\n", indented(plan), indented(&differences)))
+    }
+
+    /// Says what has happened. The first line tells whether the change is stored, also in an error.
+    pub(super) fn tell(&self, report: &Report) -> Result<(), Failure> {
+        let Report { outcome, json } = report;
+        let task = clean(self.task);
+        let verb = self.change.verb();
+        let reason = json["reason"].as_str().or(json["error"]["message"].as_str()).unwrap_or_default();
+        let revision = match &json["to"] {
+            Value::Null => "the new revision".to_owned(),
+            to => format!("revision {}", to["id"].as_str().map_or_else(|| to.to_string(), clean)),
+        };
+        let text = match outcome {
+            ChangeOutcome::Planned => format!("'{task}' is only planned; nothing is changed"),
+            ChangeOutcome::Deferred => format!("'{task}' is valid, and is planned at its turn: {reason}"),
+            ChangeOutcome::Unchanged if self.change == Change::Upgrade => {
+                format!("'{task}' has the newest revision already: {revision}")
+            }
+            ChangeOutcome::Unchanged => format!("'{task}' is unchanged: it has {revision} already"),
+            ChangeOutcome::Skipped => format!("'{task}' is skipped: {reason}"),
+            ChangeOutcome::Refused => {
+                format!("unable to {verb} '{task}': it was refused, and nothing is changed\n{reason}")
+            }
+            ChangeOutcome::Waiting => format!("'{task}' has {revision}; it is stored and waits\n{reason}"),
+            ChangeOutcome::Applied => format!("'{task}' has {revision}; it is applied"),
+            ChangeOutcome::Failed => format!(
+                "'{task}' has {revision}; it is stored and its run has failed\n{reason}\n\
+                 Later runs use it too. Correct it, or go back: quorate task rollback {task}"
+            ),
+            ChangeOutcome::Replaced => format!("{revision} of '{task}' was stored, but {reason}"),
+            ChangeOutcome::Unknown => format!(
+                "the request to {verb} '{task}' got no answer\n{reason}\n\
+                 Before you repeat it, see whether the task has a new revision: quorate task history {task}"
+            ),
+        };
+        if report.is_error() {
+            return Err(Failure::new(text));
+        }
+        self.flags.say(&format!("==> {}\n", clean_lines(&text).replace('\n', "\n    ")))
+    }
+
+    fn endpoint(&self) -> Endpoint {
+        let endpoint = match self.change {
+            Change::Deploy => DEPLOY_TASK,
+            Change::Rollback(number) => ROLL_BACK_TASK.with_some("revision", number),
+            Change::Upgrade => UPGRADE_TASK,
+        };
+        self.flags.force.on(endpoint.of(self.task))
+    }
+
+    /// Sends the first request of a change.
+    fn begin(&self, endpoint: &Endpoint, request: &DeployRequest) -> Report {
+        let request = DeployRequest { message: self.flags.message.clone(), ..request.clone() };
+        self.report(match self.send(endpoint, &request) {
+            // An older leader records no commit, and nobody has asked for that.
+            Err(ClientError::Refusal { status: StatusCode::BAD_REQUEST, message, .. })
+                if message.contains("unknown field `commit`") =>
+            {
+                self.send(endpoint, &DeployRequest { commit: None, ..request })
+            }
+            answer => answer,
+        })
+    }
+
+    /// Repeats a request for as long as the leader refuses it because its task has a run.
+    fn send(&self, endpoint: &Endpoint, request: &DeployRequest) -> Result<Value, ClientError> {
+        let body = json!(request);
+        let mut is_told = false;
+        loop {
+            match during_run(self.task, || self.client.send(endpoint.clone(), &body)) {
+                Err(error) if error.has_code(ErrorCode::TaskActive) => {}
+                answer => return answer,
+            }
+            if !std::mem::replace(&mut is_told, true) {
+                let task = clean(self.task);
+                print_stderr(&format!(
+                    "==> Waiting for the present run of '{task}'; `quorate task cancel {task}` ends it"
+                ));
+            }
+            std::thread::sleep(REPEAT_PAUSE);
+        }
+    }
+
+    fn report(&self, answer: Result<Value, ClientError>) -> Report {
+        let mut json = match &answer {
+            Ok(json) if json.is_object() => json.clone(),
+            Err(ClientError::Refusal { change: Some(json), .. }) => Value::clone(json),
+            _ => json!({"task": self.task}),
+        };
+        let outcome = ChangeOutcome::deserialize(&json["outcome"]).unwrap_or_else(|_| match &answer {
+            Ok(json) => self.outcome_of_older_leader(json),
+            Err(error) => outcome_of_error(error),
+        });
+        json["outcome"] = json!(outcome);
+        if let Err(error) = answer {
+            json["error"] = json!({"message": error.to_string()});
+            if let ClientError::Refusal { code, .. } = error {
+                json["error"]["code"] = json!(code);
+            }
+        }
+        Report { outcome, json }
+    }
+
+    fn outcome_of_older_leader(&self, answer: &Value) -> ChangeOutcome {
+        if answer["deployed"] != true && answer["upgraded"] != true {
+            ChangeOutcome::Planned
+        } else if answer["ran"] == true && self.client.call(GET_PLAN.of(self.task)).is_err() {
+            ChangeOutcome::Applied
+        } else {
+            ChangeOutcome::Waiting
+        }
+    }
+}
+
+/// What an error says about its change, if it comes without a report.
+fn outcome_of_error(error: &ClientError) -> ChangeOutcome {
+    match error {
+        ClientError::Unreachable(..)
+        | ClientError::Strange(..)
+        | ClientError::Refusal { status: StatusCode::GATEWAY_TIMEOUT | StatusCode::BAD_GATEWAY, .. } => {
+            ChangeOutcome::Unknown
+        }
+        // An older leader says only in words that the revision is stored.
+        ClientError::Refusal { status, message, .. } if message.starts_with("the task has revision") => {
+            if *status == StatusCode::CONFLICT { ChangeOutcome::Waiting } else { ChangeOutcome::Failed }
+        }
+        _ => ChangeOutcome::Refused,
+    }
+}

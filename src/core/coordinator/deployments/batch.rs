@@ -1,0 +1,72 @@
+//! The rules for a task that is deployed together with others, as by `task deploy -task-dir`.
+//!
+//! A pipeline sends every task at every merge. So a task whose files have not changed must be left alone.
+
+use super::{BatchMember, DeployOutcome};
+use crate::coordinator::state::State;
+use crate::revision::Cause;
+use crate::roster::{Secrets, Submission, TaskRevision};
+use crate::task::spec::ModuleInput;
+use crate::task::{TaskName, TaskSpec};
+
+/// Sets `outputs = true`, so that a later task can be planned before it exists. A task that stores its outputs without
+/// this key stays as it is.
+pub(super) fn store_outputs(spec: &mut TaskSpec, state: &State) {
+    let has_key = state.roster.revision(&spec.name).is_some_and(|it| it.spec.run.rollout.outputs);
+    if has_key || !state.tasks.exports(&spec.name) {
+        spec.run.rollout.outputs = true;
+    }
+}
+
+/// Returns why a batch leaves this task alone, if it does.
+pub(super) fn reason_to_skip(submission: &Submission, member: BatchMember, state: &State) -> Option<DeployOutcome> {
+    let newest = submission.planned_on()?;
+    if newest.digest() != submission.revision.digest() {
+        return is_rolled_back(&submission.revision, member, state).then_some(DeployOutcome::RolledBack);
+    }
+    let present = state.roster.task(&submission.spec.name)?;
+    let secrets = Secrets::split(&present).1;
+    if secrets != Secrets::split(&submission.spec).1 || newest.rejection.is_some() {
+        return None;
+    }
+    // New secrets make no revision, so an earlier success of this revision may have had others.
+    let is_applied = is_settled(&present.name, state);
+    (is_applied || super::reason_not_to_run(&present).is_some()).then_some(DeployOutcome::Unchanged)
+}
+
+/// Whether the last run of a task has applied its changes, and no requested run waits.
+fn is_settled(task: &TaskName, state: &State) -> bool {
+    let last_run = state.tasks.kept(task).and_then(|kept| kept.events.front());
+    let has_open_work = state.leading.get(task).is_some_and(|it| !it.requests.is_empty() || it.plan.is_some());
+    last_run.is_some_and(crate::task::report::RunEvent::is_success) && !has_open_work
+}
+
+/// Whether the task was rolled back since it last got new files, and `sent` has exactly those files.
+fn is_rolled_back(sent: &TaskRevision, member: BatchMember, state: &State) -> bool {
+    let task = state.roster.entry(&sent.spec.name);
+    let of_files = task.revisions.iter().rfind(|it| !matches!(it.cause, Cause::Rollback | Cause::Upgrade));
+    let rollback = task.revisions.iter().rfind(|it| it.cause == Cause::Rollback);
+    let Some((of_files, rollback)) = of_files.zip(rollback) else { return false };
+    let mut sent = sent.clone();
+    if member.gives_outputs {
+        sent.spec.run.rollout.outputs = of_files.spec.run.rollout.outputs;
+    }
+    rollback.number > of_files.number && sent.has_files_of(of_files)
+}
+
+/// Names the task or the outputs that a plan of this definition needs and that do not exist yet.
+pub(super) fn missing_dependency(spec: &TaskSpec, state: &State) -> Option<String> {
+    if let Some(task) = spec.depends_on().find(|task| !state.roster.has(task)) {
+        return Some(format!("task '{task}' does not exist yet"));
+    }
+    let task = spec.takes_outputs_of().find(|task| state.tasks.outputs(task).is_none())?;
+    Some(format!("task '{task}' has no outputs yet"))
+}
+
+/// Returns a definition that names no other task, so that the rest of it can be checked.
+pub(super) fn without_dependencies(spec: &TaskSpec) -> TaskSpec {
+    let mut spec = spec.clone();
+    spec.run.rollout.after.clear();
+    spec.inputs.retain(|input| !matches!(input, ModuleInput::Outputs(_)));
+    spec
+}

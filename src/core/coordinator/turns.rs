@@ -1,0 +1,66 @@
+//! Gives a deployment the next turn of a busy task.
+//!
+//! A task whose inputs keep changing starts each run at the end of the one before, so no caller would ever find it free.
+//! A deployment therefore waits here, and is served before the scheduler starts anything else for that task.
+
+use std::time::Duration;
+
+use super::callers::{self, Progress};
+use super::context::Context;
+use super::{CallId, ChangeError, Request, changes};
+use crate::roster::Source;
+use crate::task::{TaskError, TaskName};
+
+/// After this wait a request is refused, and its caller repeats it. So one that was given up is not applied hours later.
+const WAIT_MAX: Duration = Duration::from_secs(30);
+
+/// A request that waits until its task has no run.
+#[derive(Debug)]
+pub(super) struct Queued {
+    pub(super) caller: CallId,
+    /// When it is refused, by `Now::mono`.
+    pub(super) deadline: Duration,
+    task: TaskName,
+    request: Request,
+}
+
+/// Serves a request, or queues it if it is a deployment whose task is busy.
+pub(super) fn serve(caller: CallId, request: Request, cx: &mut Context<'_>) {
+    cx.force = false;
+    match changes::serve(request.clone(), cx) {
+        Ok(Progress::Busy(task)) => {
+            let deadline = cx.state.time.now.mono + WAIT_MAX;
+            cx.state.leading.callers.queued.push(Queued { caller, deadline, task, request });
+        }
+        progress => callers::proceed(caller, progress, cx.state),
+    }
+}
+
+/// Serves the queued requests whose task is free, oldest first, and refuses those that have waited too long.
+pub(super) fn serve_queued(cx: &mut Context<'_>) {
+    for queued in std::mem::take(&mut cx.state.leading.callers.queued) {
+        if !cx.tenure.may_answer(&queued.request, cx.state) {
+            cx.state.answer_unchanged(queued.caller, Err(ChangeError::NotLeading));
+            continue;
+        }
+        if !is_preview(&queued.request) {
+            cx.state.tasks.end_retries(&queued.task, cx.state.time.moment());
+        }
+        if !cx.state.tasks.has_run(&queued.task) {
+            serve(queued.caller, queued.request, cx);
+        } else if queued.deadline <= cx.state.time.now.mono {
+            cx.state.answer_unchanged(queued.caller, Err(TaskError::Active(queued.task).into()));
+        } else {
+            cx.state.leading.callers.queued.push(queued);
+        }
+    }
+}
+
+/// Whether a request may be only a look, such as the plan for a pull request. That must not cost a run its retries.
+fn is_preview(request: &Request) -> bool {
+    match request {
+        Request::Forced(request) => is_preview(request),
+        Request::PlanRevision { source, options, .. } => !options.auto_approve && !matches!(source, Source::Earlier(_)),
+        _ => false,
+    }
+}

@@ -1,0 +1,42 @@
+//! Lets the coordinator decide what the next turn of a task is for.
+
+use super::Tasks;
+use crate::task::slot::Moment;
+use crate::task::{ObstacleKind, Trigger};
+
+impl Tasks {
+    /// Whether the result of a trial run is among the outputs that were not polled yet.
+    pub fn has_trial_result(&self) -> bool {
+        self.outbox.has_trial_result()
+    }
+
+    /// Ends a run that is between two attempts as a failure, so that a trial run can start. The task stays due.
+    pub fn end_retries(&mut self, task: &str, at: Moment) {
+        let Some(id) = self.slots.named_if(task, |slot| !slot.is_started()) else { return };
+        let Some((run, trigger)) = self.slots[id].own_run().map(|run| (run.id, run.trigger)) else { return };
+        self.ending(id, run, at).give_up();
+        self.slots[id].ask(trigger, None, at);
+        self.is_unsettled = true;
+    }
+
+    /// Gives the requests of the run that has just failed one more run, with the same waivers. Call it before
+    /// [`Tasks::settle`], which would answer them.
+    pub fn reopen_requests(&mut self, task: &str, at: Moment) {
+        let Some(id) = self.slots.named_if(task, |slot| slot.definition.is_wanted()) else { return };
+        let slot = &mut self.slots[id];
+        let served = std::mem::take(&mut slot.requests.served);
+        if !served.is_empty() {
+            let by = slot.history.newest().and_then(|event| event.asked_by.clone());
+            slot.requests.add(served.into_iter().map(|(ticket, _)| ticket), by);
+            slot.ask(Trigger::Request, None, at);
+        }
+    }
+
+    /// Says why the first apply of a task waits, if that is for an earlier task that is not about to run.
+    pub fn waits_for_idle_task(&self, task: &str) -> Option<String> {
+        let slot = &self.slots[self.slots.named(task)?];
+        let obstacle = slot.obstacles.iter().find(|it| it.kind == ObstacleKind::EarlierTask)?;
+        let earlier = self.sources.order.waits_for(slot.name())?;
+        (!self.is_busy(earlier)).then(|| obstacle.to_string())
+    }
+}

@@ -1,0 +1,224 @@
+//! Packs a local module for a deployment, together with the modules that it calls by relative paths.
+//!
+//! Terraform lets no such call leave its package. So the package is the nearest directory above all of these modules, and
+//! has nothing else. Neither its name nor its place is hashed, so every checkout of a repository sends the same.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::{Component, Path, PathBuf};
+
+use serde_json::Value;
+
+use super::files::{Files, PackError};
+use super::ignore;
+use super::pack::{self, Pack};
+use super::sources::inodes;
+use super::tree::{Entry, Kind, Tree};
+use crate::revision::{Digest, FILES_SIZE_MAX};
+use crate::terraform::directory::Directory;
+use crate::terraform::hcl::reader::{self, Content, Item};
+use crate::terraform::initialised::{configuration, is_configuration};
+use crate::text_file;
+
+/// The search for called modules ends after so many, because links can make their paths endless.
+const MODULES_MAX: usize = 1000;
+
+/// A packed module that no agent needs to have.
+#[derive(Debug)]
+pub struct ModuleToSend {
+    /// The value of `module` that names it in its package.
+    pub source: String,
+    /// The directory of the package.
+    pub root: PathBuf,
+    /// The packed files, relative to `root`.
+    pub files: Vec<String>,
+    /// Their hash.
+    pub digest: Digest,
+    /// Their bytes.
+    pub archive: Vec<u8>,
+    /// What the person who sends it should know.
+    pub warnings: Vec<String>,
+}
+
+impl ModuleToSend {
+    /// Packs the module `source`, whose package is `directory`, without the `private` files.
+    pub fn pack(source: &str, directory: &Path, private: &[PathBuf]) -> Result<Self, PackError> {
+        let directory = without_dots(directory);
+        // With `//` the source names its package itself, which is sent whole.
+        let names_package = source.trim_start_matches("file://").contains("//");
+        let modules = if names_package { [directory.clone()].into() } else { called_modules(&directory) };
+        let root =
+            directory.ancestors().find(|it| modules.iter().all(|module| module.starts_with(it))).unwrap_or(&directory);
+        let modules: Vec<&Path> = modules.iter().filter_map(|module| module.strip_prefix(root).ok()).collect();
+
+        let tree = Tree::local(root, Vec::new())?;
+        let is_needed = |path: &Path| modules.iter().any(|module| path.starts_with(module) || module.starts_with(path));
+        let mut entries = tree.list_where(false, &is_needed)?;
+        check_ignore_files(root, &entries)?;
+        let source = match directory.strip_prefix(root) {
+            Ok(inner) if root != directory => {
+                entries.iter_mut().for_each(undo_umask);
+                format!("file://{}//{}", root.display(), inner.display())
+            }
+            _ => source.to_owned(),
+        };
+        let files = Files::read(&tree, entries, &inodes(private.iter()));
+        let mut warnings = missing_inputs(&files, &modules, is_needed)?;
+        warnings.extend(files.exposed(root));
+        let archive = files.pack(&tree, FILES_SIZE_MAX)?;
+        let packed = Pack::read(&archive)?.items.into_iter().filter(|item| item.kind != Kind::Directory);
+        let names = packed.map(|item| String::from_utf8_lossy(&item.path).into_owned()).collect();
+        Ok(Self { source, root: root.to_owned(), files: names, digest: files.digest(), archive, warnings })
+    }
+}
+
+/// The text of each Terraform file in a packed module, by its path.
+pub fn packed_configuration(packed: &[u8]) -> io::Result<BTreeMap<String, String>> {
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    let items = Pack::read(packed)?.items;
+    let files = items.iter().filter(|item| item.kind == Kind::File && is_configuration(&text(&item.path)));
+    Ok(files.map(|item| (text(&item.path), text(&item.content))).collect())
+}
+
+/// Gives an entry the mode that Git records, so that the umask of a checkout makes no revision. A key that only its
+/// owner may read keeps its mode, because programs such as `ssh` check that.
+fn undo_umask(entry: &mut Entry) {
+    if entry.mode & 0o044 != 0 || is_configuration(&entry.name()) {
+        entry.mode = pack::usual_mode(pack::letter(entry.kind, entry.mode));
+    }
+}
+
+/// Refuses a `.terraformignore` whose rules would be misread, because the files that it names would be sent.
+fn check_ignore_files(root: &Path, entries: &[Entry]) -> Result<(), PackError> {
+    let directories = entries.iter().filter(|it| it.kind == Kind::Directory && !it.is_ignored);
+    for directory in directories.map(|it| it.name() + "/").chain(["".into()]) {
+        let name = format!("{directory}{}", ignore::FILE);
+        let Ok(bytes) = text_file::read_bytes(&root.join(&name), FILES_SIZE_MAX as u64) else { continue };
+        let is_misread =
+            |line: &str| line.contains('\0') || !line.trim_start().starts_with('#') && line.contains('\u{fffd}');
+        if String::from_utf8_lossy(&bytes).lines().any(is_misread)
+            && let Err(error) = text_file::decode(bytes)
+        {
+            return Err(PackError::Unreadable(name, io::Error::other(format!("it {error}"))));
+        }
+    }
+    Ok(())
+}
+
+/// Warns about each path that the modules use and that is not sent. `Err`: a part of their configuration is not sent.
+fn missing_inputs(files: &Files, modules: &[&Path], is_sent: impl Fn(&Path) -> bool) -> Result<Vec<String>, PackError> {
+    let mut missing = BTreeSet::new();
+    for module in modules.iter().map(|module| module.to_string_lossy()) {
+        if let Some(path) = files.private_configuration(&module) {
+            return Err(PackError::Incomplete(path));
+        }
+        missing.extend(files.private_inputs(&module));
+    }
+    let outside = files.uses.all().filter(|it| it.is_outside() || !is_sent(Path::new(it.fixed_part())));
+    missing.extend(outside.map(|it| it.fixed_part().to_owned()));
+    Ok(missing.iter().map(|path| format!("the module uses {path:?}, which is not sent with it")).collect())
+}
+
+/// The directory of a module, and those of all modules that it calls by relative paths, directly or not.
+fn called_modules(module: &Path) -> BTreeSet<PathBuf> {
+    let mut found = BTreeSet::from([module.to_owned()]);
+    let mut unread = vec![module.to_owned()];
+    while let Some(caller) = unread.pop() {
+        // Terraform gives the better error about a module that cannot be read.
+        let files = Directory::followed(&caller).and_then(|it| configuration(&it)).unwrap_or_default();
+        for (name, content) in files.iter().filter(|(name, _)| !name.starts_with(b".")) {
+            let text = String::from_utf8_lossy(content);
+            let text = text.trim_start_matches('\u{feff}');
+            let sources = if name.ends_with(b".json") { sources_in_json(text) } else { sources_in_hcl(text) };
+            for source in sources.iter().filter(|source| source.starts_with("./") || source.starts_with("../")) {
+                let called = without_dots(&caller.join(source));
+                if found.len() < MODULES_MAX && found.insert(called.clone()) {
+                    unread.push(called);
+                }
+            }
+        }
+    }
+    found
+}
+
+/// The `source` of each `module` block in a file.
+fn sources_in_hcl(text: &str) -> Vec<String> {
+    let source = |block: &Item| {
+        let Content::Block(_, body) = &block.content else { return None };
+        let Content::Attribute(source) = &body.iter().find(|item| item.name == "source")?.content else { return None };
+        source.value.as_ref()?.as_str().map(str::to_owned)
+    };
+    reader::file(text).unwrap_or_default().iter().filter(|item| item.name == "module").filter_map(source).collect()
+}
+
+/// The same in JSON, where each level is an object or a list of objects.
+fn sources_in_json(text: &str) -> Vec<String> {
+    fn objects(value: &Value) -> impl Iterator<Item = &serde_json::Map<String, Value>> {
+        value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice).iter().filter_map(Value::as_object)
+    }
+    let file: Value = serde_json::from_str(text).unwrap_or_default();
+    let blocks = objects(&file["module"]).flat_map(serde_json::Map::values).flat_map(objects);
+    blocks.filter_map(|block| block.get("source")?.as_str().map(str::to_owned)).collect()
+}
+
+/// Resolves `..` in an absolute path without following links, as Terraform does.
+fn without_dots(path: &Path) -> PathBuf {
+    let mut plain = PathBuf::new();
+    for part in path.components() {
+        if part == Component::ParentDir {
+            plain.pop();
+        } else {
+            plain.push(part);
+        }
+    }
+    plain
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::os::unix::fs::PermissionsExt as _;
+
+    use super::*;
+
+    fn pack(files: &[(&str, &[u8])], mode: u32) -> Result<ModuleToSend, PackError> {
+        let checkout = tempfile::tempdir().unwrap();
+        for (name, content) in files {
+            let path = checkout.path().join(name);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(&path, content).unwrap();
+            fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
+        }
+        let module = checkout.path().join("modules/edge");
+        ModuleToSend::pack(module.to_str().unwrap(), &module, &[])
+    }
+
+    #[test]
+    fn only_the_called_modules_are_sent_and_every_checkout_sends_the_same() {
+        let files: [(&str, &[u8]); 5] = [
+            ("lib/names/main.tf", b""),
+            ("modules/common/main.tf.json", br#"{"module": {"names": {"source": "../../lib/names"}}}"#),
+            (
+                "modules/edge/main.tf",
+                b"module \"a\" { source = \"../common\" }\n# module \"b\" { source = \"../other\" }",
+            ),
+            ("modules/other/main.tf", b""),
+            ("password", b""),
+        ];
+        let sent = pack(&files, 0o644).unwrap();
+        assert_eq!(sent.files, files.map(|(name, _)| name)[..3]);
+        assert!(sent.source.ends_with("//modules/edge"), "{}", sent.source);
+        assert_eq!(sent.digest, pack(&files, 0o664).unwrap().digest);
+    }
+
+    #[test]
+    fn an_ignore_file_is_read_in_the_encodings_of_windows_or_refused() {
+        let with = |rules: &[u8]| pack(&[("modules/edge/.terraformignore", rules), ("modules/edge/key", b"")], 0o644);
+        for rules in [&b"\xff\xfek\0e\0y\0\r\0\n\0"[..], b"\xef\xbb\xbfkey", b"# Schl\xfcssel\nkey"] {
+            assert_eq!(with(rules).unwrap().files, [".terraformignore"]);
+        }
+        for rules in [&b"k\0e\0y\0"[..], b"Schl\xfcssel"] {
+            assert!(with(rules).unwrap_err().to_string().contains("save it as UTF-8"));
+        }
+    }
+}

@@ -1,0 +1,88 @@
+//! `task deploy -task-dir`, and the pipeline of docs/deploying.md as it is written there.
+
+use super::checkout::{Checkout, module, resource};
+
+/// The outcome of each task in a deployment of the directory.
+#[track_caller]
+fn deploy(checkout: &Checkout, code: i32) -> String {
+    let report = checkout.json(code, "quorate task deploy -json -auto-approve -task-dir tasks");
+    let tasks = report["tasks"].as_array().unwrap().iter().map(|it| format!("{}={}", it["task"], it["outcome"]));
+    tasks.collect::<Vec<_>>().join(" ").replace('"', "")
+}
+
+#[test]
+fn the_pipeline_of_the_manual_deploys_a_new_chain_from_any_checkout() {
+    let blocks = include_str!("../../../docs/deploying.md").split("```sh\n").skip(1);
+    let blocks: Vec<&str> = blocks.map(|rest| rest.split_once("```").unwrap().0).collect();
+    let [pull_request, merge] = blocks[..] else { panic!("each shell block needs its step: {blocks:?}") };
+    let commit = "git add tasks modules; git -c user.name=test -c user.email=test@example.com commit -qm";
+    let checkout = Checkout::found("access { default = \"read\" }\n");
+    let firewall =
+        "variable \"services\" {}\nmodule \"common\" { source = \"../common\" }\noutput \"zone\" { value = \"dmz\" }\n";
+    checkout.write("modules/firewall/main.tf", firewall);
+    checkout.write("modules/common/main.tf", &resource("rule-one"));
+    checkout.write("tasks/firewall.hcl", "task {\n name = \"firewall\"\n module = \"./modules/firewall\"\n}\n");
+    let chain = "after = [\"firewall\"]\n module_input \"outputs\" { tasks = [\"firewall\"] }";
+    checkout.write("tasks/dns.hcl", &format!("task {{\n name = \"dns\"\n module = \"./modules/dns\"\n {chain}\n}}\n"));
+    checkout.write("modules/dns/main.tf", &module("${var.outputs.firewall.zone}"));
+    assert_eq!(deploy(&checkout, 11), "firewall=planned dns=refused", "its module lacks a variable");
+
+    checkout.write("modules/dns/variables.tf", "variable \"outputs\" {}\n");
+    checkout.shell(0, &format!("git init -q; {commit} first; echo '*.key' > .gitignore; touch modules/common/my.key"));
+    let said = checkout.shell(0, pull_request);
+    assert!(
+        said.out.contains("1 to add") && said.out.contains("common/main.tf") && said.out.contains("at its turn"),
+        "{said:?}"
+    );
+    assert!(said.err.contains("my.key") && said.err.contains("git ignores"), "{said:?}");
+    assert!(checkout.lines("device").is_empty());
+    checkout.shell(0, &format!("rm modules/common/my.key; {merge}"));
+    assert_eq!(checkout.lines("device"), ["rule-one", "dmz"]);
+    let said = checkout
+        .shell(0, &format!("umask 002; git clone -q . ../other; cd ../other; chmod -R g-w modules/dns; {merge}"));
+    assert_eq!(said.out.matches("is unchanged").count(), 2, "{said:?}");
+
+    checkout.write("modules/common/main.tf", &resource("rule-two"));
+    let said = checkout.shell(0, &format!("{commit} 'open a port'; {merge}"));
+    let head = checkout.shell(0, "git rev-parse HEAD").out;
+    let history = checkout.shell(0, "quorate task history firewall").out;
+    let line = "+ triggers_replace = \"rule-two\"";
+    assert!(said.out.contains(line) && [line, "open a port", &head].iter().all(|it| history.contains(it)), "{history}");
+    let as_reader = format!("quorate task history -http-addr http://{} firewall", checkout.site[0].addr);
+    let history = checkout.shell(0, &as_reader).out;
+    assert!(history.contains("open a port") && !history.contains("rule-two"), "{history}");
+    checkout.site.end();
+}
+
+#[test]
+fn a_directory_stops_at_a_failure_and_leaves_a_rolled_back_task_alone() {
+    let checkout = Checkout::found("");
+    checkout.write_command("a", "echo a1", "");
+    checkout.write_command("b", "cat DIR/b", "policy { retries = 0 }");
+    checkout.write_command("c", "echo c1", "");
+    assert_eq!(deploy(&checkout, 11), "a=applied b=failed c=skipped");
+    checkout.write("b", "b1\n");
+    assert_eq!(deploy(&checkout, 0), "a=unchanged b=applied c=applied");
+    checkout.write_command("a", "echo a2", "");
+    checkout.shell(0, "rm tasks/b.hcl; echo yes | quorate task deploy -task-dir tasks; quorate task show b");
+    checkout.shell(0, "quorate task rollback -auto-approve a");
+    assert_eq!(deploy(&checkout, 0), "a=skipped c=unchanged");
+    checkout.write_command("a", "echo a3", "");
+    assert_eq!(deploy(&checkout, 0), "a=applied c=unchanged");
+    assert_eq!(checkout.lines("device"), ["a1", "b1", "c1", "a2", "a1", "a3"]);
+    checkout.site.end();
+}
+
+#[test]
+fn a_task_that_waits_for_approval_stops_only_those_that_need_it() {
+    let checkout = Checkout::found("");
+    checkout.write("module/main.tf", &module("a"));
+    checkout.write("tasks/a.hcl", "task {\n name = \"a\"\n module = \"./module\"\n approval = \"always\"\n}\n");
+    checkout.write_command("b", "echo b", "after = [\"a\"]");
+    checkout.write_command("c", "echo c", "");
+    assert_eq!(deploy(&checkout, 11), "a=waiting c=applied b=skipped");
+    checkout.shell(0, "quorate task approve -auto-approve -wait a");
+    assert_eq!(checkout.lines("device"), ["c", "a"]);
+    assert_eq!(deploy(&checkout, 0), "a=unchanged c=unchanged b=applied");
+    checkout.site.end();
+}
