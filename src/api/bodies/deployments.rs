@@ -90,6 +90,9 @@ pub struct FileDiff {
 pub struct SentModule {
     /// The hash of its files.
     pub hash: String,
+    /// The hash of its code, without the documents that it does not read.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub code_hash: Option<String>,
     /// Its compressed files, in base64.
     pub archive: String,
 }

@@ -56,6 +56,7 @@ pub(crate) async fn deploy(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
         body_or_default(&bytes).map_err(|error| ApiError::invalid(format!("request body has an error: {error}")))
     };
     let DeployRequest { task, module, message, commit, batch } = blocking(read).await?;
+    let sent_code = task.as_ref().map(|task| code_digest(task, module.as_ref()));
     let source = source(at, call, task, module).await?;
     if batch.is_some()
         && !matches!(&source, Source::Sent { spec, module } if module.is_some() || module_directory(spec).is_none())
@@ -63,7 +64,7 @@ pub(crate) async fn deploy(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
         return Err(ApiError::invalid("a `batch` needs its `task`, and a local module must be sent with it"));
     }
     let batch = batch.map(|it| BatchMember { gives_outputs: it.gives_outputs, awaits_earlier: it.awaits_earlier });
-    let options = DeployOptions { message, commit, batch, ..DeployOptions::default() };
+    let options = DeployOptions { message, commit, sent_code, batch, ..DeployOptions::default() };
     answer(at, call, ask(at, call, wanted, source, options).await?).await
 }
 
@@ -77,6 +78,20 @@ pub(crate) async fn rollback(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
     let wanted = Wanted::read(call.query, "plan", &["revision"])?;
     let options = DeployOptions { message, ..DeployOptions::default() };
     answer(at, call, ask(at, call, wanted, Source::Earlier(number.transpose()?), options).await?).await
+}
+
+/// Hashes a task as its author has written it: without the agents' defaults, its secrets and the place of its module.
+fn code_digest(task: &TaskObject, module: Option<&SentModule>) -> Digest {
+    let mut written = task.0.clone();
+    for name in task.0["sensitive_variables"].as_array().into_iter().flatten().filter_map(serde_json::Value::as_str) {
+        if let Some(value) = written.get_mut("variables").and_then(|variables| variables.get_mut(name)) {
+            *value = serde_json::Value::Null;
+        }
+    }
+    if let Some((source, module)) = written.get_mut("module").zip(module) {
+        *source = module.code_hash.as_ref().unwrap_or(&module.hash).as_str().into();
+    }
+    Digest::of(&written)
 }
 
 fn body_or_default<T: DeserializeOwned + Default>(body: &[u8]) -> serde_json::Result<T> {

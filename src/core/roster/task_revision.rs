@@ -49,6 +49,9 @@ pub struct TaskRevision {
     /// The Git commit from which its files were sent.
     #[serde(default, skip_serializing_if = "is_default")]
     pub commit: Option<String>,
+    /// The hash of its sent block, variables and module code. Neither a global default nor a README changes it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub sent_code: Option<Digest>,
     /// The definition, with empty values in the place of secrets.
     pub spec: TaskSpec,
     /// The program of its command, if a deployment has changed it. No agent supplies its own directory then.
@@ -94,6 +97,7 @@ impl TaskRevision {
             cause: Cause::First,
             message: None,
             commit: None,
+            sent_code: None,
             spec: Secrets::split(spec).0,
             sent_program: None,
             providers: providers.of(spec),

@@ -34,6 +34,8 @@ pub struct ModuleToSend {
     pub files: Vec<String>,
     /// Their hash.
     pub digest: Digest,
+    /// A hash that only an edit of its code changes, and neither a README nor the umask.
+    pub code_digest: Digest,
     /// Their bytes.
     pub archive: Vec<u8>,
     /// What the person who sends it should know.
@@ -55,20 +57,26 @@ impl ModuleToSend {
         let is_needed = |path: &Path| modules.iter().any(|module| path.starts_with(module) || module.starts_with(path));
         let mut entries = tree.list_where(false, &is_needed)?;
         check_ignore_files(root, &entries)?;
+        let private = inodes(private.iter());
+        let mut as_in_git = entries.clone();
+        as_in_git.iter_mut().for_each(undo_umask);
+        let code = Files::read(&tree, as_in_git.clone(), &private).code_digest();
         let source = match directory.strip_prefix(root) {
             Ok(inner) if root != directory => {
-                entries.iter_mut().for_each(undo_umask);
+                // A module on its own keeps its modes, because revisions of release 0.3 have them in their hash.
+                entries = as_in_git;
                 format!("file://{}//{}", root.display(), inner.display())
             }
             _ => source.to_owned(),
         };
-        let files = Files::read(&tree, entries, &inodes(private.iter()));
+        let files = Files::read(&tree, entries, &private);
+        let code_digest = Digest::of(&(code, source.replacen(&*root.to_string_lossy(), "", 1)));
         let mut warnings = missing_inputs(&files, &modules, is_needed)?;
         warnings.extend(files.exposed(root));
         let archive = files.pack(&tree, FILES_SIZE_MAX)?;
         let packed = Pack::read(&archive)?.items.into_iter().filter(|item| item.kind != Kind::Directory);
         let names = packed.map(|item| String::from_utf8_lossy(&item.path).into_owned()).collect();
-        Ok(Self { source, root: root.to_owned(), files: names, digest: files.digest(), archive, warnings })
+        Ok(Self { source, root: root.to_owned(), files: names, digest: files.digest(), code_digest, archive, warnings })
     }
 }
 

@@ -51,6 +51,9 @@ fn the_pipeline_of_the_manual_deploys_a_new_chain_from_any_checkout() {
     let as_reader = format!("quorate task history -http-addr http://{} firewall", checkout.site[0].addr);
     let history = checkout.shell(0, &as_reader).out;
     assert!(history.contains("open a port") && !history.contains("rule-two"), "{history}");
+
+    checkout.shell(0, "quorate task rollback -auto-approve firewall; echo text > modules/common/README.md");
+    assert_eq!(deploy(&checkout, 0), "firewall=skipped dns=unchanged", "a README undoes no roll-back");
     checkout.site.end();
 }
 

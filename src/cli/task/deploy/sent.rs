@@ -45,8 +45,11 @@ impl SentTask {
             print_warnings(&module);
             paths.extend(module.files.iter().filter_map(|file| module.root.join(file).parent().map(Path::to_owned)));
             object["module"] = module.source.into();
-            sent.request.module =
-                Some(SentModule { hash: module.digest.into(), archive: STANDARD.encode(module.archive) });
+            sent.request.module = Some(SentModule {
+                hash: module.digest.into(),
+                code_hash: Some(module.code_digest.into()),
+                archive: STANDARD.encode(module.archive),
+            });
             sent.files = module.files;
         }
         sent.request.task = Some(TaskObject(object));

@@ -6,6 +6,7 @@ use super::{BatchMember, DeployOutcome};
 use crate::coordinator::state::State;
 use crate::revision::Cause;
 use crate::roster::{Secrets, Submission, TaskRevision};
+use crate::task::report::RunEvent;
 use crate::task::spec::ModuleInput;
 use crate::task::{TaskName, TaskSpec};
 
@@ -30,7 +31,8 @@ pub(super) fn reason_to_skip(submission: &Submission, member: BatchMember, state
         return None;
     }
     // New secrets make no revision, so an earlier success of this revision may have had others.
-    let is_applied = is_settled(&present.name, state);
+    let has_applied_secrets = secrets == Secrets::default() || is_settled(&present.name, state);
+    let is_applied = state.roster.entry(&present.name).has_succeeded(newest.number) && has_applied_secrets;
     (is_applied || super::reason_not_to_run(&present).is_some()).then_some(DeployOutcome::Unchanged)
 }
 
@@ -38,20 +40,21 @@ pub(super) fn reason_to_skip(submission: &Submission, member: BatchMember, state
 fn is_settled(task: &TaskName, state: &State) -> bool {
     let last_run = state.tasks.kept(task).and_then(|kept| kept.events.front());
     let has_open_work = state.leading.get(task).is_some_and(|it| !it.requests.is_empty() || it.plan.is_some());
-    last_run.is_some_and(crate::task::report::RunEvent::is_success) && !has_open_work
+    last_run.is_some_and(RunEvent::is_success) && !has_open_work
 }
 
-/// Whether the task was rolled back since it last got new files, and `sent` has exactly those files.
+/// Whether the task was rolled back since it last got new files, and `sent` is no edit of those files.
 fn is_rolled_back(sent: &TaskRevision, member: BatchMember, state: &State) -> bool {
     let task = state.roster.entry(&sent.spec.name);
     let of_files = task.revisions.iter().rfind(|it| !matches!(it.cause, Cause::Rollback | Cause::Upgrade));
     let rollback = task.revisions.iter().rfind(|it| it.cause == Cause::Rollback);
     let Some((of_files, rollback)) = of_files.zip(rollback) else { return false };
+    let is_unedited = sent.sent_code.is_some() && sent.sent_code == of_files.sent_code;
     let mut sent = sent.clone();
     if member.gives_outputs {
         sent.spec.run.rollout.outputs = of_files.spec.run.rollout.outputs;
     }
-    rollback.number > of_files.number && sent.has_files_of(of_files)
+    rollback.number > of_files.number && (is_unedited || sent.has_files_of(of_files))
 }
 
 /// Names the task or the outputs that a plan of this definition needs and that do not exist yet.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::coordinator::Plan;
-use crate::revision::RevisionId;
+use crate::revision::{Digest, RevisionId};
 use crate::roster::TaskRevision;
 
 /// The choices of a caller that plans a revision.
@@ -15,6 +15,8 @@ pub struct DeployOptions {
     pub message: Option<String>,
     /// The Git commit of the sent files.
     pub commit: Option<String>,
+    /// Becomes [`TaskRevision::sent_code`].
+    pub sent_code: Option<Digest>,
     /// The task is one of several that are deployed together.
     pub batch: Option<BatchMember>,
 }
