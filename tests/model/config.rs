@@ -78,6 +78,8 @@ pub(crate) struct Config {
     pub(crate) limits: [u8; KINDS],
     /// The agents that may crash or lose their disk.
     pub(crate) crashes: u8,
+    /// The agents that get no message after the prefix. What they have sent may still arrive.
+    pub(crate) dead: u8,
     /// Whose clock may advance by itself.
     pub(crate) ticks: u8,
     pub(crate) clocks: Clocks,
@@ -140,6 +142,7 @@ impl Config {
             advices: Vec::new(),
             limits: [0; KINDS],
             crashes: u8::MAX,
+            dead: 0,
             ticks: u8::MAX,
             clocks: Clocks::Free { each: u8::MAX },
             fast: vec![0],

@@ -352,7 +352,7 @@ impl Model for World {
         for (agent, host) in state.hosts.iter().enumerate() {
             self.inputs(state, agent, host, actions);
         }
-        for envelope in state.net.iter() {
+        for envelope in state.net.iter().filter(|envelope| self.config.dead >> envelope.to & 1 == 0) {
             actions.push(Action::One(envelope.to, Input::Message(Arc::clone(envelope)), None));
         }
         actions.extend((0..state.consul.asked.len()).map(Action::Serve));

@@ -145,10 +145,11 @@ pub(crate) fn broken_recovery() -> Config {
     let config = minority();
     Config {
         name: "broken-recovery",
-        about: "n1 wrote two keys to its own disk only; n2 recovers in parts without them; n3 may claim epoch 3",
+        about: "n1 wrote two keys to its own disk only; n2 dies in a recovery of several parts; n1 or n3 claims",
         prefix,
         rules: config.rules.small(),
         instant_disk: true,
+        dead: N2,
         ticks: N1 | N3,
         ..config
     }
