@@ -67,7 +67,9 @@ impl<'a> StateLock<'a> {
             Some(LockError::TakenByConnection) => advice_for_pg(&run.start.task, &state.backend, env),
             Some(LockError::NotReleased) | None => return Ok(Next::GoOn(ended)),
         };
-        let [text, command] = [advice.text, advice.command].map(|text| run.mask().hide_text(&text));
+        // The command has no secret, and must also work if a password happens to be one of its words.
+        let command = advice.command;
+        let text = run.mask().hide_text(&advice.text);
         let line = format!("{text}: {command}");
         run.note(&line);
         ended.stderr.extend(format!("\n{line}\n").into_bytes());

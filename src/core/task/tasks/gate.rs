@@ -105,7 +105,13 @@ impl Tasks {
         let has_failed = slot.history.newest().is_some_and(|event| event.is_failure() || event.is_interrupted());
         if let Some(run) = &mut slot.run {
             run.is_marked = holds.iter().any(|hold| hold.run == Some(run.id));
-        } else if is_released && has_failed && slot.definition.is_wanted() && slot.pending.is_none() {
+        }
+        if is_released
+            && has_failed
+            && slot.own_run().is_none()
+            && slot.definition.is_wanted()
+            && slot.pending.is_none()
+        {
             slot.ask(Trigger::Request, None, at);
         }
     }
