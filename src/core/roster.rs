@@ -27,6 +27,7 @@ mod task;
 mod task_revision;
 #[cfg(test)]
 mod tests;
+mod variants;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -45,6 +46,7 @@ pub(crate) use self::supplied::set_source;
 pub use self::supplied::{Machine, Providers, Secrets, module_directory, pin, plain_variables};
 pub use self::task::{REVISIONS_MAX, Task};
 pub use self::task_revision::{Rejection, TaskRevision};
+pub use self::variants::{SettingDigests, supply_variants};
 use crate::revision;
 use crate::rules::{Rule, Rules};
 use crate::task::{TaskName, TaskSpec};
@@ -252,8 +254,8 @@ impl Roster {
             if let Some(own) = own.filter(|_| !self.rules.keep(Rule::WholeRevision)) {
                 spec.condition = own.condition.clone();
             }
-            if let Some(own) = own.filter(|own| self.keeps_own_command(revision, own)) {
-                spec.work = own.work.clone();
+            if let Some(own) = own {
+                supply_variants(&mut spec, own, &variants_of(revision, record));
             }
         } else if machine.is_clustered {
             // The directory of a single agent may have the state, so it stays.
@@ -265,18 +267,9 @@ impl Roster {
         (spec, secret.or_else(|| block.map(|id| format!("the block terraform_provider {id:?}"))))
     }
 
-    /// Before cluster version 7 each agent ran its own `command`, which may name the agent. A task from that time still does,
-    /// if nothing else differs. A command that a revision has had is only outdated.
-    fn keeps_own_command(&self, revision: &TaskRevision, own: &TaskSpec) -> bool {
-        let task = self.entry(&own.name);
-        let is_sent = matches!(revision.cause, revision::Cause::Deploy | revision::Cause::Rollback);
-        let has_module = own.module().is_some() || revision.spec.module().is_some();
-        if task.record.id != TaskId::default() || is_sent || has_module {
-            return false;
-        }
-        let own = supplied::portable(own);
-        let same = TaskSpec { work: own.work.clone(), enabled: own.enabled, ..supplied::portable(&revision.spec) };
-        own == same && task.revisions.iter().all(|it| supplied::portable(&it.spec).work != own.work)
+    /// The hashes of the variants that an agent may put into the next run of a task.
+    pub fn variants(&self, name: &str) -> Vec<[u8; 16]> {
+        self.revision(name).map(|revision| variants_of(revision, &self.entry(name).record)).unwrap_or_default()
     }
 
     /// The names in this agent's files, in their order, and then the other stored ones.
@@ -354,4 +347,10 @@ impl Roster {
         let before = self.entry(name);
         self.changed.entry(name.clone()).or_insert(before);
     }
+}
+
+/// The variants that apply to a revision. What a person has deployed or rolled back to is the same on every agent.
+fn variants_of(revision: &TaskRevision, record: &Record) -> Vec<[u8; 16]> {
+    let is_of_person = matches!(revision.cause, revision::Cause::Deploy | revision::Cause::Rollback);
+    if is_of_person { Vec::new() } else { record.offers.variants().hashes() }
 }

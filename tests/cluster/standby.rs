@@ -147,6 +147,31 @@ fn the_first_run_from_a_copy_deletes_only_what_the_inputs_explain() {
     site.end();
 }
 
+#[test]
+fn each_agent_runs_its_own_arguments_as_an_executor_and_as_the_next_leader() {
+    let mut site = Site::new(3, "wan", "30s", Vec::new());
+    site.shape.in_cluster.push_str("executors = \"members\"");
+    let device = site.path().join("device");
+    for agent in 0..3 {
+        let id = &site[agent].id;
+        let script = site[agent].dir.join("sync.sh");
+        put(&script, &format!("echo {id} $OF_{id} > {}", device.display()));
+        let keys = format!("command = {}\n run_env {{ set = {{ OF_{id} = \"own\" }} }}", json!(["sh", script]));
+        site.shape.more = format!("task {{\n name = \"t\"\n {keys}\n run_on {{ ids = [\"a2\"] }}\n}}\n");
+        site.start(agent);
+    }
+    for leader in [0, 1] {
+        site.wait_leader(leader, &[1, 2]);
+        newest_run(&site, "t", "a2");
+        // It answers when the leader knows the files of this agent.
+        assert!(site.command(1, &["reload"]).status.success());
+        assert!(site.command(2, &["task", "run", "-wait", "t"]).status.success());
+        assert_eq!(fs::read_to_string(&device).unwrap(), "a2 own\n");
+        site[leader].kill();
+    }
+    site.end();
+}
+
 /// Looks rarely, because the agents need the processor.
 fn wait_for<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     let mut found = None;

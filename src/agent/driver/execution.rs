@@ -129,6 +129,7 @@ impl Execution {
         let executor = Arc::new(Executor {
             leases,
             runner: runner.clone(),
+            copies: copies.clone(),
             own: settings.runs.executor.clone(),
             working_dir: settings.runs.working_dir.clone(),
             stopping: AtomicBool::new(false),

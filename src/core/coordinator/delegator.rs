@@ -401,9 +401,11 @@ fn leeway(start: &Start, state: &State) -> Leeway {
     let Some(assigner) = state.tasks.assigner() else { return Leeway::default() };
     let member = start.executor.as_ref().unwrap_or(assigner.me());
     // A trial run is not repeated elsewhere, so a refusal would only hide its real error from the caller.
-    let may_refuse = !start.kind.is_trial()
-        && assigner.has_substitute(&start.task, &start.spec.run.run_on, member, state.time.now.mono);
-    Leeway { may_refuse }
+    if start.kind.is_trial() {
+        return Leeway::default();
+    }
+    let may_refuse = assigner.has_substitute(&start.task, &start.spec.run.run_on, member, state.time.now.mono);
+    Leeway { may_refuse, variants: state.roster.variants(&start.task) }
 }
 
 /// Cancels an adopted run again if its cancellation is stored. The former leader may not have reached the executor.

@@ -74,7 +74,7 @@ impl Roster {
             files.parts.clear();
         }
         if *offers.files_of(&report.agent) != files || standing == Standing::NewMachine {
-            let note = |it: &mut Task| it.record.offers.note(&report.agent, files, standing, false, &leader.agents);
+            let note = |it: &mut Task| it.note_files(&report.agent, files, standing, false, &leader.agents);
             self.edit(name, leader.origin.at, note);
             self.settle_offers(name, leader);
         }
@@ -128,7 +128,7 @@ impl Roster {
         // Below cluster version 7 a deletion does not say which files it hides, so a leader that lacks the task keeps it.
         let never_had_task = standing == Standing::NewMachine && files.definition.is_none();
         self.edit(name, leader.origin.at, |it| {
-            it.record.offers.note(&agents.leader, files, standing, has_caught_up, agents);
+            it.note_files(&agents.leader, files, standing, has_caught_up, agents);
         });
         if always_counts && !is_counted && !never_had_task {
             self.adopt_leader_config(name, leader);
@@ -284,7 +284,7 @@ impl Roster {
             }
             parts.extend(files.parts.clone());
         }
-        let files = Files { definition: files.definition, parts };
+        let files = Files { parts, ..*files };
         self.outdated.remove(name);
         self.edit(name, leader.origin.at, |task| task.record.offers.set_counted(files));
         self.record_counted_code(name, leader);

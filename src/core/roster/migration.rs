@@ -28,6 +28,11 @@ impl Roster {
         }
         if revision.digest() != current.digest() {
             self.correct_revision(revision, leader);
+            // This leader may have its own arguments.
+            let own = self.own.files(&spec.name, &self.entry(&spec.name));
+            self.edit(&spec.name, leader.origin.at, |task| {
+                task.note_files(&leader.agents.leader, own, Standing::NewMachine, false, &leader.agents);
+            });
             self.assume_all_have_own_files(&spec.name, leader);
         }
     }
@@ -38,6 +43,7 @@ impl Roster {
             let mut files = revision.files();
             if !task.is_of_files() {
                 files.definition = task.record.offers.counted().definition;
+                files.settings = None;
             }
             task.record.offers = Offers::new(files.clone(), files);
             task.replace(revision);

@@ -7,11 +7,14 @@
 //!
 //! An agent is *up to date* if it has the files that last counted, or those that all agents last agreed on.
 
+mod variants;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
 use super::edits::CountedCode;
+use super::variants::{SettingDigests, Variants};
 use crate::extensible::{UnknownFields, is_default};
 use crate::revision::Digest;
 
@@ -22,6 +25,9 @@ pub struct Files {
     /// The task's block and its variable files, without paths and secrets.
     #[serde(skip_serializing_if = "is_default")]
     pub definition: Option<Digest>,
+    /// The same in separate hashes. Earlier releases leave them out.
+    #[serde(skip_serializing_if = "is_default")]
+    pub settings: Option<SettingDigests>,
     /// What the task may share with others: each local package that the agent can read, and the settings of its providers.
     #[serde(skip_serializing_if = "is_default")]
     pub parts: BTreeMap<String, Digest>,
@@ -75,6 +81,8 @@ pub struct Offers {
     /// The offers that wait, by agent.
     #[serde(skip_serializing_if = "is_default")]
     open: BTreeMap<String, Offer>,
+    #[serde(skip_serializing_if = "is_default")]
+    variants: Variants,
     #[serde(flatten)]
     unknown: UnknownFields,
 }
@@ -109,7 +117,7 @@ impl Offers {
     fn are_equal(&self, one: &Files, other: &Files) -> bool {
         let part = |files: &Files, key: &str| files.parts.get(key).or(self.counted.parts.get(key)).copied();
         let is_equal = |key: &String| part(one, key).zip(part(other, key)).is_none_or(|(one, other)| one == other);
-        one.definition == other.definition && one.parts.keys().chain(other.parts.keys()).all(is_equal)
+        self.have_same_definition(one, other) && one.parts.keys().chain(other.parts.keys()).all(is_equal)
     }
 
     /// Records the files that an agent has now, and opens an offer if it was up to date and they have changed.
@@ -173,6 +181,7 @@ impl Offers {
 
     /// Records that these files have taken effect, and closes all offers.
     pub(super) fn set_counted(&mut self, files: Files) {
+        self.carry_variants_to(&files);
         self.counted = files;
         self.counted_code.retain(&self.counted);
         self.end();

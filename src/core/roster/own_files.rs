@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::module_copy::{LoadedConfig, ModuleCopies, ModuleCopy, ToRead};
 use super::supplied::{Machine, module_directory, portable};
 use super::task_revision::PROVIDERS_PART;
-use super::{Files, Origin, Task};
+use super::{Files, Origin, SettingDigests, Task};
 use crate::revision::Digest;
 use crate::task::{TaskName, TaskSpec};
 
@@ -17,6 +17,8 @@ pub struct OwnFiles {
     specs: Arc<[TaskSpec]>,
     /// The position of each task in `specs`, and its hashes.
     index: Arc<BTreeMap<TaskName, (usize, LoadedConfig)>>,
+    /// The [`Files::settings`] of each of `specs`.
+    settings: Arc<[SettingDigests]>,
     /// The last reading of each module that belongs to the loaded configuration.
     copies: Arc<ModuleCopies>,
     /// The newer readings that belong to a configuration which is only on the disk.
@@ -37,6 +39,7 @@ impl OwnFiles {
             let config = LoadedConfig { definition: Digest::of(&portable(spec)), block: spec.block_digest() };
             (spec.name.clone(), (place, config))
         };
+        self.settings = specs.iter().map(SettingDigests::of).collect();
         self.index = Arc::new(specs.iter().enumerate().rev().map(entry).collect());
         self.specs = specs.into();
         self.copies = Arc::default();
@@ -70,6 +73,11 @@ impl OwnFiles {
     /// The hash of a task's definition in the configuration, without paths and secrets.
     pub fn digest(&self, name: &str) -> Option<Digest> {
         self.config(name).map(|config| config.definition)
+    }
+
+    /// The separate hashes of the settings in which agents may differ, and of the rest.
+    pub(super) fn settings(&self, name: &str) -> Option<SettingDigests> {
+        self.place(name).map(|place| self.settings[place])
     }
 
     /// Whether the configuration has this task, with another definition than the files that last counted.
@@ -160,7 +168,7 @@ impl OwnFiles {
             }
             parts.insert(PROVIDERS_PART.to_owned(), Digest::of(&self.machine.providers.of(spec)));
         }
-        Files { definition: self.digest(name), parts }
+        Files { definition: self.digest(name), settings: self.settings(name), parts }
     }
 
     /// Like [`Self::files`], with hashes that only an edit of the task's block, variables or module code changes.
@@ -168,6 +176,7 @@ impl OwnFiles {
         let copy = self.module_user(name, task).and_then(|spec| self.copy(spec));
         Files {
             definition: self.spec(name).map(|spec| portable(spec).block_digest()),
+            settings: None,
             parts: copy.map(|copy| copy.code_digests.clone()).unwrap_or_default(),
         }
     }

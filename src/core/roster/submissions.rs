@@ -188,7 +188,7 @@ impl Roster {
         let unknown = || RosterError::Unknown(name.clone());
         let mut record = task.record.clone();
         let mut files = None;
-        let own = Files { definition: self.own.digest(name), ..Files::default() };
+        let own = Files { definition: self.own.digest(name), settings: self.own.settings(name), ..Files::default() };
         let (mut revision, cause) = match &source {
             Source::Sent { spec, module } => {
                 self.note_sent(spec, record.deleted || !self.has(name), &mut record);

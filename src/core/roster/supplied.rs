@@ -49,8 +49,11 @@ impl Providers {
     /// Where the module and the providers of this task come from. `None`: it runs a command.
     pub fn definition(&self, spec: &TaskSpec) -> Option<Definition> {
         let Work::Terraform(work) = &spec.work else { return None };
-        let (module, version) = (work.module.clone(), work.version.clone());
-        Some(Definition { module, version, providers: self.of(spec).required })
+        Some(Definition {
+            module: work.module.clone(),
+            version: work.version.clone(),
+            providers: self.of(spec).required,
+        })
     }
 }
 
@@ -86,6 +89,7 @@ impl Secrets {
     }
 }
 
+/// The name and the value of each secret in a definition.
 fn places(spec: &mut TaskSpec) -> impl Iterator<Item = (String, &mut String)> {
     let variables = if let Work::Terraform(work) = &mut spec.work { Some(&mut work.variables) } else { None };
     let sensitive = variables.into_iter().flatten().filter(|(name, _)| spec.run.sensitive.contains(*name));
@@ -103,7 +107,8 @@ pub fn plain_variables(spec: &TaskSpec) -> BTreeMap<String, String> {
 /// The definition with which a run calls this module, and its source at the place where the task has it. A leader of release
 /// 0.2 starts a run with the variables of its files, and has those of the revision in the `content`.
 pub fn pin(spec: &TaskSpec, module: &ModuleSnapshot, content: Option<&Content>) -> (TaskSpec, Definition) {
-    let (mut spec, mut pinned) = (spec.clone(), module.definition.clone());
+    let mut spec = spec.clone();
+    let mut pinned = module.definition.clone();
     if let Some((there, here)) = module.definition.directory().zip(module_directory(&spec)) {
         pinned.module = pinned.module.replacen(there, &here, 1);
     }
@@ -114,7 +119,8 @@ pub fn pin(spec: &TaskSpec, module: &ModuleSnapshot, content: Option<&Content>) 
 /// Replaces the source of the module, and the variables that are not sensitive.
 pub(crate) fn set_source(spec: &mut TaskSpec, source: &Definition, variables: Option<&BTreeMap<String, String>>) {
     let Work::Terraform(work) = &mut spec.work else { return };
-    (work.module, work.version) = (source.module.clone(), source.version.clone());
+    work.module.clone_from(&source.module);
+    work.version.clone_from(&source.version);
     if let Some(variables) = variables {
         let secrets =
             std::mem::take(&mut work.variables).into_iter().filter(|(name, _)| spec.run.sensitive.contains(name));
@@ -163,6 +169,12 @@ pub(super) fn place(spec: &mut TaskSpec, own: Option<&TaskSpec>, working_dir: &P
 /// The program of a command.
 pub(super) fn program_of(spec: &TaskSpec) -> Option<&String> {
     if let Work::Command { argv } = &spec.work { argv.first() } else { None }
+}
+
+/// The command of a task, without the directory of its program. It is empty for a module.
+pub(super) fn portable_command(spec: &TaskSpec) -> Vec<&str> {
+    let Work::Command { argv } = &spec.work else { return Vec::new() };
+    argv.first().map(|program| file_name(program)).into_iter().chain(argv.iter().skip(1).map(String::as_str)).collect()
 }
 
 /// The programs of the command and of the policy.

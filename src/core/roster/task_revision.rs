@@ -268,7 +268,11 @@ impl TaskRevision {
         let local = self.module.iter().flat_map(|module| module.local_packages());
         let providers = self.spec.module().map(|_| (PROVIDERS_PART.to_owned(), Digest::of(&self.providers)));
         let parts = local.map(|(key, package)| (key.clone(), package.digest)).chain(providers).collect();
-        Files { definition: Some(Digest::of(&portable(&self.spec))), parts }
+        Files {
+            definition: Some(Digest::of(&portable(&self.spec))),
+            settings: Some(super::SettingDigests::of(&self.spec)),
+            parts,
+        }
     }
 
     /// The names of the keys, variables, files and providers in which it differs from an earlier revision.

@@ -1,6 +1,7 @@
 //! The simulator has the ways in which files count (`tests/sim/agent/stories.rs`).
 
 mod rollback;
+mod variants;
 
 use super::*;
 use crate::records::Values;
@@ -164,7 +165,8 @@ fn a_removed_task_keeps_the_revision_of_its_files_beside_a_deployed_one() {
 fn files_that_differ_are_named_and_do_not_count() {
     let mut cluster = Cluster::new(&[command("same", "1"), command("other", "1"), command("first", "1")]);
     let before = cluster.roster.tasks();
-    cluster.take_over("a2", &[command("same", "1"), command("other", "2"), command("second", "1")]);
+    let other = TaskSpec { description: "edited".to_owned(), ..command("other", "2") };
+    cluster.take_over("a2", &[command("same", "1"), other, command("second", "1")]);
     let expected = [("first", Differs::MissingHere), ("other", Differs::Changed), ("second", Differs::OnlyHere)];
     assert_eq!(cluster.roster.differences(), expected.map(|(name, how)| (name.into(), how)).into());
     assert_eq!(cluster.roster.tasks(), before);

@@ -103,6 +103,8 @@ pub struct Start {
 pub struct Leeway {
     /// Another member could execute the run, so this one refuses it if its machine lacks something.
     pub may_refuse: bool,
+    /// The hashes of the arguments and names of variables that the executor takes from its own files, if it has them.
+    pub variants: Vec<[u8; 16]>,
 }
 
 /// When a run was triggered, by `Now::mono`.

@@ -14,6 +14,8 @@ use crate::clock;
 use crate::delegation::calls::{Call, Reply, RunEnd, RunQuery, WireOutcome};
 use crate::delegation::{Answer, RunDecision, Taken};
 use crate::guardian::RunKey;
+use crate::roster::supply_variants;
+use crate::run::revisions::Copies;
 use crate::run::runner::{RunOutcome, Runner};
 use crate::task::spec;
 use crate::task::{RunId, RunKind, Start};
@@ -36,6 +38,8 @@ const LOG_MAX: usize = 256 * 1024;
 pub(crate) struct Executor {
     pub(crate) leases: Arc<DelegatedLeases>,
     pub(crate) runner: Arc<Runner>,
+    /// Knows the tasks in the files of this agent.
+    pub(crate) copies: Arc<Copies>,
     pub(crate) own: spec::Executor,
     /// The directory for tasks whose directories have their names.
     pub(crate) working_dir: PathBuf,
@@ -66,7 +70,12 @@ impl Executor {
         let record: StartRecord =
             serde_json::from_slice(start).map_err(|error| format!("it cannot read the run: {error}"))?;
         let (began, tickets) = (record.began, record.tickets.clone());
-        let start = record.start(&self.working_dir, &self.runner.terraform.settings)?;
+        let mut start = record.start(&self.working_dir, &self.runner.terraform.settings)?;
+        if let Some(roster) = self.copies.roster()
+            && let Some(own) = roster.own().spec(&start.task)
+        {
+            supply_variants(Arc::make_mut(&mut start.spec), own, &start.leeway.variants);
+        }
         // A repeated request must not refuse a run that is under way.
         if !self.leases.holds(start.run) {
             self.runner.accept(&start).await?;

@@ -145,6 +145,7 @@ impl PartialTask {
                 record.current = revision.number;
                 if let Origin::Api { shadow, .. } = &record.origin {
                     (counted.definition, record.secrets) = (shadow.as_ref().and(hidden), Secrets::split(spec).1);
+                    counted.settings = None;
                 } else {
                     record.follow_files(spec);
                 }

@@ -1,0 +1,194 @@
+//! Tells a variant (see [`crate::roster::variants`]) from an edit, when an agent reports its files.
+//!
+//! 1. The value that an agent has from the start is a variant, if the task's other keys are the same as elsewhere.
+//! 2. When a follower changes a variant that no other agent has, the new value is a variant too.
+//! 3. Any other change is an edit. The value of an earlier revision never becomes a variant: it is outdated.
+//! 4. Variants end when all agents have the same definition, or when the task gets another program.
+
+use std::collections::BTreeSet;
+
+use super::{Agents, Files, Offer, Offers, Standing};
+use crate::revision::Digest;
+use crate::roster::variants::{Setting, SettingDigests, Variants};
+use crate::roster::{Task, TaskId};
+
+/// Above this number, the variants that no agent has any more are forgotten.
+const VARIANTS_MAX: usize = 16;
+
+/// How an agent has got the definition that it reports.
+#[derive(Debug, Clone, Copy)]
+enum Arrival {
+    /// The cluster knows of no earlier definition on this machine.
+    First,
+    /// It has replaced this one on a leader that was up to date, and so makes a revision.
+    LeaderEdit(SettingDigests),
+    /// It has replaced this one elsewhere.
+    OtherEdit(SettingDigests),
+}
+
+impl Task {
+    /// Notes the files of an agent, and which of its settings are variants. The arguments are those of [`Offers::note`].
+    pub(in crate::roster) fn note_files(
+        &mut self,
+        agent: &str,
+        files: Files,
+        standing: Standing,
+        has_caught_up: bool,
+        agents: &Agents,
+    ) {
+        let Some((own, arrival)) = files.settings.zip(self.arrival(agent, &files, standing, agents)) else {
+            self.record.offers.note(agent, files, standing, has_caught_up, agents);
+            return self.record.offers.forget_variants_of_absent_task(agents);
+        };
+        let history: Vec<Files> = self.revisions.iter().map(|revision| revision.files()).collect();
+        self.record.offers.complete_counted(history.iter().chain([&files]));
+        for setting in Setting::ALL {
+            if let Some(other) = self.stands_for(setting, &own, arrival, &history, agents) {
+                self.record.offers.variants.add(setting, other);
+                self.record.offers.variants.add(setting, own.get(setting));
+            }
+        }
+        let offers = &mut self.record.offers;
+        offers.note(agent, files, standing, has_caught_up, agents);
+        for setting in Setting::ALL {
+            offers.retire_variants(setting, &own, arrival, agents);
+        }
+        offers.end_variants_if_all_agree(agent, agents);
+    }
+
+    /// How the agent has got the definition in these files. `None`: it is no news, or it cannot be compared.
+    fn arrival(&self, agent: &str, files: &Files, standing: Standing, agents: &Agents) -> Option<Arrival> {
+        let offers = &self.record.offers;
+        let before = offers.files_of(agent);
+        if !self.is_of_files() || before.settings == files.settings {
+            return None;
+        }
+        if standing == Standing::NewMachine || before.definition.is_none() {
+            return Some(Arrival::First);
+        }
+        let Some(replaced) = before.settings else {
+            // An earlier release has noted the agent's files.
+            let edit_waits = offers.open.get(agent).is_some_and(|offer| offer.by != Standing::NewMachine);
+            let is_unedited = before.definition == files.definition && !edit_waits;
+            let has_run_its_own = self.predates_revisions() && !offers.is_counted(before);
+            return (is_unedited || has_run_its_own).then_some(Arrival::First);
+        };
+        let makes_revision = agent == agents.leader && standing == Standing::Leader && offers.is_counted(before);
+        Some(if makes_revision { Arrival::LeaderEdit(replaced) } else { Arrival::OtherEdit(replaced) })
+    }
+
+    /// If the value of a setting in `own` is a new variant, returns the value that it stands for.
+    fn stands_for(
+        &self,
+        setting: Setting,
+        own: &SettingDigests,
+        arrival: Arrival,
+        history: &[Files],
+        agents: &Agents,
+    ) -> Option<Digest> {
+        let offers = &self.record.offers;
+        let value = own.get(setting);
+        // A new task may reach the followers before the leader.
+        let of_another = || offers.settings_of(agents).find(|it| it.rest == own.rest && it.get(setting) != value);
+        let reference = offers.counted.settings.or_else(of_another)?;
+        let mut known = history.iter().filter_map(|files| files.settings).chain([reference]);
+        let has_same_program = own.program == reference.program
+            || self.predates_revisions() && own.program.is_some() && reference.program.is_some();
+        if !has_same_program || known.clone().any(|it| it.get(setting) == value) {
+            return None;
+        }
+        let is_variant = match arrival {
+            Arrival::First => !offers.variants.of(setting).is_empty() || known.any(|it| it.rest == own.rest),
+            Arrival::LeaderEdit(_) => false,
+            Arrival::OtherEdit(replaced) => {
+                let holders = offers.settings_of(agents).filter(|it| it.get(setting) == replaced.get(setting));
+                offers.variants.has(setting, replaced.get(setting)) && holders.count() == 1
+            }
+        };
+        is_variant.then(|| reference.get(setting))
+    }
+
+    /// Whether the task is from before cluster version 7, when each agent ran its own program, whatever its name was.
+    fn predates_revisions(&self) -> bool {
+        !self.record.deleted && self.record.id == TaskId::default()
+    }
+}
+
+impl Offers {
+    /// The variants of the task.
+    pub(in crate::roster) fn variants(&self) -> &Variants {
+        &self.variants
+    }
+
+    /// Whether two agents have the same definition, apart from variants.
+    pub(super) fn have_same_definition(&self, one: &Files, other: &Files) -> bool {
+        one.definition == other.definition
+            || one.settings.zip(other.settings).is_some_and(|(one, other)| self.variants.explain(&one, &other))
+    }
+
+    /// Lets the variants stand for the values of these files, which are about to make a revision.
+    pub(super) fn carry_variants_to(&mut self, files: &Files) {
+        let Some(new) = files.settings else {
+            self.variants = Variants::default();
+            return;
+        };
+        let has_other_program = self.counted.settings.is_some_and(|old| old.program != new.program);
+        if has_other_program && !self.variants.has(Setting::Command, new.get(Setting::Command)) {
+            self.variants.retain(Setting::Command, |_| false);
+        }
+        for setting in Setting::ALL {
+            if !self.variants.of(setting).is_empty() {
+                self.variants.add(setting, new.get(setting));
+            }
+        }
+    }
+
+    /// Finds the settings of the files that last counted among `known`, if an earlier release has stored them without.
+    fn complete_counted<'a>(&mut self, mut known: impl Iterator<Item = &'a Files>) {
+        if self.counted.settings.is_none() {
+            self.counted.settings =
+                known.find(|it| it.definition == self.counted.definition).and_then(|it| it.settings);
+        }
+    }
+
+    /// The settings of each agent that has the task.
+    fn settings_of(&self, agents: &Agents) -> impl Iterator<Item = SettingDigests> {
+        agents.all.iter().filter_map(|agent| self.files_of(agent).settings)
+    }
+
+    /// Removes the variant that an edit of the leader has replaced, so that other agents with it follow the edit. Also keeps
+    /// the list short.
+    fn retire_variants(&mut self, setting: Setting, own: &SettingDigests, arrival: Arrival, agents: &Agents) {
+        if let Arrival::LeaderEdit(replaced) = arrival
+            && !self.variants.has(setting, own.get(setting))
+        {
+            self.variants.retain(setting, |value| *value != replaced.get(setting));
+        }
+        if self.variants.of(setting).len() > VARIANTS_MAX {
+            let used: Vec<Digest> =
+                self.settings_of(agents).chain(self.counted.settings).map(|it| it.get(setting)).collect();
+            self.variants.retain(setting, |value| used.contains(value));
+        }
+    }
+
+    /// Ends the variants if all agents now have the definition of this one, and offers that definition.
+    fn end_variants_if_all_agree(&mut self, agent: &str, agents: &Agents) {
+        let definition = self.files_of(agent).definition;
+        if self.variants == Variants::default()
+            || agents.all.iter().any(|it| self.files_of(it).definition != definition)
+        {
+            return;
+        }
+        self.variants = Variants::default();
+        if definition != self.counted.definition {
+            self.open.entry(agent.to_owned()).or_insert(Offer { by: Standing::Follower, down: BTreeSet::new() });
+        }
+    }
+
+    /// Leaves nothing to store about a task that has gone from all files before it was created.
+    fn forget_variants_of_absent_task(&mut self, agents: &Agents) {
+        if self.counted.definition.is_none() && self.settings_of(agents).next().is_none() {
+            self.variants = Variants::default();
+        }
+    }
+}

@@ -1,0 +1,179 @@
+//! Three agents whose arguments, or names of variables, differ. Each story is told for both settings.
+
+use super::*;
+use crate::roster::variants::Setting;
+
+const AGENTS: [&str; 3] = ["a1", "a2", "a3"];
+
+/// A cluster with one task. The files of an agent are written `value:other`: the setting, and another key.
+struct Site {
+    cluster: Cluster,
+    setting: Setting,
+    files: [TaskSpec; 3],
+}
+
+fn task(setting: Setting, files: &str) -> TaskSpec {
+    let (value, other) = files.split_once(':').unwrap_or((files, ""));
+    let mut spec = command("t", if setting == Setting::Command { value } else { "same" });
+    if setting == Setting::EnvNames {
+        spec.run.env.get_or_insert_default().set.insert(value.to_owned(), String::new());
+    }
+    TaskSpec { description: other.to_owned(), ..spec }
+}
+
+fn roster_with(spec: &TaskSpec) -> Roster {
+    Roster::new(OwnFiles::new(vec![spec.clone()], Machine::default()), Rules::default())
+}
+
+/// The cluster after its start, once for each setting.
+fn sites(files: [&str; 3]) -> [Site; 2] {
+    Setting::ALL.map(|setting| {
+        let files = files.map(|files| task(setting, files));
+        let mut site = Site { cluster: Cluster::new(&files[..1]), setting, files };
+        site.report(1, Standing::NewMachine);
+        site.report(2, Standing::NewMachine);
+        site
+    })
+}
+
+impl Site {
+    fn roster_of(&mut self, agent: usize) -> Roster {
+        StoredTasks::read(self.cluster.store(), &mut BTreeMap::new()).roster(&roster_with(&self.files[agent]))
+    }
+
+    fn report(&mut self, agent: usize, standing: Standing) {
+        let report = self.roster_of(agent).compare_files(AGENTS[agent]).report;
+        self.cluster.roster.note_report(&report, standing, &self.cluster.leader);
+    }
+
+    fn edit(&mut self, agent: usize, files: &str) {
+        self.files[agent] = task(self.setting, files);
+        if self.cluster.leader.agents.leader == AGENTS[agent] {
+            self.cluster.reload(&self.files[agent..=agent]);
+        } else {
+            self.report(agent, Standing::Follower);
+        }
+    }
+
+    fn replace_machine(&mut self, agent: usize, files: &str) {
+        self.files[agent] = task(self.setting, files);
+        self.report(agent, Standing::NewMachine);
+    }
+
+    fn lead(&mut self, agent: usize) {
+        self.cluster.roster = self.roster_of(agent);
+        AGENTS[agent].clone_into(&mut self.cluster.leader.agents.leader);
+        self.cluster.roster.note_own(&"t".into(), Standing::Follower, &self.cluster.leader);
+    }
+
+    /// Checks what each agent would run, and the number of the revision.
+    #[track_caller]
+    fn runs(&mut self, expected: [&str; 3], revision: u64) {
+        for (agent, expected) in expected.into_iter().enumerate() {
+            assert_eq!(self.roster_of(agent).tasks(), [task(self.setting, expected)], "{}", AGENTS[agent]);
+        }
+        assert_eq!(self.cluster.roster.revision("t").unwrap().number, revision);
+    }
+
+    fn waits(&self) -> bool {
+        self.cluster.roster.entry("t").record.offers.waiting(&self.cluster.leader.agents).is_some()
+    }
+}
+
+#[test]
+fn each_agent_keeps_its_own_through_edits_of_other_keys() {
+    for mut site in sites(["a", "b", "c"]) {
+        site.runs(["a", "b", "c"], 1);
+        assert_eq!(site.roster_of(1).lacks("t"), None);
+        site.edit(2, "c:2");
+        assert!(site.waits());
+        site.edit(0, "a:2");
+        site.runs(["a:2", "b:2", "c:2"], 2);
+        site.edit(1, "b:2");
+        site.lead(1);
+        site.edit(1, "b:3");
+        site.edit(0, "a:3");
+        site.runs(["a:3", "b:3", "c:3"], 3);
+        assert!(!site.waits());
+    }
+}
+
+#[test]
+fn an_edit_that_has_reached_some_agents_is_no_variant() {
+    for mut site in sites(["a", "a", "c"]) {
+        site.edit(1, "new");
+        site.runs(["a", "a", "c"], 1);
+        assert!(site.waits());
+        site.edit(1, "a");
+        site.edit(0, "new");
+        site.runs(["new", "new", "c"], 2);
+        site.replace_machine(2, "a");
+        site.runs(["new"; 3], 2);
+    }
+}
+
+#[test]
+fn an_agent_may_get_another_path_with_each_start() {
+    for mut site in sites(["a", "b", "c"]) {
+        for start in 0..40 {
+            site.edit(1, &format!("b{start}"));
+            site.replace_machine(2, &format!("c{start}"));
+        }
+        site.runs(["a", "b39", "c39"], 1);
+        assert!(!site.waits() && site.cluster.roster.variants("t").len() <= 16);
+        site.lead(1);
+        site.edit(1, "moved");
+        site.runs(["a", "moved", "c39"], 2);
+    }
+}
+
+#[test]
+fn a_deployment_and_a_roll_back_are_the_same_everywhere() {
+    for mut site in sites(["a", "b", "c"]) {
+        site.cluster.send(&task(site.setting, "sent")).unwrap();
+        site.runs(["sent"; 3], 2);
+        site.cluster.submit("t", Source::Earlier(Some(1))).unwrap();
+        site.lead(1);
+        site.runs(["a"; 3], 3);
+        site.edit(1, "b:2");
+        site.runs(["a:2", "b:2", "c:2"], 4);
+    }
+}
+
+#[test]
+fn a_new_task_may_reach_the_followers_first() {
+    for mut site in sites(["a", "b", "c"]) {
+        site.cluster = Cluster::new(&[]);
+        site.edit(2, "c");
+        site.edit(1, "b");
+        site.edit(0, "a");
+        site.runs(["a", "b", "c"], 1);
+    }
+}
+
+#[test]
+fn variants_end_when_all_agents_agree() {
+    for mut site in sites(["a", "b", "b"]) {
+        site.edit(0, "b");
+        site.replace_machine(2, "a");
+        site.runs(["b"; 3], 2);
+    }
+}
+
+#[test]
+fn agents_that_differed_before_the_upgrade_run_their_own_after_it() {
+    for mut site in sites(["a"; 3]) {
+        site.files[1] = task(site.setting, "b");
+        let [first, second] = [0, 1].map(|agent| Files {
+            settings: None,
+            ..site.roster_of(agent).compare_files(AGENTS[agent]).report.tasks["t"].clone()
+        });
+        let agents = &site.cluster.leader.agents;
+        site.cluster.roster.edit(&"t".into(), 0, |task| {
+            task.record.offers = Offers::new(first.clone(), first);
+            task.record.offers.note("a2", second, Standing::NewMachine, false, agents);
+        });
+        site.report(1, Standing::Follower);
+        site.runs(["a", "b", "a"], 1);
+    }
+}
