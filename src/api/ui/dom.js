@@ -184,7 +184,7 @@ export const to = (text, ...parts) => h("a", { href: link(...parts) }, text);
 export const brief = (id) => id.slice(0, 8);
 
 /** A caller as the agent writes it: an identity if there is one, an address, and an agent. */
-const CALLER = /((?:(?:token \S+|certificate \S+|local user (?:with uid )?\S+)(?: \(.*?\))? at )?(?:\S+:\d+|a local socket) through [\w.-]*\w)/;
+const CALLER = /((?:(?:token \S+|certificate \S+|local user (?:with uid )?\S+)(?: \(.*?\))? at )?(?:[\w.:%[\]]{1,64}:\d+|a local socket) through [\w.-]*\w)/;
 
 function callerName(caller) {
   const name = caller.match(/^token \S+ \((.*)\) at /) ?? caller.match(/^(?:certificate|local user) (\S+) (?:at|\()/) ?? caller.match(/^(.*) at /);

@@ -1,6 +1,6 @@
 // One task: its definition, activity, runs and buttons.
 
-import { badge, brief, facts, h, hint, link, moment, nothing, notice, say, span, subline, table, to, when, who } from "./dom.js";
+import { badge, brief, facts, h, hint, moment, nothing, notice, say, span, subline, table, to, when, who } from "./dom.js";
 import { change, get, part } from "./api.js";
 import { confirmed, sure, tell } from "./ask.js";
 import { fetchProblems, problemList, worstOf } from "./attention.js";
@@ -91,15 +91,16 @@ function revision(of) {
     [`${CAUSES[of.cause] || of.cause} ${moment(of.since)}, from ${of.agent}`, ...modules, ...providers].map((text) => subline(text))];
 }
 
+const upcoming = (at) => at && [moment(at), subline(when(at))];
+
 function definition(task) {
   return h("details", {}, h("summary", {}, "Definition"), h("pre", { tabindex: "0" }, JSON.stringify(task, null, 2)));
 }
 
-/** With delegation: the task's current or last executor, and the reason why it waits. */
+/** With delegation: the task's current or last executor, or the reason why it waits. */
 function place(now) {
-  if (!now.agent && !now.unplaced) return null;
-  const home = now.agent ? (now.activity.state === "running" ? now.agent : `${now.agent} ran it last`) : "";
-  return [home, now.unplaced ? [" ", badge("no member", "failed"), ` ${now.unplaced}`] : null];
+  if (now.unplaced) return [badge("no member", "failed"), ` ${now.unplaced}`];
+  return now.agent && (now.activity.state === "running" ? now.agent : `${now.agent} ran it last`);
 }
 
 /** A plan without changing anything: it may take as long as Terraform does. */
@@ -214,20 +215,20 @@ export function taskPage(name, context) {
         plan(name, now, detail, act, why),
         facts([
           ["Sync", syncBadge(now, worstOf("task", problems).get(name))],
-          ["Now", [activity(now), running ? [" ", h("a", { href: link("runs", running.id) }, `run ${brief(running.id)}`)] : null]],
+          ["Now", [activity(now), running ? [" ", to(`run ${brief(running.id)}`, "runs", running.id)] : null]],
           ["Where", place(now)],
           ["Condition", conditionText(task)],
           ["Rollout", now.rollout?.text],
           ["Enabled", now.enabled ? "yes" : badge("disabled")],
           ["Last run", result(now)],
-          ["Next run", now.next_run ? [moment(now.next_run), " ", h("span", { class: "hint" }, when(now.next_run))] : null],
-          ["Next retry", now.next_retry ? [moment(now.next_retry), " ", h("span", { class: "hint" }, when(now.next_retry))] : null],
+          ["Next run", upcoming(now.next_run)],
+          ["Next retry", upcoming(now.next_retry)],
           [task.module ? "Module" : "Command", now.source],
           ["Revision", revision(now.revision)],
           ["Providers", now.providers.join(", ")],
           ["Timeout", now.timeout],
           ["Changed", changed],
-          ["State", task.module ? h("a", { href: link("state", name) }, "resources and versions") : null],
+          ["State", task.module ? to("resources and versions", "state", name) : null],
         ]),
         timeline(now.sync, runs, revisions.all()),
         chainView(name, now.rollout?.chain),
