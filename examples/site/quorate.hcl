@@ -43,6 +43,9 @@ task {
   targets = ["haproxy"]
   after   = ["firewall"]
 
+  # It carries the traffic. A broken name server must not keep a dead instance in it.
+  remove_within = "5s"
+
   condition "services" {
     names = ["web"]
   }

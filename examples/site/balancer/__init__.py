@@ -1,1 +1,1 @@
-"""The script `run` reads the servers of HAProxy with the same code as the module."""
+"""`testbed.py` reads the servers of HAProxy with the same code as the module."""

@@ -1,0 +1,178 @@
+"""The devices, instances, agents and clients of the site, for `run` and for scripts/bench/site."""
+
+import json
+import os
+import re
+import shutil
+import socket
+import subprocess
+import threading
+import time
+import urllib.request
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from dataclasses import dataclass
+from http.client import HTTPException
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from typing import Any
+
+from balancer.set_servers import servers as in_balancer
+from lib.isolated import REPO, fail, isolate, run, start, wait_until
+
+CONSUL = "http://127.0.0.1:8500/v1"
+BALANCER = "http://127.0.0.80/"
+AGENTS = (1, 2, 3)
+
+
+def http(url: str, method: str = "GET", body: object = None) -> Any:
+    request = urllib.request.Request(url, json.dumps(body).encode() if body else None, method=method)
+    with urllib.request.urlopen(request, timeout=30) as answer:
+        return json.loads(answer.read() or "null")
+
+
+def in_firewall() -> set[str]:
+    elements = re.findall(r"([\d.]+) \. (\d+)", run("nft", "list", "set", "inet", "site", "servers"))
+    return {f"{address}:{port}" for address, port in elements}
+
+
+def resolve(host: str) -> str | None:
+    """Asks dnsmasq for the address of a host of site.test."""
+    name = b"".join(bytes([len(label)]) + label.encode() for label in (host, "site", "test", ""))
+    with socket.socket(type=socket.SOCK_DGRAM) as client:
+        client.settimeout(5)
+        client.sendto(bytes.fromhex("0001 0100 0001 0000 0000 0000") + name + b"\0\1\0\1", ("127.0.0.1", 53))
+        answer = client.recv(512)
+    return socket.inet_ntoa(answer[-4:]) if answer[7] else None
+
+
+class Hello(BaseHTTPRequestHandler):
+    def do_GET(self) -> None:
+        self.wfile.write(b'HTTP/1.0 200 OK\r\nContent-Length: 7\r\n\r\n"hello"')
+
+
+class Instance:
+    """A running web server that is registered in Consul."""
+
+    def __init__(self, number: int, port: int) -> None:
+        host = f"127.0.1.{number}"
+        self.id = f"web-{number}"
+        self.address = f"{host}:{port}"
+        self.is_running = True
+        self.server = ThreadingHTTPServer((host, port), Hello)
+        threading.Thread(target=self.server.serve_forever, args=[0.05], daemon=True).start()
+        http(f"{CONSUL}/agent/service/register", "PUT", {"Name": "web", "ID": self.id, "Address": host, "Port": port})
+
+    def deregister(self) -> None:
+        http(f"{CONSUL}/agent/service/deregister/{self.id}", "PUT")
+
+    def stop(self) -> None:
+        self.is_running = False
+        self.server.shutdown()
+        self.server.server_close()
+
+
+@dataclass
+class Traffic:
+    """What the clients have met."""
+
+    requests: int = 0
+    failed: int = 0
+    # For how long the balancer listed an instance that had stopped.
+    dead_seconds: float = 0
+
+
+def is_served() -> bool:
+    try:
+        return bool(http(BALANCER) == "hello")
+    except (OSError, HTTPException):
+        return False
+
+
+class Site:
+    """A copy of this directory with running devices, in a network namespace of its own."""
+
+    def __init__(self) -> None:
+        for tool, package in (("nft", "nftables"), ("haproxy", "haproxy"), ("dnsmasq", "dnsmasq-base")):
+            if not shutil.which(tool):
+                fail(f"the site needs {tool}: install the package {package}")
+        work = self.work = isolate([], {"quorate": REPO / "scripts/binary", "consul": REPO / "scripts/fetch-consul"})
+        shutil.copytree(REPO / "examples/site", work, dirs_exist_ok=True)
+        os.chdir(work)
+        os.environ |= {"SITE": str(work), "CHECKPOINT_DISABLE": "1"}
+        self.instances: list[Instance] = []
+        self.agents: dict[int, subprocess.Popen[bytes]] = {}
+        run("nft", "-f", "firewall.nft")
+        self.balancer = self.start_balancer()
+        local = ("--conf-file=/dev/null", "--no-resolv", "--no-hosts", "--local=/test/", "--log-facility=-")
+        files = (f"--addn-hosts={work}/hosts", f"--pid-file={work}/dnsmasq.pid")
+        self.name_server = start(work, "dnsmasq", "-k", *local, *files)
+        start(work, "consul", "agent", "-dev", "-log-level=warn", "-hcl=disable_update_check=true")
+        wait_until("Consul and HAProxy are up", lambda: http(f"{CONSUL}/status/leader") and not in_balancer())
+
+    def start_balancer(self) -> subprocess.Popen[bytes]:
+        return start(self.work, "haproxy", "-db", "-f", "haproxy.cfg")
+
+    def start_instance(self, number: int, port: int = 8080) -> Instance:
+        self.instances.append(Instance(number, port))
+        return self.instances[-1]
+
+    def start_agent(self, n: int, in_cluster: bool = True) -> None:
+        flags = [f"-id=site-{n}", f"-http-addr=127.0.0.1:855{n}", f"-data-dir=data-{n}", f"-working-dir=work-{n}"]
+        if in_cluster:
+            seeds = ",".join(f"127.0.0.1:795{other}" for other in AGENTS)
+            flags += [f"-gossip-addr=127.0.0.1:795{n}", f"-join={seeds}"]
+        self.agents[n] = start(self.work, "quorate", "start", "-config-file=quorate.hcl", *flags)
+
+    def leader(self) -> int:
+        """The number of the agent that leads."""
+        while len(self.agents) > 1:
+            for member in http(f"http://127.0.0.1:855{max(self.agents)}/v1/status/cluster")["members"]:
+                if member["leader"]:
+                    return int(member["id"][-1])
+            time.sleep(0.1)
+        return min(self.agents)
+
+    def kill_leader(self) -> None:
+        self.agents.pop(self.leader()).kill()
+
+    def task(self, verb: str, *words: str) -> str:
+        """Runs `quorate task VERB` through the agent that is the last to lead."""
+        return run("quorate", "task", verb, f"-http-addr=http://127.0.0.1:855{max(self.agents)}", *words)
+
+    def wait_for_devices(self) -> None:
+        """Waits until each device that is up has exactly the running instances."""
+        running = [instance for instance in self.instances if instance.is_running]
+        ids = {instance.id for instance in running}
+
+        def have_them() -> bool:
+            if self.name_server.poll() is None and ids != {it.id for it in self.instances if resolve(it.id)}:
+                return False
+            return in_firewall() == in_balancer() == {instance.address for instance in running}
+
+        wait_until(f"the devices have exactly {', '.join(sorted(ids))}", have_them)
+
+    @contextmanager
+    def clients(self) -> Iterator[Traffic]:
+        """Sends up to 20 requests a second through the balancer while the block runs."""
+        traffic = Traffic()
+        is_over = threading.Event()
+
+        def send() -> None:
+            last = time.monotonic()
+            while not is_over.wait(0.05):
+                traffic.requests += 1
+                traffic.failed += not is_served()
+                stopped = {instance.address for instance in self.instances if not instance.is_running}
+                now = time.monotonic()
+                if stopped & in_balancer():
+                    traffic.dead_seconds += now - last
+                last = now
+
+        with ThreadPoolExecutor() as threads:
+            sending = threads.submit(send)
+            try:
+                yield traffic
+            finally:
+                is_over.set()
+            sending.result()
