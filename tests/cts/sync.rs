@@ -148,7 +148,7 @@ fn a_trigger_applies_a_module_that_calls_one_with_a_data_source() {
     let agent = place.ready(&tasks.map(define).concat());
     weigh(2);
     for (name, _, _, is_skipped) in tasks {
-        let newest = || agent.get(&format!("/v1/runs?task={name}"))["runs"][0].clone();
+        let newest = || agent.get(&format!("runs?task={name}"))["runs"][0].clone();
         until("the trigger has its event", || newest()["trigger"] == "services" && newest()["outcome"] == "success");
         assert_eq!(newest()["skipped"] == true, is_skipped, "{name}");
     }
@@ -169,18 +169,18 @@ fn a_restart_with_new_files_and_a_loss_are_shown_and_decided_in_a_pause() {
         )
     };
     let first = place.ready(&files(80));
-    assert!(first.call("POST", "/v1/cluster/pause", Some(&json!({}))).0 < 300);
+    assert!(first.call("POST", "cluster/pause", Some(&json!({}))).0 < 300);
     first.interrupt();
     let agent = place.serve(&files(443));
-    let sync = || agent.call("GET", "/v1/cluster/tasks", None).1["tasks"][0]["sync"].clone();
+    let sync = || agent.call("GET", "cluster/tasks", None).1["tasks"][0]["sync"].clone();
     until("the new revision waits", || sync()["reason"]["name"] == "paused");
-    assert_eq!(agent.call("POST", "/v1/tasks/t/run", None).0, 409, "no obstacle names this command");
+    assert_eq!(agent.call("POST", "tasks/t/run", None).0, 409, "no obstacle names this command");
     consul.deregister("w2");
     until("the guard is shown", || sync()["reason"]["command"] == "quorate task run t");
-    assert_eq!(agent.call("POST", "/v1/tasks/t/run", None).0, 202);
+    assert_eq!(agent.call("POST", "tasks/t/run", None).0, 202);
     until("only the pause is left", || sync()["reason"]["name"] == "paused");
     assert_eq!(fs::read_to_string(&device).unwrap(), "80");
-    assert!(agent.call("POST", "/v1/cluster/resume", None).0 < 300);
+    assert!(agent.call("POST", "cluster/resume", None).0 < 300);
     until("it is in sync", || sync()["state"] == "in-sync");
     assert_eq!(fs::read_to_string(&device).unwrap(), "443");
 }

@@ -238,6 +238,7 @@ impl Ending<'_> {
             Outcome::Unchanged => slot.run = None,
             _ if let (Some(RunKind::Destroy), Some(run)) = (kind, &mut slot.run) => {
                 // The resources match no inputs any more, so no later run is skipped.
+                run.attempt.basis.fingerprint = None;
                 slot.inputs.stale = true;
                 run.causes.extend(error);
                 slot.conclude(result, at);
