@@ -283,9 +283,10 @@ fn the_advised_commands_end_any_two_troubles_during_a_pause_or_a_freeze() {
 #[test]
 fn the_advised_operator_is_misled_when_a_rule_is_removed() {
     use advice::{Trouble, Wait};
-    for rule in [Rule::CompareRevision, Rule::DecisionsAreAdmitted] {
+    for (rule, harm) in [(Rule::CompareRevision, "not in sync as it says"), (Rule::DecisionsAreAdmitted, "is refused")]
+    {
         let played = advice::play(Wait::Freeze, [Trouble::NewFiles, Trouble::Loss], Rules::without(rule), 1);
-        assert_eq!(played.map_err(|it| it.invariant), Err("advice"), "{rule:?}");
+        assert!(played.as_ref().is_err_and(|it| it.text.contains(harm)), "{rule:?}: {played:?}");
     }
 }
 

@@ -228,6 +228,11 @@ impl Scenario {
         [Self::OPERATED.name, Self::OPERATED_DELEGATED.name].contains(&self.name) || self.has_edits()
     }
 
+    /// Whether it has [`GUARDED`].
+    pub(super) fn has_guarded(&self) -> bool {
+        self.is_operated() || self.name == Self::ADVICE.name
+    }
+
     pub(super) fn has_edits(&self) -> bool {
         [Self::EDITS.name, Self::EDITS_DELEGATED.name].contains(&self.name)
     }
