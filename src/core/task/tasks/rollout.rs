@@ -24,7 +24,8 @@ impl Tasks {
     /// Sets the targets and windows of this agent's files.
     pub fn set_blocks(&mut self, blocks: Blocks) {
         if self.blocks != blocks {
-            (self.blocks, self.is_unsettled) = (blocks, true);
+            self.blocks = blocks;
+            self.is_unsettled = true;
             self.slots.touch_all();
         }
     }
@@ -36,7 +37,8 @@ impl Tasks {
 
     /// Takes over what former leaders have stored. Call it before [`Tasks::handle_lease`].
     pub fn restore_rollout(&mut self, order: Order, targets: Targets) {
-        (self.sources.order, self.targets) = (order, targets);
+        self.sources.order = order;
+        self.targets = targets;
     }
 
     /// The journal gets the present attempt of this run.
@@ -62,7 +64,8 @@ impl Tasks {
     /// Sets whether the next run of a task finds an approved plan.
     pub fn set_approved(&mut self, task: &str, is_approved: bool) {
         if let Some(id) = self.slots.named_if(task, |slot| slot.is_approved != is_approved) {
-            (self.slots[id].is_approved, self.is_unsettled) = (is_approved, true);
+            self.slots[id].is_approved = is_approved;
+            self.is_unsettled = true;
         }
     }
 
@@ -158,10 +161,14 @@ impl Tasks {
             slot.definition.provisional && kind.is_some_and(|kind| !kind.applies())
         };
         let linked = self.slots.iter().filter(|slot| !slot.definition.removed && !only_looks(slot));
-        let (order, specs) = (&mut self.sources.order, linked.map(|slot| &*slot.definition.spec).collect::<Vec<_>>());
+        let order = &mut self.sources.order;
+        let specs = linked.map(|slot| &*slot.definition.spec).collect::<Vec<_>>();
         let before = order.unreported();
         order.define(&specs);
-        for task in order.unreported().difference(&before).filter(|_| !self.only_trials) {
+        if self.only_trials {
+            return;
+        }
+        for task in order.unreported().difference(&before) {
             if let Some(id) = self.slots.named_if(task, |slot| slot.definition.runs_at_reload()) {
                 self.slots[id].ask(Trigger::Reload, None, at);
             }
@@ -187,7 +194,9 @@ impl Tasks {
 
     /// The obstacles that come from the targets, the windows and the chain of a task.
     pub(super) fn rollout_obstacles(&self, slot: &Slot, at: Moment) -> impl Iterator<Item = Obstacle> {
-        let (task, spec, order) = (slot.name(), slot.next_spec(), &self.sources.order);
+        let task = slot.name();
+        let spec = slot.next_spec();
+        let order = &self.sources.order;
         let mut missing = self.blocks.missing(&spec.run.rollout);
         missing.extend(spec.depends_on().filter(|it| self.existing(it).is_err()).map(|it| format!("task {it:?}")));
         let first = |what: &str, other: &TaskName| format!("the task waits for the first {what} of task '{other}'");
@@ -255,12 +264,14 @@ impl Tasks {
     /// Why the trial run of a task would wait for ever for another task.
     pub(super) fn waits_in_vain(&self, slot: &Slot) -> Option<String> {
         let kind = slot.trial.as_ref()?.kind;
-        let (other, lacks) = match self.lacks_outputs(slot).filter(|_| ObstacleKind::NoOutputs.stops(kind)) {
+        let without_outputs = if ObstacleKind::NoOutputs.stops(kind) { self.lacks_outputs(slot) } else { None };
+        let (other, lacks) = match without_outputs {
             Some(other) if !self.exports(other) => {
                 return Some(format!("task '{other}' does not store its outputs yet: set `outputs = true` in it"));
             }
             Some(other) => (other, "has no outputs"),
-            None => (self.sources.order.waits_for(slot.name()).filter(|_| kind.applies())?, "has not succeeded"),
+            None if kind.applies() => (self.sources.order.waits_for(slot.name())?, "has not succeeded"),
+            None => return None,
         };
         let will_run = |it: &Slot| (it.run.is_some() || it.pending.is_some()) && it.stuck_at().is_none();
         let is_coming = self.slots.named_if(other, will_run).is_some() && !self.only_trials;
@@ -319,12 +330,15 @@ fn trigger(slot: &mut Slot, changed: &Changed, by_source: bool, at: Moment) {
     }
     let is_scheduled = matches!(slot.definition.spec.condition, Condition::Schedule { .. });
     // A change that was held back stays as old as it is.
-    let held_since = slot.history.kept().sync.obstructed.filter(|_| changed.has_other_instances && !by_source);
-    if let Some(since) = held_since.filter(|_| !is_scheduled) {
+    if changed.has_other_instances
+        && !by_source
+        && !is_scheduled
+        && let Some(since) = slot.history.kept().sync.obstructed
+    {
         slot.history.sync().differs_since.get_or_insert(since);
     }
     let spec = &slot.definition.spec;
-    let buffer = spec.buffer.filter(|_| by_source);
+    let buffer = if by_source { spec.buffer } else { None };
     if changed.is_due {
         slot.ask(Trigger::After, None, at);
     } else if spec.condition.queries().iter().any(|query| changed.queries.contains(query)) {
@@ -336,9 +350,9 @@ fn trigger(slot: &mut Slot, changed: &Changed, by_source: bool, at: Moment) {
 }
 
 fn outside(task: &TaskName, Closed { why, until, opens }: Closed) -> Obstacle {
-    match until.filter(|_| opens) {
-        Some(until) => ObstacleKind::Window.until(until.into(), why),
-        None => {
+    match until {
+        Some(until) if opens => ObstacleKind::Window.until(until.into(), why),
+        _ => {
             ObstacleKind::Window.by_person(format!("quorate task run -force {task}"), why + ", and no opening is near")
         }
     }

@@ -94,7 +94,7 @@ impl Sources {
             spec.takes_outputs_of().filter_map(|task| Some((task.clone(), self.order.outputs(task)?.clone())));
         let exports = spec.run.rollout.outputs || self.order.exports(&spec.name);
         Inputs {
-            members: self.members.clone().filter(|_| spec.takes_members()),
+            members: if spec.takes_members() { self.members.clone() } else { None },
             data: data.collect(),
             outputs: outputs.collect(),
             exports,
@@ -138,14 +138,15 @@ impl Sources {
     pub(super) fn guarded(&self, slot: &Slot) -> Option<Obstacle> {
         match slot.accepted() {
             Accepted::Nothing => self.refusal(slot),
-            Accepted::Instances(left) => self.refusal(slot).filter(|_| self.has_lost_more(&slot.definition.spec, left)),
-            Accepted::Everything => None,
+            Accepted::Instances(left) if self.has_lost_more(&slot.definition.spec, left) => self.refusal(slot),
+            Accepted::Instances(_) | Accepted::Everything => None,
         }
     }
 
     /// Whether the guards refuse the change since a person has accepted that only these instances are left.
     fn has_lost_more(&self, spec: &TaskSpec, left: &BTreeSet<u64>) -> bool {
-        let (Guards { min_instances, max_change_percent }, now) = (spec.guards, self.instances(spec));
+        let Guards { min_instances, max_change_percent } = spec.guards;
+        let now = self.instances(spec);
         let is_too_few = |min| now.len() < left.len().min(usize::try_from(min).unwrap_or(usize::MAX));
         min_instances.is_some_and(is_too_few)
             || max_change_percent.is_some_and(|percent| too_many_gone(left, &now, percent).is_some())
