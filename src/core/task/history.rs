@@ -197,7 +197,7 @@ impl History {
     }
 
     /// The fingerprint of the newest run, if it was successful.
-    pub(super) fn unchanged_since(&self) -> Option<Fingerprint> {
+    pub(super) fn fingerprint_of_newest_success(&self) -> Option<Fingerprint> {
         self.kept.events.front().filter(|event| event.is_success()).and(self.kept.last_success.fingerprint)
     }
 
@@ -227,7 +227,7 @@ impl History {
     }
 
     /// Whether the newest run was successful.
-    pub(super) fn is_well(&self) -> bool {
+    pub(super) fn newest_has_succeeded(&self) -> bool {
         self.kept.events.front().is_some_and(RunEvent::is_success)
     }
 
@@ -388,13 +388,13 @@ mod tests {
     #[test]
     fn only_the_newest_success_says_that_nothing_changed() {
         let mut history = History::default();
-        assert_eq!(history.unchanged_since(), None);
+        assert_eq!(history.fingerprint_of_newest_success(), None);
         history.record(event(true), Basis { fingerprint: Some([7; 32]), ..Basis::default() });
-        assert_eq!(history.unchanged_since(), Some([7; 32]));
+        assert_eq!(history.fingerprint_of_newest_success(), Some([7; 32]));
         history.record(event(false), Basis::default());
-        assert_eq!(history.unchanged_since(), None, "a failure came after it");
+        assert_eq!(history.fingerprint_of_newest_success(), None, "a failure came after it");
         history.record(event(true), Basis::default());
-        assert_eq!(history.unchanged_since(), None, "its inputs are unknown");
+        assert_eq!(history.fingerprint_of_newest_success(), None, "its inputs are unknown");
     }
 
     #[test]
@@ -439,7 +439,7 @@ mod tests {
         assert!(history.record_cut_off(cut_off.clone(), Basis::default()));
         assert!(!history.record_cut_off(cut_off, Basis::default()), "it is there");
         assert_eq!((history.status(), history.failures()), (Status::Successful, 0));
-        assert_eq!(history.unchanged_since(), None, "the task runs again");
+        assert_eq!(history.fingerprint_of_newest_success(), None, "the task runs again");
         history.record(event(false), Basis::default());
         assert_eq!((history.status(), history.failures()), (Status::Errored, 1));
         assert_eq!(history.events()[1].outcome(), "interrupted");

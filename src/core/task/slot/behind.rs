@@ -156,7 +156,7 @@ impl Slot {
     }
 
     /// Why no run is due although the task needs one.
-    pub(super) fn standstill(&self) -> Option<Obstacle> {
+    pub(super) fn why_no_run_is_due(&self) -> Option<Obstacle> {
         let needs_run = self.history.kept().sync.differs_since.is_some();
         if !needs_run || self.pending.is_some() || self.own_run().is_some() || self.has_plan() {
             return None;

@@ -61,7 +61,7 @@ impl Slot {
     /// What the gate has found and no request has waived, and how far the next run has come.
     pub(in crate::task) fn shown_obstacles(&self) -> Vec<Obstacle> {
         let found = self.obstacles.iter().filter(|it| !self.waives(it.kind)).cloned();
-        let mut all: Vec<Obstacle> = found.chain(self.progress()).chain(self.standstill()).collect();
+        let mut all: Vec<Obstacle> = found.chain(self.progress()).chain(self.why_no_run_is_due()).collect();
         all.sort_by_key(|obstacle| obstacle.kind);
         all
     }

@@ -26,7 +26,7 @@ impl Tasks {
     ) {
         let Some(id) = self.started(run) else { return };
         let slot = &mut self.slots[id];
-        let before = slot.history.unchanged_since();
+        let before = slot.history.fingerprint_of_newest_success();
         let module = slot.definition.spec.module();
         let Some(here) = &mut slot.run else { return };
         here.attempt.executor = Some(executor);

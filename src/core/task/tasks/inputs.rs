@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::Tasks;
-use super::sources::{Answer, concerns, follow};
+use super::sources::{Answer, buffer_for_related_answers, trigger_for_change};
 use crate::rollout::wait::Waits;
 use crate::task::fingerprint::digest;
 use crate::task::members::MemberInput;
@@ -60,9 +60,13 @@ impl Tasks {
             slot.inputs.stale = true;
             if slot.definition.enabled
                 && self.lease.is_some()
-                && let Some(trigger) = concerns(&slot.definition.spec.condition, query, before, data)
+                && let Some(trigger) = trigger_for_change(&slot.definition.spec.condition, query, before, data)
             {
-                slot.ask(trigger, slot.definition.spec.buffer.or_else(|| follow(&slot.definition.spec)), at);
+                slot.ask(
+                    trigger,
+                    slot.definition.spec.buffer.or_else(|| buffer_for_related_answers(&slot.definition.spec)),
+                    at,
+                );
             }
         }
         self.choose_inputs(true, at);

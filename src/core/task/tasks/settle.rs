@@ -60,7 +60,7 @@ impl Tasks {
             concerned.insert(id);
         }
         for id in concerned {
-            changed |= self.plan_ahead(id, at);
+            changed |= self.reschedule_and_report(id, at);
         }
         if changed {
             self.outbox.changed();
@@ -112,7 +112,7 @@ impl Tasks {
         if let Some(run) = slot.own_run().filter(|run| run.trigger != Trigger::DriftCheck) {
             let text = format!("task '{}' is active and cannot be run at this time", slot.name());
             self.outbox.log(Level::Error, slot.name(), Some(run.id), text);
-        } else if slot.has_news() {
+        } else if slot.tick_needs_run() {
             slot.note_tick(tick);
             slot.ask(Trigger::Schedule, None, at);
         } else {
@@ -354,7 +354,7 @@ impl Tasks {
             Trigger::Reload => true,
             trigger => trigger.is_of_condition() && slot.may_skip_change(),
         };
-        if may_skip { slot.history.unchanged_since() } else { None }
+        if may_skip { slot.history.fingerprint_of_newest_success() } else { None }
     }
 
     /// Notes the executor of a run. Returns it if it is another member.
@@ -393,7 +393,7 @@ impl Tasks {
     }
 
     /// Finds the next times of a task, and reports what has happened to it. Returns whether its report has changed.
-    fn plan_ahead(&mut self, id: SlotId, at: Moment) -> bool {
+    fn reschedule_and_report(&mut self, id: SlotId, at: Moment) -> bool {
         let leads = self.lease.is_some();
         // An older member refuses a run with a trigger that it does not know.
         let may_retry = self.assigner.is_none() || self.version.allows(Feature::RetryLater);

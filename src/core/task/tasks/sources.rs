@@ -216,13 +216,13 @@ fn too_many_gone(before: &BTreeSet<u64>, now: &BTreeSet<u64>, percent: u8) -> Op
 }
 
 /// Time for which a task without a buffer period waits for related data.
-pub(super) fn follow(spec: &TaskSpec) -> Option<Buffer> {
+pub(super) fn buffer_for_related_answers(spec: &TaskSpec) -> Option<Buffer> {
     let waits = matches!(spec.condition, Condition::CatalogServices { .. }) && spec.queries().len() > 1;
     waits.then_some(Buffer { min: INPUTS_DELAY, max: INPUTS_DELAY })
 }
 
 /// Whether this change makes tasks with this condition run, as in CTS.
-pub(super) fn concerns(condition: &Condition, query: &Query, before: &Data, after: &Data) -> Option<Trigger> {
+pub(super) fn trigger_for_change(condition: &Condition, query: &Query, before: &Data, after: &Data) -> Option<Trigger> {
     if !condition.queries().contains(query) {
         return None;
     }
