@@ -136,10 +136,10 @@ impl Inventory {
 
     /// Waits until the tasks have been sent answers that are not older than this call. For a service that has lost its
     /// last instance, that takes a second poll.
-    pub async fn confirm(self: Arc<Self>) -> Result<(), Fault> {
+    async fn confirm(self: &Arc<Self>) -> Result<(), Fault> {
         let asked = self.now();
         loop {
-            if let Some(failure) = Arc::clone(&self).refresh().await.fault {
+            if let Some(failure) = Arc::clone(self).refresh().await.fault {
                 return Err(failure.fault);
             }
             let Some(due) = self.state().polls.confirmation_due(asked) else { return Ok(()) };
@@ -259,7 +259,7 @@ impl Source for Inventory {
 
     fn refresh_queries(self: Arc<Self>, queries: BTreeSet<Query>, asked: Duration) {
         tokio::spawn(async move {
-            if Arc::clone(&self).refresh().await.fault.is_none() {
+            if self.confirm().await.is_ok() {
                 for query in queries {
                     drop(self.updates.send(Update::Fresh { query, asked }));
                 }

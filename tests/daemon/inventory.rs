@@ -79,6 +79,18 @@ fn a_name_that_matches_nothing_and_a_field_that_stands_twice_are_shown() {
 }
 
 #[test]
+fn task_wait_includes_the_poll_that_confirms_a_loss() {
+    let sandbox = Sandbox::new();
+    prints(&sandbox, &json!([web("a")]));
+    let agent = sandbox.start(CONFIG);
+    until("the first run", || runs(&sandbox) == [1]);
+    prints(&sandbox, &json!([]));
+    let output = quorate(&sandbox, &agent, &["task", "wait"]);
+    assert!(output.status.success(), "{output:?}");
+    assert_eq!(runs(&sandbox), [1, 0]);
+}
+
+#[test]
 fn a_reader_learns_that_a_program_fails_but_not_what_it_prints() {
     let sandbox = Sandbox::new();
     sandbox.file("list", r#"echo '["k3y in the output"]'; echo k3y in the error >&2"#);
