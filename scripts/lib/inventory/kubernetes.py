@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from lib.inventory.agents import agents, fails, poll_once, sample
-from lib.isolated import REPO, attempt, check, run, wait_until
+from lib.isolated import REPO, attempt, check, run, start, wait_until
 from lib.kubernetes import SERVER, ApiServer
 
 SLICES = "/apis/discovery.k8s.io/v1/namespaces/shop/endpointslices"
@@ -80,6 +80,8 @@ def the_rights_of_the_sample_suffice(server: ApiServer, work: Path) -> None:
         site.move_to({"kubernetes": {"port": "http"}, "every": "1s"})
         site.shows("it says that it may not watch", "the right to `watch`")
         site.task_gets("a poll finds a change", move_pod(server, "10.1.0.2"))
+    _, said = poll_once({"kubernetes": {"kubeconfig": limited, "port": "htpp"}})
+    check("it has no port named" in said, "a mistyped port is named", said)
 
 
 def credentials_of_a_kubeconfig_work(server: ApiServer, work: Path) -> None:
@@ -148,6 +150,35 @@ def node_ports_are_listed(server: ApiServer) -> None:
         site.task_gets("a deleted service leaves", [])
 
 
+def a_slice_that_is_made_again_causes_no_run(server: ApiServer, work: Path) -> None:
+    def add_pod(number: int) -> None:
+        pods = "/api/v1/namespaces/default/pods"
+        spec = {"nodeName": "n1", "containers": [{"name": "web", "image": "web"}]}
+        server.ask(pods, {"metadata": {"name": f"web-{number}", "labels": {"app": "web"}}, "spec": spec}, "POST")
+        status = {"podIP": f"10.1.1.{number}", "conditions": [{"type": "Ready", "status": "True"}]}
+        server.ask(f"{pods}/web-{number}/status", {"status": status}, "PATCH")
+
+    flags = [
+        f"--kubeconfig={work}/kubeconfig",
+        "--controllers=endpointslice",
+        "--leader-elect=false",
+        "--secure-port=0",
+    ]
+    controller = start(work, "kube-controller-manager", *flags)
+    run("kubectl", "-n=default", "create", "service", "clusterip", "web", "--tcp=80")
+    add_pod(1)
+    with agents({"kubernetes": {"kubeconfig": f"{work}/kubeconfig"}, "every": "1h"}) as site:
+        site.task_gets("the slice of the controller arrives", ["10.1.1.1:80"])
+        before = len(site.runs())
+        slices = ["endpointslices", "-n=default", "--selector=kubernetes.io/service-name=web", "-o=name"]
+        run("kubectl", "delete", *slices)
+        wait_until("the controller makes a deleted slice again", lambda: run("kubectl", "get", *slices))
+        add_pod(2)
+        site.task_gets("a new pod arrives", ["10.1.1.1:80", "10.1.1.2:80"])
+        check(len(site.runs()) == before + 1, "only that has caused a run", site.runs())
+    controller.kill()
+
+
 def test(work: Path) -> None:
     files = ["-keyout", f"{work}/client.key", "-out", f"{work}/client.pem"]
     run("openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=quorate", *files)
@@ -161,4 +192,5 @@ def test(work: Path) -> None:
     mount_account(work)
     a_cluster_follows(server)
     node_ports_are_listed(server)
+    a_slice_that_is_made_again_causes_no_run(server, work)
     server.stop()

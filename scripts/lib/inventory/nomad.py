@@ -47,6 +47,16 @@ job "shop-PORT" {
   }
 }
 """
+TLS = """
+tls {
+  http                = true
+  rpc                 = true
+  verify_https_client = true
+  ca_file             = "WORK/nomad-agent-ca.pem"
+  cert_file           = "WORK/global-server-nomad.pem"
+  key_file            = "WORK/global-server-nomad-key.pem"
+}
+"""
 
 
 class Nomad:
@@ -163,7 +173,30 @@ def a_cluster_follows(nomad: Nomad, token: str) -> None:
         polls_give(site, "unless the service has no other instance", 8002, 8005)
 
 
+def tls_works(work: Path) -> None:
+    for words in (["ca", "create"], ["cert", "create", "-server"], ["cert", "create", "-cli"]):
+        run("env", f"--chdir={work}", "nomad", "tls", *words)
+    config = NOMAD.replace("enabled           = true", "") + TLS.replace("WORK", str(work))
+    (work / "tls.hcl").write_text(config)
+    server = start(work, "nomad", "agent", f"-data-dir={work}/tls", f"-config={work}/tls.hcl")
+    env = {
+        "NOMAD_ADDR": "https://127.0.0.1:4646",
+        "NOMAD_REGION": "global",
+        "NOMAD_CACERT": f"{work}/nomad-agent-ca.pem",
+        "NOMAD_CLIENT_CERT": f"{work}/global-cli-nomad.pem",
+        "NOMAD_CLIENT_KEY": f"{work}/global-cli-nomad-key.pem",
+        "NOMAD_TLS_SERVER_NAME": "server.global.nomad",
+    }
+    with agents({"nomad": {}}, env=env) as site:
+        site.shows("Nomad's variables suffice for mutual TLS", "Last answer")
+    other = {"nomad": {"tls": {"server_name": "server.mars.nomad"}}, "run_env": {"set": env}}
+    fails("a certificate with another name", "certificate", other)
+    server.kill()
+    server.wait()
+
+
 def test(work: Path) -> None:
+    tls_works(work)
     nomad = Nomad(work)
     token = nomad.token("read-job")
     health_counts(nomad, token)

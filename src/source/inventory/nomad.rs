@@ -103,11 +103,11 @@ impl Reader {
         Ok(catalog)
     }
 
-    /// Waits until the registrations have changed, or a new allocation passes its checks.
+    /// Waits until the registrations or the known checks have changed.
     async fn next_change(&self, api: &Arc<Api>, catalog: Catalog) -> Result<Catalog, Failure> {
         tokio::select! {
             changed = self.wait_for_index(api, catalog.index) => changed?,
-            passed = self.wait_for_starting(api) => return passed.map(|()| catalog),
+            changed = self.wait_for_checks(api) => return changed.map(|()| catalog),
         }
         within(self.timeout, api.name(), self.read(api)).await
     }
@@ -130,7 +130,8 @@ impl Reader {
         }
     }
 
-    async fn wait_for_starting(&self, api: &Api) -> Result<(), Failure> {
+    /// Asks for the checks of new allocations, until these requests or those of a poll have found a change.
+    async fn wait_for_checks(&self, api: &Api) -> Result<(), Failure> {
         let before = self.health().changes();
         while self.health().changes() == before {
             sleep(STARTING_PERIOD).await;

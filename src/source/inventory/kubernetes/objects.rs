@@ -63,10 +63,7 @@ impl Objects {
             Some(kind) => self.add_nodes(kind, &mut found)?,
             None => self.add_pods(&mut found),
         }
-        Ok(Answer {
-            left_out: found.left_out.into_iter().collect(),
-            ..Answer::new(found.by_id.into_values().collect())?
-        })
+        found.into_answer()
     }
 
     fn add_pods(&self, found: &mut Found<'_>) {
@@ -150,11 +147,14 @@ struct Found<'a> {
     port_name: Option<&'a str>,
     by_id: BTreeMap<String, Instance>,
     left_out: BTreeSet<LeftOut>,
+    /// The services that have a port with another name.
+    with_other_ports: BTreeSet<String>,
 }
 
 impl Found<'_> {
     fn add(&mut self, backend: &Backend<'_>, port: &Port, number: u16) {
         if self.port_name.is_some_and(|wanted| wanted != port.name) {
+            self.with_other_ports.insert(backend.service.to_owned());
             return;
         }
         let Backend { service, address, node, is_ready } = *backend;
@@ -176,6 +176,19 @@ impl Found<'_> {
             ..Instance::default()
         };
         self.by_id.insert(id, instance);
+    }
+
+    fn into_answer(mut self) -> Result<Answer, Failure> {
+        let mut unlisted = std::mem::take(&mut self.with_other_ports);
+        for instance in self.by_id.values() {
+            unlisted.remove(&instance.name);
+        }
+        let wanted = self.port_name.unwrap_or_default();
+        for service in unlisted {
+            self.leave_out(format!("service {service}"), format!("it has no port named {wanted:?}"));
+        }
+        let left_out = self.left_out.into_iter().collect();
+        Ok(Answer { left_out, ..Answer::new(self.by_id.into_values().collect())? })
     }
 
     fn leave_out(&mut self, entry: String, reason: String) {
