@@ -138,6 +138,9 @@ pub struct DeploymentBody {
     /// The changed lines of the Terraform files, if this request has made the plan.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub diffs: Vec<FileDiff>,
+    /// What is probably a mistake in the definition, and how to mend it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 /// One difference between two revisions.

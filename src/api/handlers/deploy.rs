@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use super::call::{AtLeader, Call};
 use super::error::{ApiError, ApiResult, json};
 use super::query::form_pairs;
-use super::{diff, history, tasks};
+use super::{diff, history, rollout, tasks};
 use crate::agent::handle::{ApiResponse, AskError, Request, RunMode};
 use crate::api::bodies::{ChangeOutcome, DeployRequest, DeploymentBody, RevisionNote, SentModule, TaskObject};
 use crate::coordinator::{BatchMember, DeployOptions, DeployOutcome, Deployment};
@@ -156,6 +156,7 @@ async fn answer(at: &AtLeader<'_>, call: &Call<'_>, deployment: Deployment) -> A
         reason,
         request: deployment.ticket.map(|ticket| ticket.to_string()),
         diffs,
+        warnings: rollout::warnings(&to.spec, at.tasks),
     };
     Ok(respond(call, &deployment, &body))
 }
@@ -212,6 +213,7 @@ async fn source(
     if spec.name != name {
         return Err(ApiError::invalid(format!("the path names task '{name}', but the body defines '{}'", spec.name)));
     }
+    rollout::allow_references(at, call, &spec)?;
     blocking(move || {
         let module = module.map(|module| received(&spec, module).map(Arc::new)).transpose()?;
         Ok(Source::Sent { spec: Box::new(spec), module })

@@ -65,7 +65,7 @@ pub(super) fn rollback(args: &RollbackArgs) -> Result<(), Failure> {
 }
 
 /// One line for the revision, one for each difference, and the changed lines.
-pub(super) fn differences(DeploymentBody { from, to, changes, diffs, .. }: &DeploymentBody) -> String {
+pub(super) fn differences(DeploymentBody { from, to, changes, diffs, warnings, .. }: &DeploymentBody) -> String {
     let head = match from {
         None => "The task is new.".to_owned(),
         Some(from) if from == to => {
@@ -73,5 +73,6 @@ pub(super) fn differences(DeploymentBody { from, to, changes, diffs, .. }: &Depl
         }
         Some(from) => format!("Revision {from} -> {to}"),
     };
-    [head].into_iter().chain(changes.iter().map(change_line)).chain(diff_lines(diffs)).collect::<Vec<_>>().join("\n  ")
+    let lines = [head].into_iter().chain(changes.iter().map(change_line)).chain(diff_lines(diffs));
+    lines.chain(warnings.iter().map(|text| format!("Warning: {text}"))).collect::<Vec<_>>().join("\n  ")
 }

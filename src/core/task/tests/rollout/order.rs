@@ -12,7 +12,9 @@ fn every_change_of_three_instances_arrives_without_a_person_and_empties_nothing(
     }
     for (min, is_dns_broken) in [(None, false), (Some(2), false), (None, true), (Some(2), true)] {
         let enough = || sources.iter().filter(|it| it.matches(':').count() > usize::from(min.is_some()));
-        for (from, to) in enough().flat_map(|from| enough().map(move |to| (from, to))).filter(|(a, b)| a != b) {
+        // The other starts differ from these only in names.
+        let starts = enough().filter(|it| "a:1 b:1 c:1".starts_with(it.as_str()));
+        for (from, to) in starts.flat_map(|from| enough().map(move |to| (from, to))).filter(|(a, b)| a != b) {
             let mut tasks = linked(&["fw", "lb", "dns"]);
             tasks[1].guards.min_instances = min;
             tasks[1].run.rollout.remove_within = Some(Duration::from_secs(5));

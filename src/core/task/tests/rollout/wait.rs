@@ -28,6 +28,7 @@ fn a_hundred_callers_share_two_reads_and_none_gets_an_older_one() {
 fn later_changes_starve_no_wait_and_a_change_that_is_held_back_is_not_applied() {
     let mut world = chain(&["fw", "lb"]);
     let all = question(Goal::Applied, &[]);
+    world.pass(1.0);
     world.register("a:1 b:1");
     assert_eq!(world.open(&all), ["fw Applying", "lb Applying"]);
     world.request("lb").unwrap();
