@@ -227,6 +227,7 @@ fn removing_any_rule_or_key_of_a_rollout_breaks_its_promise() {
         (Scenario::DEVICES_DELEGATED, Rules::without(Rule::TargetOutlivesLeader), "target"),
         (Scenario { weaken: |task| task.run.rollout.only_in.clear(), ..site }, all, "window"),
         (Scenario { weaken: |task| task.inputs.clear(), ..site }, all, "outputs"),
+        (Scenario { weaken: devices::blind_name_server, ..site }, all, "wait"),
     ] {
         let run = |seed| run(&scenario, rules, seed, false);
         let band = run_band(scenario.name, 1..300, run, |found| found.invariant == promise);

@@ -2,19 +2,23 @@
 //!
 //! A process removes and adds any part of its instances as soon as it starts, and the rest only if it succeeds. The promises:
 //! no device has an instance that the one before it lacks, the runs of a target keep its limits, nothing applies outside of
-//! its window, and a task gets only outputs that a successful apply has made.
+//! its window, and a task gets only outputs that a successful apply has made. A caller that waits for an instance
+//! goes on only when all devices agree with Consul about it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::coordinator::{Request, RunMode};
+use quorate_core::access::ScopedRoles;
+use quorate_core::coordinator::{Answer, Request, RunMode};
 use quorate_core::delegation::calls::Call;
+use quorate_core::rollout::wait::{Goal, InstanceName, Question};
 use quorate_core::rollout::{Blocks, Outputs, Target, Window};
 use quorate_core::task::spec::{Condition, ModuleInput};
 use quorate_core::task::{Cron, Data, Instance, Outcome, RunId, Start, TaskSpec};
 
 use super::checks::Broken;
-use super::scenario::{MS, RETRY_LATER, command, module, on_services};
+use super::scenario::{MS, RETRY_LATER, command, module, on_services, services_query};
 use super::world::{Life, World};
 use crate::leadership::clock::Real;
 
@@ -36,6 +40,8 @@ pub(super) struct Devices {
     /// What each device of [`CHAIN`] has.
     servers: [Servers; 3],
     broken: Option<usize>,
+    /// The wait for the newest change of each instance.
+    waits: BTreeMap<String, String>,
     /// When each attempt was decided, and when the newest one that had a process on the appliance was.
     decided: BTreeMap<(RunId, u32), Real>,
     last_start: Option<Real>,
@@ -71,13 +77,26 @@ pub(super) fn tasks() -> [TaskSpec; 4] {
     })
 }
 
+/// Takes the instances from the name server, so that a wait ends although that device lacks them.
+pub(super) fn blind_name_server(task: &mut TaskSpec) {
+    if task.name == CHAIN[2] {
+        task.condition = Condition::None;
+    }
+}
+
 pub(super) fn has_task(task: &str) -> bool {
     task == COMMIT || CHAIN.contains(&task)
 }
 
 impl Devices {
     pub(super) fn data(&self) -> Data {
-        let instance = |(id, port)| Instance { id, port, name: "web".to_owned(), ..Instance::default() };
+        let instance = |(id, port)| Instance {
+            id,
+            port,
+            name: "web".to_owned(),
+            status: "passing".to_owned(),
+            ..Instance::default()
+        };
         Data::Services(self.registered.clone().into_iter().map(instance).collect::<Vec<_>>().into())
     }
 }
@@ -92,15 +111,68 @@ impl World {
         self.soon(900 * MS, Self::deploy_instances);
         let id = self.rng.index(3).to_string();
         match [None, None, Some(80), Some(80), Some(81)][self.rng.index(5)] {
-            Some(port) => self.devices.registered.insert(id, port),
+            Some(port) => self.devices.registered.insert(id.clone(), port),
             None => self.devices.registered.remove(&id),
         };
         self.devices.broken = Some(self.rng.index(20));
         self.answer_watches();
+        let wait = self.number().to_string();
+        self.devices.waits.insert(id.clone(), wait.clone());
+        self.wait_for_instance(id, wait);
         if let Some(life) = self.leader().filter(|_| self.rng.percent(15)) {
             let (by, task) = (self.caller(life), CHAIN[0].into());
             self.send_request(life, Request::SetEnabled { by, task, enabled: true, run: RunMode::Inspect });
         }
+    }
+
+    /// Asks the leader until the wait is done, or the instance changes again.
+    fn wait_for_instance(&mut self, id: String, wait: String) {
+        if self.devices.waits.get(&id) != Some(&wait) {
+            return;
+        }
+        let again = (id.clone(), wait.clone());
+        self.after(200 * MS, move |world| world.wait_for_instance(again.0, again.1));
+        let Some(life) = self.leader() else { return };
+        let name = InstanceName::parse(&id).unwrap();
+        let goal = if self.devices.registered.contains_key(&id) { Goal::Added(name) } else { Goal::Removed(name) };
+        let patterns = CHAIN.map(str::to_owned).into();
+        let question = Question { id: wait.clone(), goal, patterns, roles: ScopedRoles::everything() };
+        self.later(life, 0, move |world| {
+            let request = Request::Wait(Box::new(question));
+            world.request(
+                life,
+                request,
+                Box::new(move |world, answer| {
+                    let is_done = matches!(answer, Ok(Answer::Wait(Ok(status))) if status.is_done());
+                    if is_done && world.devices.waits.get(&id) == Some(&wait) {
+                        world.check_wait(&id);
+                    }
+                }),
+            );
+        });
+    }
+
+    fn check_wait(&mut self, id: &str) {
+        self.devices.waits.remove(id);
+        self.stats.count("waits done");
+        let agrees = |servers: &Servers| match self.devices.registered.get(id) {
+            Some(port) => servers.contains(&(id.to_owned(), *port)),
+            None => servers.iter().all(|(other, _)| other != id),
+        };
+        if !self.devices.servers.iter().all(agrees) {
+            self.fail("wait", format!("the wait for {id} is done, and the devices have {:?}", self.devices.servers));
+        }
+    }
+
+    /// Consul is read again for the callers that wait.
+    pub(super) fn refresh_instances(&mut self, life: Life, asked: Duration) {
+        self.later(life, 20 * MS, move |world| {
+            if world.process(life).is_some_and(|process| process.watches) {
+                let data = Arc::new(world.devices.data());
+                world.with_coordinator(life, |it, time| it.handle_data(&services_query(), &data, time));
+                world.with_coordinator(life, |it, _| it.handle_fresh(&services_query(), asked));
+            }
+        });
     }
 
     /// A leader decides to start an attempt.

@@ -627,6 +627,7 @@ impl World {
                 self.stats.count("events about members");
             }
             Output::ReadStates(epoch, tasks) => self.read_states(life, epoch, tasks),
+            Output::Refresh(_, asked) => self.refresh_instances(life, asked),
             Output::Expect(expected) => self.check_expected(&expected),
             Output::Watch(queries) => {
                 let watched = std::mem::replace(&mut process.watches, !queries.is_empty());

@@ -290,7 +290,7 @@ impl Scenario {
         } else if self.renames() {
             &["states moved"]
         } else if self.has_devices() {
-            &["ordered removals"]
+            &["ordered removals", "waits done"]
         } else if self.loses_states() {
             &["states rescued"]
         } else if self.restores() {
