@@ -46,6 +46,7 @@ pub(crate) use self::supplied::set_source;
 pub use self::supplied::{Machine, Providers, Secrets, module_directory, pin, plain_variables};
 pub use self::task::{REVISIONS_MAX, Task};
 pub use self::task_revision::{Rejection, TaskRevision};
+use self::variants::Setting;
 pub use self::variants::{SettingDigests, supply_variants};
 use crate::revision;
 use crate::rules::{Rule, Rules};
@@ -349,8 +350,10 @@ impl Roster {
     }
 }
 
-/// The variants that apply to a revision. What a person has deployed or rolled back to is the same on every agent.
+/// The variants that apply to a revision. A command that a person has deployed or rolled back to is the same on every
+/// agent. `run_env` comes only from files, so neither of the two changes it.
 fn variants_of(revision: &TaskRevision, record: &Record) -> Vec<[u8; 16]> {
     let is_of_person = matches!(revision.cause, revision::Cause::Deploy | revision::Cause::Rollback);
-    if is_of_person { Vec::new() } else { record.offers.variants().hashes() }
+    let settings: &[Setting] = if is_of_person { &[Setting::EnvNames] } else { &Setting::ALL };
+    record.offers.variants().hashes(settings)
 }

@@ -102,9 +102,9 @@ pub fn supply_variants(spec: &mut TaskSpec, own: &TaskSpec, variants: &[[u8; 16]
 }
 
 impl Variants {
-    /// All of them, for [`supply_variants`].
-    pub(super) fn hashes(&self) -> Vec<[u8; 16]> {
-        self.command.iter().chain(&self.env_names).map(|digest| digest.0).collect()
+    /// Those of these settings, for [`supply_variants`].
+    pub(super) fn hashes(&self, settings: &[Setting]) -> Vec<[u8; 16]> {
+        settings.iter().flat_map(|setting| self.of(*setting)).map(|digest| digest.0).collect()
     }
 
     /// Whether two definitions differ in nothing but variants.

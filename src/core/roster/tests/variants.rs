@@ -128,15 +128,16 @@ fn an_agent_may_get_another_path_with_each_start() {
 }
 
 #[test]
-fn a_deployment_and_a_roll_back_are_the_same_everywhere() {
-    for mut site in sites(["a", "b", "c"]) {
-        site.cluster.send(&task(site.setting, "sent")).unwrap();
-        site.runs(["sent"; 3], 2);
-        site.cluster.submit("t", Source::Earlier(Some(1))).unwrap();
+fn a_deployment_and_a_roll_back_set_the_command_everywhere_and_leave_the_environment() {
+    let expected = [(["sent:2"; 3], ["a"; 3]), (["a:2", "b:2", "c:2"], ["a", "b", "c"])];
+    for (mut site, (deployed, rolled_back)) in sites(["a", "b", "c"]).into_iter().zip(expected) {
         site.lead(1);
-        site.runs(["a"; 3], 3);
-        site.edit(1, "b:2");
-        site.runs(["a:2", "b:2", "c:2"], 4);
+        site.cluster.send(&task(site.setting, "sent:2")).unwrap();
+        site.runs(deployed, 2);
+        site.cluster.submit("t", Source::Earlier(Some(1))).unwrap();
+        site.runs(rolled_back, 3);
+        site.edit(1, "b:4");
+        site.runs(["a:4", "b:4", "c:4"], 4);
     }
 }
 
