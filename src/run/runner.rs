@@ -11,7 +11,9 @@
 //! | [`run_context`], [`processes`] | one process of any kind, under the lease and through the guardian |
 //!
 //! [`standby`] prepares the revisions before any run needs them, and [`machine`] finds what a run would lack here.
+//! [`acceptance`] refuses such a run if another member could take it.
 
+mod acceptance;
 mod attempt;
 mod authority;
 mod command;

@@ -26,6 +26,8 @@ pub use texts::{RunTexts, TextLocation, Texts, Visit};
 
 /// How long one value may take to fetch.
 pub const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
+/// Stands for a path that a template computes, in the result of [`lookups`].
+pub const COMPUTED_PATH: &str = "..";
 /// Largest file that is a value, in bytes: a key with its chain of certificates fits.
 const FILE_MAX: u64 = 256 * 1024;
 /// Longest text that a template makes, in bytes.
@@ -268,7 +270,7 @@ pub fn lookups<T: Texts>(texts: &T, has_vault: bool) -> Result<BTreeMap<Lookup, 
 pub fn lookups_of(text: &str) -> Result<Vec<Lookup>, String> {
     let nodes = parse::template(text)?.unwrap_or_default();
     let lookup = |call: &parse::Call| {
-        let path = call.subject().unwrap_or("..").to_owned();
+        let path = call.subject().unwrap_or(COMPUTED_PATH).to_owned();
         match call.function.name {
             "file" => Some(Lookup::File(path)),
             "key" | "keyExists" | "keyOrDefault" => Some(Lookup::Key(path)),

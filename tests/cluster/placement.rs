@@ -105,6 +105,29 @@ fn a_task_runs_where_it_may_and_a_drain_moves_it_also_under_the_next_leader() {
 }
 
 #[test]
+fn a_failure_moves_nothing_and_a_program_that_all_lack_fails_with_its_cause() {
+    let task =
+        |name: &str| format!("task {{\n name = \"{name}\"\n command = [\"{name}\"]\n policy {{ retries = 0 }}\n}}\n");
+    let site = &shared(&(task("false") + &task("nowhere")));
+    let has_failed =
+        |name: &str| now(site, 1, name).is_some_and(|it| it.activity.state == "idle" && !it.events.is_empty());
+    eventually("both have failed", || has_failed("false") && has_failed("nowhere"));
+    let home = now(site, 1, "false").unwrap().agent;
+    for name in ["false", "nowhere", "false"] {
+        assert!(!site.command(1, &["task", "run", "-wait", name]).status.success());
+        let event = site[1].event(name);
+        assert!(
+            event["error"].to_string().contains(name) && !event["error"].to_string().contains("refuses"),
+            "{event}"
+        );
+        assert_eq!(now(site, 1, "false").unwrap().agent, home);
+    }
+    eventually("status says what is missing", || {
+        String::from_utf8_lossy(&site.command(1, &["status"]).stdout).contains("is not ready for nowhere")
+    });
+}
+
+#[test]
 fn a_task_without_an_executor_waits_and_says_why() {
     let site = &shared(&(task("lost", "labels = { site = \"ams\" }") + &task("third", "ids = [\"a3\"]")));
     let why = "waits for a member that may run it (labels site=ams): none is here";

@@ -4,15 +4,12 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::Arc;
-use std::time::Duration;
 
 use rustix::fs::Access;
 
 use super::Runner;
 use super::run_user::RunUser;
 use crate::store;
-use crate::task::Start;
 use crate::task::spec::{TaskSpec, Work};
 use crate::terraform::directory::DirectoryError;
 use crate::terraform::template;
@@ -21,32 +18,6 @@ use crate::terraform::template;
 pub(crate) const DEFAULT_PATH: &str = "/bin:/usr/bin";
 /// The first argument of these programs is a script, unless it is an option.
 const INTERPRETERS: [&str; 7] = ["sh", "bash", "dash", "python", "python3", "perl", "ruby"];
-/// The time for the check before a run. It is shorter than the leader's wait for the answer.
-const ACCEPT_TIMEOUT: Duration = Duration::from_secs(3);
-
-impl Runner {
-    /// Refuses a run for which this machine lacks something, if the leader has another member for it.
-    pub(crate) async fn accept(self: &Arc<Self>, start: &Start) -> Result<(), String> {
-        if !start.leeway.may_refuse {
-            return Ok(());
-        }
-        let runner = self.clone();
-        let spec = start.spec.clone();
-        let check = tokio::task::spawn_blocking(move || {
-            directory(&spec.working_dir)?;
-            if spec.module().is_some()
-                && let Some(binary) = runner.terraform.found()
-            {
-                program(&binary.path.to_string_lossy(), "")?;
-            }
-            MachineCheck::new(&runner).task(&spec)
-        });
-        match tokio::time::timeout(ACCEPT_TIMEOUT, check).await {
-            Ok(checked) => checked.map_err(|error| error.to_string())?,
-            Err(_) => Err(format!("its disk does not answer within {} seconds", ACCEPT_TIMEOUT.as_secs())),
-        }
-    }
-}
 
 /// One pass over some tasks. It looks each user and program up only once, and blocks on the disk.
 pub(crate) struct MachineCheck<'a> {

@@ -14,10 +14,7 @@ use crate::source::vault::Access;
 use crate::task::consul_query::KvQuery;
 use crate::task::spec::Executor;
 use crate::task::{Query, TaskName, TaskSpec};
-use crate::terraform::template::{self, Lookup};
-
-/// Stands for a path that a template computes.
-const COMPUTED: &str = "..";
+use crate::terraform::template::{self, COMPUTED_PATH, Lookup};
 
 /// What all enabled tasks need.
 #[derive(Debug, Default)]
@@ -52,21 +49,6 @@ pub(super) struct TaskNeeds {
     /// The paths in Vault that are known before a run.
     pub(super) secrets: BTreeSet<(String, Access)>,
     pub(super) dependencies: BTreeSet<Dependency>,
-}
-
-impl TaskNeeds {
-    fn add(&mut self, lookup: Lookup) {
-        self.dependencies.extend(lookup.is_of_vault().then_some(Dependency::Vault));
-        match lookup {
-            Lookup::Key(path) if path != COMPUTED => {
-                let path = path.trim_start_matches('/').to_owned();
-                self.keys.insert(Query::from(KvQuery { path, ..KvQuery::default() }));
-            }
-            Lookup::Secret(path) if path != COMPUTED => drop(self.secrets.insert((path, Access::Read))),
-            Lookup::SecretWrite(path, _) if path != COMPUTED => drop(self.secrets.insert((path, Access::Write))),
-            _ => {}
-        }
-    }
 }
 
 /// Keeps the [`Needs`] up to date.
@@ -128,7 +110,16 @@ impl NeedsFinder {
             needs.dependencies.extend(needs.spec.module().map(|_| Dependency::Terraform));
             // A template with a mistake fails on every agent.
             for lookup in template::lookups(&self.runner.texts(&needs.spec), true).unwrap_or_default().into_keys() {
-                needs.add(lookup);
+                if let Lookup::Key(path) = lookup
+                    && path != COMPUTED_PATH
+                {
+                    let path = path.trim_start_matches('/').to_owned();
+                    needs.keys.insert(Query::from(KvQuery { path, ..KvQuery::default() }));
+                }
+            }
+            if let Some(secrets) = self.runner.vault_secrets(&needs.spec) {
+                needs.dependencies.insert(Dependency::Vault);
+                needs.secrets = secrets;
             }
         }
         needs.dependencies.extend(needs.queries.union(&needs.keys).map(|query| Dependency::of(&query.source())));

@@ -1,0 +1,67 @@
+//! The check of an executor before an attempt. The regular checks take some seconds to reach the leader, and by then a
+//! run may have used up its retries.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::Runner;
+use super::machine::{self, MachineCheck};
+use crate::source::vault::{self, Access};
+use crate::task::{Start, TaskSpec};
+use crate::terraform::template::{self, COMPUTED_PATH, Lookup};
+
+/// The time for the check. It is shorter than the leader's wait for the answer.
+const TIMEOUT: Duration = Duration::from_secs(3);
+
+impl Runner {
+    /// Refuses a run for which this agent lacks something, if the leader has another member for it.
+    pub(crate) async fn accept(self: &Arc<Self>, start: &Start) -> Result<(), String> {
+        if !start.leeway.may_refuse {
+            return Ok(());
+        }
+        let runner = self.clone();
+        let spec = start.spec.clone();
+        let check = async {
+            tokio::task::spawn_blocking(move || runner.check_machine(&spec))
+                .await
+                .map_err(|error| error.to_string())??;
+            // That costs requests, so it waits for a failure.
+            if start.attempt > 0 { self.check_vault(&start.spec).await } else { Ok(()) }
+        };
+        let checked = tokio::time::timeout(TIMEOUT, Box::pin(check)).await;
+        checked
+            .unwrap_or_else(|_| Err(format!("its disk or Vault does not answer within {} seconds", TIMEOUT.as_secs())))
+    }
+
+    /// The secrets in Vault whose paths are known before a run. `None`: the task does not use Vault.
+    pub(crate) fn vault_secrets(&self, spec: &TaskSpec) -> Option<BTreeSet<(String, Access)>> {
+        // A template with a mistake fails on every agent.
+        let lookups = template::lookups(&self.texts(spec), true).ok()?;
+        let uses_vault = lookups.keys().any(Lookup::is_of_vault);
+        let secrets = lookups.into_keys().filter_map(|lookup| match lookup {
+            Lookup::Secret(path) => Some((path, Access::Read)),
+            Lookup::SecretWrite(path, _) => Some((path, Access::Write)),
+            Lookup::Key(_) | Lookup::File(_) => None,
+        });
+        uses_vault.then(|| secrets.filter(|(path, _)| path != COMPUTED_PATH).collect())
+    }
+
+    /// Blocks on the disk.
+    fn check_machine(&self, spec: &TaskSpec) -> Result<(), String> {
+        machine::directory(&spec.working_dir)?;
+        if spec.module().is_some()
+            && let Some(binary) = self.terraform.found()
+        {
+            machine::program(&binary.path.to_string_lossy(), "")?;
+        }
+        MachineCheck::new(self).task(spec)
+    }
+
+    async fn check_vault(&self, spec: &TaskSpec) -> Result<(), String> {
+        let Some(secrets) = self.vault_secrets(spec) else { return Ok(()) };
+        let client = self.environment.fill_in.vault()?;
+        let denied = vault::Probe::default().denied(&client, &secrets).await.map_err(|error| error.to_string())?;
+        denied.values().next().map_or(Ok(()), |why| Err(why.to_string()))
+    }
+}
