@@ -38,11 +38,12 @@ pub(crate) struct Answers<'a> {
 /// Everything that needs a person, the most urgent first.
 pub(crate) fn problems(answers: Answers<'_>, now: DateTime<Utc>) -> Vec<ProblemBody> {
     let Answers { cluster, tasks, states, definitions } = answers;
-    let mut found = members::problems(cluster, tasks.map_or(&[], |all| &all.tasks[..]), now);
+    let mut found = members::problems(cluster, now);
     found.extend(zones::problem(cluster, definitions));
     match tasks {
         Ok(tasks) => {
             found.extend(members::differing_files(tasks));
+            found.extend(members::differing_modules(cluster, &tasks.tasks));
             found.extend(sources::problems(tasks));
             found.extend(tasks.tasks.iter().flat_map(tasks::problems));
         }
@@ -62,7 +63,7 @@ pub(crate) fn problems(answers: Answers<'_>, now: DateTime<Utc>) -> Vec<ProblemB
 
 /// The part of the list that an agent knows without asking the leader.
 pub(crate) fn local_problems(cluster: &Cluster, now: DateTime<Utc>) -> Vec<ProblemBody> {
-    grouped(members::problems(cluster, &[], now))
+    grouped(members::problems(cluster, now))
 }
 
 /// Sorts problems and numbers their groups. Of equal severity, those that may be the cause of the tasks' problems come

@@ -14,7 +14,7 @@ const CERTIFICATE_NOTICE: TimeDelta = TimeDelta::days(14);
 /// A single late probe raises the health score of an agent up to this.
 const HEALTH_SCORE_NORMAL: u8 = 2;
 
-pub(super) fn problems(cluster: &Cluster, tasks: &[ClusterTaskBody], now: DateTime<Utc>) -> Vec<ProblemBody> {
+pub(super) fn problems(cluster: &Cluster, now: DateTime<Utc>) -> Vec<ProblemBody> {
     let alarms = cluster.alarms.iter().map(|text| ProblemBody::critical("alarm", Subject::cluster(), text));
     let mut found: Vec<_> = alarms.chain(no_leader(cluster)).chain(down(cluster)).collect();
     let Some(details) = &cluster.details else { return found };
@@ -30,7 +30,6 @@ pub(super) fn problems(cluster: &Cluster, tasks: &[ClusterTaskBody], now: DateTi
     for (id, health) in &details.vitals {
         found.extend(of_machine(id, health));
         found.extend(not_prepared(id, health));
-        found.extend(differing_copies(id, health, cluster, tasks));
         found.extend(certificate(id, health, now));
     }
     found
@@ -43,6 +42,12 @@ pub(super) fn differing_files(tasks: &ClusterTasksBody) -> impl Iterator<Item = 
         let text = format!("the configuration files of {id} differ from those that count: {}", listed(&tasks));
         ProblemBody::warning("files-differ", Subject::agent(id), text)
     })
+}
+
+/// The agents whose copies of modules differ from the revisions. The right advice depends on the tasks.
+pub(super) fn differing_modules(cluster: &Cluster, tasks: &[ClusterTaskBody]) -> Vec<ProblemBody> {
+    let members = cluster.details.iter().flat_map(|details| &details.vitals);
+    members.filter_map(|(id, health)| differing_copies(id, health, cluster, tasks)).collect()
 }
 
 fn no_leader(cluster: &Cluster) -> Option<ProblemBody> {
