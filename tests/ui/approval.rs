@@ -6,7 +6,7 @@ use std::path::Path;
 use test_support::{stdout, until};
 
 use crate::browser::Browser;
-use crate::site::{fits, open_gate, page, screenshot, site, task};
+use crate::site::{fits, open_gate, page, site, task};
 
 fn write(module: &Path, resources: &[&str]) {
     let mut text = "variable \"services\" {}\n".to_owned();
@@ -35,7 +35,6 @@ fn a_plan_is_read_and_approved_or_rejected() {
     let first = "return document.querySelector('.resources li').textContent";
     assert_eq!(browser.run(first), "+create module.net.terraform_data.old");
     assert!(browser.run("return document.querySelectorAll('.plan .f-green').length").as_u64() > Some(1));
-    screenshot(&browser, 1000, 1000);
     browser.resize(360, 640);
     let overhang = |part: &str| {
         let script = format!("return document.querySelector('{part}').getBoundingClientRect().bottom - innerHeight");

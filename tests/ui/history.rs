@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use test_support::stdout;
 
 use crate::browser::Browser;
-use crate::site::{fits, open_gate, page, screenshot, site};
+use crate::site::{fits, open_gate, page, site};
 
 #[test]
 fn a_revision_is_rolled_back_after_its_changes_were_shown() {
@@ -20,7 +20,6 @@ fn a_revision_is_rolled_back_after_its_changes_were_shown() {
     browser.wait_for("History of revisions");
     browser.click(".history summary");
     browser.wait_for("description first → <b>second</b>");
-    screenshot(&browser, 1000, 1000);
     fits(&browser, "the history");
     browser.press("Roll back to 1");
     browser.wait_for("description <b>second</b> → first");

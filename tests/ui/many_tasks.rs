@@ -5,7 +5,7 @@ use test_support::{ApiSite, stderr, stdout, until};
 
 use crate::browser::Browser;
 use crate::network::wait_for_box;
-use crate::site::{fits, page, screenshot, task};
+use crate::site::{fits, page, task};
 
 fn site() -> ApiSite {
     let task = |number: u32| {
@@ -50,7 +50,6 @@ fn equal_failures_are_one_problem_and_long_lists_are_searched_sorted_and_paged()
     browser.wait("two problems", |page| page.contains("The same for 29 more") && page.contains("The same for 9 more"));
     assert_eq!(browser.run("return document.querySelectorAll('.problems > li').length"), 2);
     assert!(!browser.text().contains("retry attempt"));
-    screenshot(&browser, 1280, 900);
     browser.go(&page(&site, 0, "tasks/lb-31"));
     browser.wait("the reason", |page| page.contains("Task lb-31") && explains(page));
 

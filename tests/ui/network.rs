@@ -7,11 +7,14 @@ use serde_json::{Value, json};
 use test_support::{ApiSite, until};
 
 use crate::browser::Browser;
-use crate::site::{fits, page, screenshot, task};
+use crate::site::{fits, page, task};
 
 const MODULE: &str = r#"
 variable "services" {}
-resource "terraform_data" "pool" { input = [for one in var.services : one.address] }
+resource "terraform_data" "pool" {
+  for_each = { for one in var.services : one.id => one.address }
+  input    = each.value
+}
 "#;
 
 const CONFIG: &str = r#"
@@ -33,7 +36,7 @@ task {
   condition "services" { inventory = "site"  names = ["web"] }
 }
 task {
-  name = "monitoring"  command = ["false"]  policy { retries = 0 }
+  name = "monitoring"  command = ["sh", "-c", "echo connection refused >&2; exit 1"]  policy { retries = 0 }
   condition "services" { inventory = "site"  names = ["api"] }
 }
 "#;
@@ -68,8 +71,20 @@ fn a_new_instance_is_followed_through_the_graph() {
     {
         browser.wait_for(row);
     }
-    screenshot(&browser, 1200, 800);
     fits(&browser, "the network");
+    for (route, says, file, height) in [
+        ("overview", "Review the plan", "ui.png", 820),
+        ("tasks/balancer", "Plan: 1 to add", "ui-task.png", 1150),
+        ("network?instance=web-7", "Where is web-7?", "ui-network.png", 760),
+    ] {
+        browser.go(&page(&site, 0, route));
+        browser.wait_for(says);
+        // The pictures of the README.
+        if let Some(dir) = std::env::var_os("SCREENSHOTS") {
+            browser.resize(1200, height);
+            fs::write(Path::new(&dir).join(file), browser.screenshot()).unwrap();
+        }
+    }
     approve();
     browser.wait_for("dns\thas it");
 

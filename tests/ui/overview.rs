@@ -5,7 +5,7 @@ use std::fs;
 use test_support::{stdout, until};
 
 use crate::browser::Browser;
-use crate::site::{fits, open_gate, page, push_state, screenshot, site, task};
+use crate::site::{fits, open_gate, page, push_state, site, task};
 
 #[test]
 fn the_first_page_shows_a_failure_a_drift_and_a_waiting_plan() {
@@ -35,7 +35,6 @@ fn the_first_page_shows_a_failure_a_drift_and_a_waiting_plan() {
     let shown = browser.text();
     assert!(shown.contains("module.edge.terraform_data.pool") && !shown.contains("Incarnation"), "{shown}");
     assert_eq!(browser.run("return document.querySelector('.problems a').textContent"), "fails");
-    screenshot(&browser, 1000, 860);
     fits(&browser, "the first page");
     let shown = stdout(&site.quorate(0, None, &["task", "show", "edge"]));
     assert!(shown.contains("~ update   module.edge.terraform_data.pool"), "{shown}");

@@ -60,14 +60,6 @@ pub(crate) fn task(site: &ApiSite, name: &str) -> Value {
     site.call(0, "GET", &format!("/v1/cluster/tasks?task={name}"), None).1["tasks"][0].clone()
 }
 
-/// Writes a picture for the README if `SCREENSHOT` names a file.
-pub(crate) fn screenshot(browser: &Browser, width: u32, height: u32) {
-    if let Some(file) = std::env::var_os("SCREENSHOT") {
-        browser.resize(width, height);
-        fs::write(file, browser.screenshot()).unwrap();
-    }
-}
-
 /// The present page is not wider than a phone or a large screen.
 #[track_caller]
 pub(crate) fn fits(browser: &Browser, what: &str) {
