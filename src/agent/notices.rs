@@ -32,7 +32,7 @@ use crate::peer::replica::Replica;
 use crate::report::metrics::Metrics;
 use crate::report::notify::{self, Kind, Notice, Sender, Subject, Undelivered};
 use crate::report::tasks_snapshot::TasksSnapshot;
-use crate::task::report::{RunResult, TaskReport};
+use crate::task::report::{RunResult, Status, TaskReport};
 use crate::task::{ObstacleKind, Trigger};
 
 /// Register prefix of the delivered notices.
@@ -316,11 +316,15 @@ impl Notifier {
     fn lost_recovery(&self, entry: &Entry, delivered: &Delivered) -> Option<About> {
         let ClusterEvent::Task(event) = &entry.happened else { return None };
         let task = &event.task;
-        if event.what == Happened::InSync {
+        let is_successful = |it: &Arc<TaskReport>| it.name == *task && it.status == Status::Successful;
+        if event.what == Happened::InSync
+            && delivered.has(&failing(task))
+            && self.tasks.borrow().tasks.iter().any(is_successful)
+        {
             let id = format!("recovery-{task}-{}", entry.at.timestamp_micros());
             let subject = Subject::Task { task: task.to_string(), run: None };
             let text = format!("task {task} is successful again");
-            return delivered.has(&failing(task)).then(|| (Kind::Recovery, id, subject, text, String::new()));
+            return Some((Kind::Recovery, id, subject, text, String::new()));
         }
         let run = event.result().filter(|run| run.result == RunResult::Success)?;
         let is_newest = |it: &Arc<TaskReport>| it.name == *task && it.events.first().is_some_and(|it| it.id == run.id);

@@ -5,7 +5,7 @@ use test_support::eventually;
 
 use super::checkout::{Checkout, module};
 
-const FREEZE: &str = "window \"freeze\" {\n cron = \"0 * * * *\"\n duration = \"2h\"\n}\n";
+const FREEZE: &str = "window \"freeze\" {\n cron = \"0 * * * *\"\n duration = \"2h\"\n timezone = \"UTC\"\n}\n";
 const DEPLOY: &str = "quorate task deploy -json -auto-approve -task-file tasks/edge.hcl";
 const CREATE: &str = "quorate task create -auto-approve -task-file task.hcl";
 
