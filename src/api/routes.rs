@@ -193,7 +193,7 @@ routes! {
     POST "/v1/tasks/{name}/rollback", ROLL_BACK_TASK => leader async deploy::rollback, ADMIN_TASK,
         [slashes, audit("task.rollback")] =>
         describe("rollBackTask", "Deploy an earlier revision of a task again; an addition to CTS")
-            .query("revision", json!({"type": "integer", "minimum": 1}), "Its number; default: the last valid one.")
+            .query("revision", json!({"type": "integer", "minimum": 1}), "Its number; default: the last that worked.")
             .flag("force", "true: run although the cluster is paused or the window of the task is closed.")
             .one_of("run", &["inspect"], "inspect: only plan.")
             .text("plan", "Id of the plan; 409 if the task, its inputs, its state or the leader has changed since.")

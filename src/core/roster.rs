@@ -246,13 +246,16 @@ impl Roster {
     /// Completes a revision with what belongs to this agent or to the record. Also returns what is missing.
     fn supply(&self, revision: &TaskRevision, record: &Record) -> (TaskSpec, Option<String>) {
         let mut spec = TaskSpec { enabled: record.is_enabled(), ..revision.spec.clone() };
-        let (machine, mut secrets) = (self.own.machine(), Secrets::default());
+        let machine = self.own.machine();
+        let mut secrets = Secrets::default();
         if matches!(record.origin, Origin::Files { .. }) {
             let own = self.own.spec(&spec.name);
             supplied::place(&mut spec, own, &machine.working_dir);
             revision.keep_sent_program(&mut spec);
             secrets = own.map(|own| Secrets::split(own).1).unwrap_or_default();
-            if let Some(own) = own.filter(|_| !self.rules.keep(Rule::WholeRevision)) {
+            if !self.rules.keep(Rule::WholeRevision)
+                && let Some(own) = own
+            {
                 spec.condition = own.condition.clone();
             }
             if let Some(own) = own {

@@ -37,6 +37,11 @@ impl Roster {
         }
     }
 
+    /// Whether the module on the leader's disk belongs to a configuration that is not loaded. `task deploy` is then refused.
+    pub fn needs_reload(&self, name: &str) -> bool {
+        self.own.unloaded(name, &self.entry(name)).is_some()
+    }
+
     /// What a task does until a reload. `None`: the module on the leader's disk needs none, or is that of the revision.
     pub fn until_reload(&self, name: &str) -> Option<UntilReload> {
         let task = self.tasks.get(name)?;
@@ -91,7 +96,7 @@ impl Roster {
                 self.drop_replaced_secrets(former, leader);
             }
             self.retry(&name, leader);
-            if before.own.spec(&name) != self.own.spec(&name) || before.until_reload(&name) != self.until_reload(&name)
+            if before.own.spec(&name) != self.own.spec(&name) || before.needs_reload(&name) || self.needs_reload(&name)
             {
                 self.touch(&name);
             }

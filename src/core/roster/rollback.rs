@@ -62,15 +62,6 @@ impl Task {
         valid.clone().rfind(|revision| self.has_succeeded(revision.number)).or_else(|| valid.next_back())
     }
 
-    /// The revisions that the standing roll-back has undone, newest first. Empty if the last change is no roll-back.
-    pub fn rolled_back(&self) -> impl Iterator<Item = &Arc<TaskRevision>> {
-        self.last_change().into_iter().filter(|change| change.cause == Cause::Rollback).flat_map(|rollback| {
-            let restored = rollback.digest();
-            let earlier = self.revisions.iter().rev().filter(move |it| it.number < rollback.number);
-            earlier.take_while(move |it| it.digest() != restored)
-        })
-    }
-
     /// Whether a roll-back stands, and the files of the agents still have something else.
     pub fn files_are_rolled_back(&self) -> bool {
         self.last_change().is_some_and(|change| change.cause == Cause::Rollback) && self.overrides_files()

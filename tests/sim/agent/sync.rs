@@ -95,6 +95,9 @@ impl World {
                 (to.has_extra_task, to.edition) = files;
                 self.give_files(host, site);
                 self.reload(host);
+            } else if self.scenario.has_site() && offering.contains(to.id.as_str()) {
+                // Its disk may have newer files than those that it has offered.
+                self.reload(host);
             }
         }
     }

@@ -175,7 +175,7 @@ pub(super) fn obstacle(name: &TaskName, state: &State) -> Option<Obstacle> {
     if definitions.is_whole && expects_report {
         return Some(kind.by_itself(text));
     }
-    let command =
-        if definitions.is_whole { format!("quorate task deploy {name}") } else { "quorate reload".to_owned() };
+    let can_deploy = definitions.is_whole && !state.roster.needs_reload(name);
+    let command = if can_deploy { format!("quorate task deploy {name}") } else { "quorate reload".to_owned() };
     Some(kind.by_person(command, format!("{text}. Otherwise check the leader's files, and take them there")))
 }

@@ -86,6 +86,9 @@ fn waiting_files(name: &TaskName, task: &Task, state: &State) -> Option<Obstacle
     }
     let (agent, lacking) = task.record.offers.waiting(&state.leading.definitions.agents)?;
     let text = format!("the changed files of {agent} do not count yet: they are missing on {}", lacking.join(", "));
+    if state.roster.needs_reload(name) {
+        return Some(kind.by_person(RELOAD, format!("{text}; and {}", unloaded_files_text(state))));
+    }
     // A command can take only the files of the leader.
     let verb = match state.roster.own().spec(name) {
         _ if agent != state.settings.me.as_str() => None,
@@ -124,7 +127,7 @@ pub(super) fn renew_decision(task: &TaskName, state: &mut State) {
 /// The command with which a held task goes on as the files of this leader say.
 fn decision_command(task: &TaskName, state: &State) -> String {
     match state.roster.own().spec(task) {
-        Some(_) if state.roster.until_reload(task).is_some() => RELOAD.to_owned(),
+        Some(_) if state.roster.needs_reload(task) => RELOAD.to_owned(),
         Some(_) => format!("quorate task deploy {task}"),
         None if state.roster.entry(task).is_of_files() => format!("quorate task delete {task}"),
         None => dismiss_command(task),

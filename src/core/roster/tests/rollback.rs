@@ -36,7 +36,7 @@ fn a_roll_back_means_the_same_revision_until_it_is_applied() {
         assert_eq!(cluster.roll_back("a"), command("a", "good"));
         cluster.end_apply("a", outcome);
     }
-    assert_eq!(cluster.roster.entry("a").rolled_back().map(|it| it.number).collect::<Vec<_>>(), [2]);
+    assert_eq!(cluster.roster.entry("a").revisions.len(), 3, "a repetition makes no revision");
     assert_eq!(cluster.roll_back("a"), command("a", "bad"), "the next one undoes it");
 }
 
