@@ -277,6 +277,28 @@ def definition_of_the_leader(trial: Trial) -> None:
     require(trial.release == SECOND or not trial.applied("edge"), "nothing is applied without approval")
 
 
+def own_arguments(trial: Trial) -> None:
+    """Each agent has its own argument in a command, and runs with it after the upgrade and after a take-over."""
+    site = trial.site
+
+    def start(agent: Agent, program: Path) -> None:
+        argv = json.dumps(["sh", "-c", f"echo {agent.id} >> {site.dir}/own.applied"])
+        site.configuration = f'task {{\n  name = "own"\n  command = {argv}\n  {ON_REQUEST}\n}}\n'
+        agent.start(program)
+
+    for agent in site.agents:
+        start(agent, trial.old)
+    for agent in reversed(site.agents):
+        site.leader().wait_for_rest()
+        agent.stop()
+        start(agent, trial.new)
+    for _ in range(2):
+        leader = site.leader()
+        until("the task to run", lambda: site.leader().command("task", "run", "-wait", "own").returncode == 0)
+        require(trial.applied("own")[-1] == leader.id, f"{leader.id} runs its own argument: {trial.applied('own')}")
+        leader.stop(signal.SIGKILL)
+
+
 #: Each with its number of agents.
 HABITS: list[tuple[Callable[[Trial], None], int]] = [
     (real_modules, 3),
@@ -288,6 +310,7 @@ HABITS: list[tuple[Callable[[Trial], None], int]] = [
     (rollback_to_the_release, 3),
     (waiting_plan, 1),
     (definition_of_the_leader, 3),
+    (own_arguments, 3),
 ]
 
 
