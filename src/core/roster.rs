@@ -43,7 +43,7 @@ pub use self::reports::{Report, Reporters};
 pub use self::rollback::RevisionOutcome;
 pub use self::submissions::{Source, Submission};
 pub(crate) use self::supplied::set_source;
-pub use self::supplied::{Machine, Providers, Secrets, module_directory, pin, plain_variables};
+pub use self::supplied::{Machine, Providers, Secrets, module_directory, pin, place_module, plain_variables};
 pub use self::task::{REVISIONS_MAX, Task};
 pub use self::task_revision::{Rejection, TaskRevision};
 use self::variants::Setting;

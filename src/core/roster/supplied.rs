@@ -155,14 +155,19 @@ pub(super) fn place(spec: &mut TaskSpec, own: Option<&TaskSpec>, working_dir: &P
         return;
     };
     spec.working_dir.clone_from(&own.working_dir);
-    let directories = module_directory(spec).zip(module_directory(own));
-    if let (Work::Terraform(work), Some((there, here))) = (&mut spec.work, directories) {
-        work.module = work.module.replacen(&there, &here, 1);
-    }
+    place_module(spec, own);
     for (program, own) in programs(spec).into_iter().zip(programs(&mut own.clone())) {
         if let Some((program, own)) = program.zip(own).filter(|(program, own)| file_name(program) == file_name(own)) {
             program.clone_from(own);
         }
+    }
+}
+
+/// Gives a local module the directory that it has in `own`, the task in this agent's files.
+pub fn place_module(spec: &mut TaskSpec, own: &TaskSpec) {
+    let directories = module_directory(spec).zip(module_directory(own));
+    if let (Work::Terraform(work), Some((there, here))) = (&mut spec.work, directories) {
+        work.module = work.module.replacen(&there, &here, 1);
     }
 }
 

@@ -14,7 +14,7 @@ use crate::clock;
 use crate::delegation::calls::{Call, Reply, RunEnd, RunQuery, WireOutcome};
 use crate::delegation::{Answer, RunDecision, Taken};
 use crate::guardian::RunKey;
-use crate::roster::supply_variants;
+use crate::roster::{module_directory, place_module, supply_variants};
 use crate::run::revisions::Copies;
 use crate::run::runner::{RunOutcome, Runner};
 use crate::task::spec;
@@ -71,11 +71,7 @@ impl Executor {
             serde_json::from_slice(start).map_err(|error| format!("it cannot read the run: {error}"))?;
         let (began, tickets) = (record.began, record.tickets.clone());
         let mut start = record.start(&self.working_dir, &self.runner.terraform.settings)?;
-        if let Some(roster) = self.copies.roster()
-            && let Some(own) = roster.own().spec(&start.task)
-        {
-            supply_variants(Arc::make_mut(&mut start.spec), own, &start.leeway.variants);
-        }
+        self.supply_from_own_files(&mut start).await;
         // A repeated request must not refuse a run that is under way.
         if !self.leases.holds(start.run) {
             self.runner.accept(&start).await?;
@@ -106,6 +102,20 @@ impl Executor {
         let this = Arc::clone(self);
         tokio::spawn(async move { this.make(start).await });
         Ok(())
+    }
+
+    /// Puts this agent's variants into a run, and its directory of the module if this machine lacks the leader's.
+    async fn supply_from_own_files(&self, start: &mut Start) {
+        let Some(roster) = self.copies.roster().filter(|roster| roster.entry(&start.task).is_of_files()) else {
+            return;
+        };
+        let Some(own) = roster.own().spec(&start.task) else { return };
+        let spec = Arc::make_mut(&mut start.spec);
+        supply_variants(spec, own, &start.leeway.variants);
+        let Some(of_leader) = module_directory(spec).map(PathBuf::from) else { return };
+        if tokio::task::spawn_blocking(move || of_leader.exists()).await.is_ok_and(|exists| !exists) {
+            place_module(spec, own);
+        }
     }
 
     async fn make(self: Arc<Self>, start: Start) {

@@ -208,6 +208,10 @@ impl<'a> Cell<'a> {
     pub(super) fn damage(&mut self) {
         let home = self.site[self.victim].dir.clone();
         let remove = |path: &str| fs::remove_file(home.join(path)).unwrap();
+        if self.role == Role::Executor && matches!(self.need, Need::ModuleFiles | Need::PrivateFile) {
+            // On a machine of its own, an executor would not find the leader's directory.
+            fs::rename(self.site[0].dir.join("module"), self.site[0].dir.join("moved")).unwrap();
+        }
         match self.need {
             Need::Consul => self.servers.consul.delete(&format!("acl/token/{}", self.token.as_str().unwrap())),
             Need::Inventory => remove("instances"),
@@ -234,6 +238,7 @@ impl<'a> Cell<'a> {
                 });
                 clean_up(&home, "members.tf");
             }
+            Need::PrivateFile if self.role == Role::LeadingExecutor => fs::remove_dir_all(home.join("module")).unwrap(),
             Need::PrivateFile => remove("module/key"),
         }
     }

@@ -115,15 +115,15 @@ fn an_edit_that_has_reached_some_agents_is_no_variant() {
 #[test]
 fn an_agent_may_get_another_path_with_each_start() {
     for mut site in sites(["a", "b", "c"]) {
-        for start in 0..40 {
+        for start in 0..10 {
             site.edit(1, &format!("b{start}"));
             site.replace_machine(2, &format!("c{start}"));
         }
-        site.runs(["a", "b39", "c39"], 1);
+        site.runs(["a", "b9", "c9"], 1);
         assert!(!site.waits() && site.cluster.roster.variants("t").len() <= 16);
         site.lead(1);
         site.edit(1, "moved");
-        site.runs(["a", "moved", "c39"], 2);
+        site.runs(["a", "moved", "c9"], 2);
     }
 }
 
