@@ -24,7 +24,34 @@ fn packages() -> Vec<Value> {
         .unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let metadata: Value = serde_json::from_slice(&output.stdout).unwrap();
-    metadata["packages"].as_array().unwrap().clone()
+    let built = built();
+    metadata["packages"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .filter(|package| built.contains(&name_of(package)))
+        .cloned()
+        .collect()
+}
+
+/// The crates that are compiled, each as `name@version`. `cargo metadata` also lists optional ones that nothing switches on.
+fn built() -> BTreeSet<String> {
+    let output = Command::new(env!("CARGO"))
+        .args(["tree", "--locked", "--offline", "--workspace", "--prefix", "none"])
+        .args(["--target", "x86_64-unknown-linux-gnu"])
+        .current_dir(env!("CARGO_MANIFEST_DIR"))
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let lines = std::str::from_utf8(&output.stdout).unwrap().lines();
+    lines.map(|line| line.split(" (").next().unwrap().replace(" v", "@")).collect()
+}
+
+#[test]
+fn tls_and_certificates_share_one_library_of_cryptography() {
+    let packages = packages();
+    let is_built = |name: &str| packages.iter().any(|package| package["name"] == name);
+    assert!(is_built("aws-lc-rs") && !is_built("ring"));
 }
 
 fn rules() -> toml::Table {
