@@ -110,7 +110,7 @@ use crate::roster::{ModuleCopies, ModuleCopy, Roster, TaskRevision};
 use crate::rules::Rule;
 use crate::task::{self, Data, MemberInput, Query, RunId, TaskName, TaskSpec};
 
-/// See the module.
+/// The state machine of one agent. It passes each input to the machine that decides about it, and queues their outputs.
 #[derive(Debug)]
 pub struct Coordinator {
     state: State,
@@ -352,7 +352,9 @@ impl Coordinator {
         let state = &mut self.state;
         state.time = time;
         let is_trial = self.runs.get(run).is_some_and(|attempt| attempt.kind.is_trial());
-        state.leading.callers.found.extend(found.filter(|_| is_trial).map(|found| (run, found)));
+        if is_trial {
+            state.leading.callers.found.extend(found.map(|found| (run, found)));
+        }
         if let Some(success) = self.runs.late_success(run, &end, state) {
             state.successes.note(success, true, time.wall);
             self.recovery.close_succeeded(state);
@@ -474,7 +476,8 @@ impl Coordinator {
     pub fn poll_timeout(&self) -> Option<Duration> {
         let state = &self.state;
         let tasks = state.tasks.poll_timeout().map(|(at, _)| at);
-        let (recovery, delegator) = (self.recovery.poll_timeout(), self.delegator.poll_timeout());
+        let recovery = self.recovery.poll_timeout();
+        let delegator = self.delegator.poll_timeout();
         let all = [tasks, state.recorder.poll_timeout(), self.tenure.poll_timeout(state.time.now), recovery, delegator];
         let more = [state.leading.pause.poll_timeout(), self.removals.poll_timeout(), state.successes.poll_timeout()];
         all.into_iter().chain(more).flatten().chain(state.leading.callers.poll_timeout()).min()
@@ -604,7 +607,8 @@ impl Coordinator {
 
     /// The committed tasks. `None`: this agent does not lead, or has not read them yet.
     pub fn snapshot(&self) -> Option<&Arc<Snapshot>> {
-        self.shown.as_ref().filter(|_| self.tenure.lease().is_some() || self.tenure.epoch().is_none())
+        let leads_without_lease = self.tenure.epoch().is_some() && self.tenure.lease().is_none();
+        if leads_without_lease { None } else { self.shown.as_ref() }
     }
 
     /// The leadership of this agent, and its end.

@@ -26,7 +26,7 @@ pub struct SavedPlan {
     pub file: Vec<u8>,
 }
 
-/// See the module.
+/// The plan files that this agent keeps in memory for the runs of their deployments.
 #[derive(Default)]
 pub struct SavedPlans(VecDeque<SavedPlan>);
 

@@ -83,7 +83,8 @@ impl<'a> Context<'a> {
 
     /// Creates a task, which may be provisional.
     pub(super) fn create(&mut self, submission: &Submission) -> Result<(), ChangeError> {
-        let (at, spec) = (self.state.time.moment(), submission.spec.clone());
+        let at = self.state.time.moment();
+        let spec = submission.spec.clone();
         let task = spec.name.clone();
         self.check_new(&spec)?;
         self.state.roster.submit(submission, &definitions::leader(self.state))?;
@@ -166,13 +167,15 @@ impl<'a> Context<'a> {
     /// Stops the run of a task at once, and stores that, so that no later leader starts it again.
     pub(super) fn cancel(&mut self, task: &TaskName, by: Caller, force: bool) -> Result<CancelledReport, ChangeError> {
         let state = &mut *self.state;
-        let (text, grace) = (format!("cancelled by {by}"), force.then_some(Duration::ZERO));
+        let text = format!("cancelled by {by}");
+        let grace = force.then_some(Duration::ZERO);
         // The next leader does not repeat trial runs, so nothing is stored.
         if let Some((run, started)) = state.tasks.cancel_trial(task, &text) {
             info!(task = task.as_str(), %run, by = %by, "the trial run is cancelled");
             state.events.note_cancel(task, run, &text, &state.tasks);
             let ends_within = started.then(|| self.runs.cancel(run, &text, grace, state));
-            let (start_time, trigger) = (state.time.wall, Trigger::Request.as_str().to_owned());
+            let start_time = state.time.wall;
+            let trigger = Trigger::Request.as_str().to_owned();
             return Ok(CancelledReport { run, start_time, trigger, by: text, ends_within, queued: None });
         }
         let cancelling = state.tasks.cancel(task, &text, state.time.moment())?;
@@ -188,8 +191,9 @@ impl<'a> Context<'a> {
             // The requested run, if there is one, is the cancelled one.
             state.recorder.write([RUN_REQUEST.delete(task)]);
         }
-        let (start_time, trigger, queued) =
-            (event.start_time, event.trigger.clone(), cancelling.queued.map(Trigger::as_str));
+        let start_time = event.start_time;
+        let trigger = event.trigger.clone();
+        let queued = cancelling.queued.map(Trigger::as_str);
         Ok(CancelledReport { run: event.id, start_time, trigger, by: text, ends_within, queued })
     }
 
@@ -237,7 +241,8 @@ impl<'a> Context<'a> {
         }
         info!(%member, drained, %by, "the member {}", if drained { "takes no new runs" } else { "takes runs again" });
         state.tasks.drain(member, drained);
-        let (member, is_stored) = (member.as_str(), drained && state.settings.rules.keep(Rule::DrainOutlivesLeader));
+        let member = member.as_str();
+        let is_stored = drained && state.settings.rules.keep(Rule::DrainOutlivesLeader);
         state.recorder.write([if is_stored { DRAINED.put(member, &by.kept()) } else { DRAINED.delete(member) }]);
         Ok(())
     }

@@ -150,7 +150,7 @@ struct Open {
     last: Option<(Outcome, Option<i32>)>,
 }
 
-/// See the module.
+/// Makes events of the decisions of a leader. Each is reported when its writes are committed.
 #[derive(Debug, Default)]
 pub(super) struct Events {
     /// `None`: this agent does not lead, or still takes over. It tells nothing.
@@ -168,8 +168,8 @@ impl Events {
     /// A new leader has found these tasks.
     pub(super) fn begin(&mut self, epoch: Epoch, found: &Snapshot) -> Recap {
         let cursor = |task: &Arc<TaskReport>| {
-            let (newest, drifts_since) =
-                (task.events.first().map(|it| (it.id, it.epoch)), drifts_since(task.drift.as_ref()));
+            let newest = task.events.first().map(|it| (it.id, it.epoch));
+            let drifts_since = drifts_since(task.drift.as_ref());
             (task.name.clone(), Cursor { newest, drifts_since })
         };
         self.end();
@@ -232,8 +232,8 @@ impl Events {
         if self.epoch.is_none() {
             return;
         }
-        let (newest, drifts_since) =
-            (history.events.front().map(|it| (it.id, it.epoch)), drifts_since(history.drift.as_ref()));
+        let newest = history.events.front().map(|it| (it.id, it.epoch));
+        let drifts_since = drifts_since(history.drift.as_ref());
         let before = self.cursors.insert(task.clone(), Cursor { newest, drifts_since }).unwrap_or_default();
         let is_new = |event: &&RunEvent| before.newest.is_none_or(|(id, _)| id != event.id);
         let new = history.events.iter().take_while(is_new).count();
@@ -243,7 +243,9 @@ impl Events {
             self.open.remove(&history.events[place].id);
             self.note(task, Happened::ended(&history.events[place], history.events.range(place + 1..)));
         }
-        if let Some(drift) = history.drift.as_ref().filter(|_| drifts_since != before.drifts_since) {
+        if drifts_since != before.drifts_since
+            && let Some(drift) = &history.drift
+        {
             self.note(task, Happened::Drift(drift.clone()));
         }
     }

@@ -22,7 +22,7 @@ use crate::records::{self, Rename, TerraformRuns, Undecodable, Values};
 use crate::task::{SavedHistory, TaskName};
 use crate::workspace::Workspace;
 
-/// See the module.
+/// What this agent knows only while it leads. A take-over reads it from the registers.
 #[derive(Debug, Default)]
 pub(super) struct LeaderState {
     tasks: BTreeMap<TaskName, TaskMemory>,

@@ -35,7 +35,8 @@ pub(super) fn begin(task: TaskName, run: ManualRun, by: Caller, cx: &mut Context
         )));
     }
     cx.check_triable(&spec)?;
-    let (has_disabled, time) = (spec.enabled && matches!(run, ManualRun::Destroy { .. }), cx.state.time);
+    let has_disabled = spec.enabled && matches!(run, ManualRun::Destroy { .. });
+    let time = cx.state.time;
     let id = match cx.state.tasks.begin_manual(spec, run.clone(), by.kept(), time.moment()) {
         Err(TaskError::Active(_)) => {
             return Err(ChangeError::Active(format!(

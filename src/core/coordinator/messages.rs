@@ -293,7 +293,7 @@ impl ChangeError {
     pub(super) fn stopped(task: &str, obstacle: &Obstacle) -> Self {
         let may_force = obstacle.kind.waiver() == Waiver::Force;
         let hint = if may_force { " (or pass it once with -force; in the API: force=true)" } else { "" };
-        let opens = obstacle.until().filter(|_| obstacle.kind == crate::task::ObstacleKind::Window);
+        let opens = if obstacle.kind == crate::task::ObstacleKind::Window { obstacle.until() } else { None };
         let opens = opens.map(|at| format!(". Its next opening is at {at}")).unwrap_or_default();
         Self::Conflict(format!("task '{task}' cannot run now: {obstacle}{opens}{hint}"))
     }

@@ -140,7 +140,11 @@ impl Pausing {
 
     /// Sets the next look at the wall clock. A leader that cannot end an expired pause leaves it to the next one.
     pub(super) fn schedule(may_end: bool, state: &mut State) {
-        let until = state.leading.pause.current.as_ref().and_then(|it| it.until()).filter(|_| may_end);
+        if !may_end {
+            state.leading.pause.check_at = None;
+            return;
+        }
+        let until = state.leading.pause.current.as_ref().and_then(|it| it.until());
         let left = until.map(|until| (until - state.time.wall.to_utc()).to_std().unwrap_or_default());
         state.leading.pause.check_at = left.map(|left| state.time.now.mono + left.min(CLOCK_CHECK_INTERVAL));
     }

@@ -52,7 +52,7 @@ struct Round {
     held: VecDeque<Held>,
 }
 
-/// See the module.
+/// Proposes the writes of the coordinator one batch at a time, and holds answers back until their batch is committed.
 #[derive(Debug, Default)]
 pub(super) struct Recorder {
     rules: Rules,
@@ -146,7 +146,8 @@ impl Recorder {
 
     /// Takes the next batch of the current round. If there is none, returns what waited for the round.
     fn next_batch(&mut self) -> VecDeque<Held> {
-        let (mut merged, mut size) = (BTreeMap::new(), 0);
+        let mut merged = BTreeMap::new();
+        let mut size = 0;
         while size < BATCH_SIZE
             && let Some(entries) = self.current.decisions.pop_front()
         {

@@ -110,7 +110,7 @@ pub(super) struct FormerRun {
     pub(super) until: Duration,
 }
 
-/// See the module.
+/// The progress of a take-over: reading the stored data, and waiting until the runs of former leaders are over.
 #[derive(Debug, Default)]
 pub(super) struct Recovery {
     /// When the newest lease began.
@@ -209,7 +209,8 @@ impl Recovery {
         super::rollout::take_over(stored.progress, &journal, epoch, state);
         let unfinished = self.note_former_runs(epoch, journal, state);
         definitions::end_take_over(runs, self, state);
-        let (since, tasks) = (self.since, state.tasks.all_specs().count());
+        let since = self.since;
+        let tasks = state.tasks.all_specs().count();
         state.emit(Output::TookOver { epoch, since, tasks, unfinished: unfinished.len() });
         renames::read_states(state);
         state.stop_undecodable();
@@ -232,7 +233,8 @@ impl Recovery {
         // A run whose end is in the journal may have no event, because its next attempt never started.
         for (task, run) in journal.0.into_iter().filter(|(_, run)| run.is_interrupted() && run.epoch < epoch) {
             if !run.finished && heard_success(&run, state).is_none() {
-                let (id, agent) = (run.run, run.agent.clone());
+                let id = run.run;
+                let agent = run.agent.clone();
                 state.emit(Output::RunFound { task: task.clone(), run: id, agent, epoch });
             }
             let until = ends.get(&task).copied().unwrap_or(self.since);
@@ -267,7 +269,8 @@ impl Recovery {
         state: &State,
     ) -> Option<FormerRun> {
         let FormerRun { run: entered, until } = self.former.get(task)?;
-        let (id, executor) = (entered.run, entered.agent.clone());
+        let id = entered.run;
+        let executor = entered.agent.clone();
         let inherited = Inherited { run: id, executor, boot: entered.placed.as_ref()?.boot, until: *until };
         let is_it =
             inherited.may_be_adopted(delegation::Rules::default(), run, &from.id, from.boot, state.time.now.mono);
@@ -392,14 +395,17 @@ fn newest_apply(run: Option<&JournalEntry>, history: Option<&SavedHistory>) -> O
 
 /// The success of a run without an end in the journal, if this agent has heard of one.
 fn heard_success(run: &JournalEntry, state: &State) -> Option<Heard> {
-    state.successes.of(run.run).filter(|_| !run.finished)
+    if run.finished { None } else { state.successes.of(run.run) }
 }
 
 /// Ends an interrupted run in the journal, and gives it its event.
 fn close(task: &TaskName, run: &JournalEntry, state: &mut State) {
     state.tasks.release_former_run(task, run.run, heard_success(run, state).is_some());
     super::rollout::record(state);
-    let Some(epoch) = state.recorder.epoch().filter(|_| !state.leading.is_undecodable(task)) else { return };
+    let Some(epoch) = state.recorder.epoch() else { return };
+    if state.leading.is_undecodable(task) {
+        return;
+    }
     if !state.roster.is_known(task) {
         return state.recorder.write(records::forget(Owner::Run, task));
     }
@@ -416,7 +422,8 @@ fn close(task: &TaskName, run: &JournalEntry, state: &mut State) {
     }
     let Some(event) = event_of(run, state.time.wall) else { return };
     let event = RunEvent { revision: state.roster.entry(task).current().and_then(|current| current.id()), ..event };
-    let (id, word) = (event.id, if success.is_some() { "success, although" } else { "interrupted:" });
+    let id = event.id;
+    let word = if success.is_some() { "success, although" } else { "interrupted:" };
     let line = format!("{word} {LEADER_LOST}");
     // A run that changes nothing causes no event. Of these runs only drift checks have a log, which gets its end too.
     let has_log = match Trigger::parse(&event.trigger) {
@@ -424,7 +431,8 @@ fn close(task: &TaskName, run: &JournalEntry, state: &mut State) {
             let agent = &run.agent;
             info!(task = task.as_str(), run = %id, member = %agent, "the run of a former leader has succeeded");
             // The clock of this agent may be behind that of the former leader.
-            let (end_time, exit_code) = (at.max(event.start_time), Some(0));
+            let end_time = at.max(event.start_time);
+            let exit_code = Some(0);
             let event = RunEvent { result: RunResult::Success, end_time, error: None, exit_code, ..event };
             state.tasks.note_late_success(task, event, success.ticket, state.time.moment())
         }
@@ -462,7 +470,8 @@ mod tests {
     use super::*;
 
     fn entered(number: u128, only_looks: bool) -> JournalEntry {
-        let (run, agent) = (RunId::from_u128(number), MemberId::new("a1").unwrap());
+        let run = RunId::from_u128(number);
+        let agent = MemberId::new("a1").unwrap();
         let begun = Some(journal::Begun { trigger: "request".to_owned(), at: 0, only_looks });
         JournalEntry { begun, ..JournalEntry::new(Epoch(1), run, agent, 0).ended(false) }
     }

@@ -33,7 +33,7 @@ struct Removal {
     next_round: Duration,
 }
 
-/// See the module.
+/// The `force-leave` requests that wait for their answer.
 #[derive(Debug, Default)]
 pub(super) struct Removals(Vec<Removal>);
 
@@ -68,7 +68,9 @@ impl Removals {
 impl Removal {
     /// One round. Returns whether the caller has its answer.
     fn advance(&mut self, state: &mut State) -> bool {
-        let (view, member, time) = (state.view.clone(), &self.member, state.time);
+        let view = state.view.clone();
+        let member = &self.member;
+        let time = state.time;
         let is_removed = self.voter.as_ref().is_none_or(|voter| !view.voter_set.contains(voter));
         let waits = self.rounds < ROUNDS_FOR_REPLACEMENT && Tolerance::replacement(&view, member).is_some();
         if is_removed && self.rounds >= ROUNDS_MIN && !waits {

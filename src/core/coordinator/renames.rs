@@ -38,7 +38,10 @@ pub(super) fn note_added(added: &[TaskName], stored: Option<&BTreeMap<TaskName, 
     };
     let gone: Vec<_> = state.roster.stored().iter().filter(|(_, task)| task.wanted().is_none()).collect();
     let suspect = |name: &TaskName| {
-        let new = state.roster.revision(name).filter(|_| state.leading.rename(name).is_none())?;
+        if state.leading.rename(name).is_some() {
+            return None;
+        }
+        let new = state.roster.revision(name)?;
         // A corrected directory of a module makes no new revision.
         let spec = state.roster.spec_of(new);
         let source = spec.module()?;
@@ -68,7 +71,8 @@ fn continues(new: &TaskRevision, source: &str, removed: &Task, rules: Rules) -> 
 
 /// The condition and the variables of a task, as far as they can differ from the `other` one's in their effect.
 fn arguments(spec: &TaskSpec, other: &TaskSpec) -> (Condition, BTreeMap<String, String>) {
-    let (mut condition, mut variables) = (spec.condition.clone(), plain_variables(spec));
+    let mut condition = spec.condition.clone();
+    let mut variables = plain_variables(spec);
     if let Condition::Services { services: Services::Names(names), .. } = &mut condition {
         names.sort_by(|one, other| one.query.cmp(&other.query));
         names.dedup();
@@ -79,7 +83,8 @@ fn arguments(spec: &TaskSpec, other: &TaskSpec) -> (Condition, BTreeMap<String, 
 
 /// Compares two sources. Each agent may have its local modules in another directory.
 fn may_be_same(one: &str, other: &str) -> bool {
-    let (one, other) = (Path::new(one), Path::new(other));
+    let one = Path::new(one);
+    let other = Path::new(other);
     one == other || one.is_absolute() && other.is_absolute() && one.file_name() == other.file_name()
 }
 
@@ -106,12 +111,15 @@ fn note(suspects: BTreeMap<TaskName, Rename>, state: &mut State) {
 
 /// Asks for the states that decide about the suspects. They wait for the answer.
 pub(super) fn read_states(state: &mut State) {
-    let (mut tasks, mut blocked) = (BTreeSet::new(), Vec::new());
+    let mut tasks = BTreeSet::new();
+    let mut blocked = Vec::new();
     for (task, rename) in state.leading.renames().iter().filter(|(task, _)| is_decidable(task, state)) {
         tasks.extend(rename.from.iter().map(|former| former.name.clone()).chain([task.clone()]));
         blocked.extend((!rename.is_held).then(|| task.clone()));
     }
-    if let Some(epoch) = state.recorder.epoch().filter(|_| !tasks.is_empty()) {
+    if !tasks.is_empty()
+        && let Some(epoch) = state.recorder.epoch()
+    {
         state.emit(Output::ReadStates(epoch, tasks));
     }
     for task in &blocked {
@@ -210,7 +218,8 @@ fn settle(task: &TaskName, mut rename: Rename, state: &mut State) {
 }
 
 fn hold(task: &TaskName, from: &[FormerTask], state: &State) -> Hold {
-    let (former, dismiss) = (&from[0].name, dismiss_command(task));
+    let former = &from[0].name;
+    let dismiss = dismiss_command(task);
     let others: Vec<&str> = from[1..].iter().take(5).map(|it| it.name.as_str()).collect();
     let others = if others.is_empty() { String::new() } else { format!(" (like {})", others.join(", ")) };
     let delete = if state.settings.keeps_states {
@@ -284,7 +293,8 @@ mod tests {
         let waits = |old: &TaskRevision, new: &TaskRevision| {
             continues(new, "/a/m", &Task { revisions: vec![old.clone().into()], ..Task::default() }, Rules::default())
         };
-        let (old, mut sensitive) = (watching(["api", "web"]), watching(["api", "web"]));
+        let old = watching(["api", "web"]);
+        let mut sensitive = watching(["api", "web"]);
         assert!(waits(&old, &watching(["web", "api"])) && !waits(&old, &watching(["web", "db"])));
         sensitive.spec.run.sensitive.extend(["tenant".to_owned()]);
         assert!(waits(&old, &sensitive) && waits(&sensitive, &old));

@@ -17,8 +17,13 @@ use crate::task::{ObstacleKind, RunKind, TaskName, TaskSpec};
 
 /// A new leader has read the registers. Each run without an end holds its targets until `recovery` closes it.
 pub(super) fn take_over(mut stored: BTreeMap<TaskName, Progress>, journal: &Journal, epoch: Epoch, state: &mut State) {
-    let (rules, time, mut targets) = (state.settings.rules, state.time, Targets::default());
-    for (task, entry) in journal.0.iter().filter(|_| rules.keep(Rule::TargetOutlivesLeader)) {
+    let rules = state.settings.rules;
+    let time = state.time;
+    let mut targets = Targets::default();
+    for (task, entry) in &journal.0 {
+        if !rules.keep(Rule::TargetOutlivesLeader) {
+            break;
+        }
         // A start in the future is one by a clock that was ahead.
         let ago = time.wall.timestamp_micros().saturating_sub(entry.begun.as_ref().map_or(0, |begun| begun.at));
         let ago = std::time::Duration::from_micros(ago.try_into().unwrap_or_default());
@@ -98,7 +103,8 @@ pub(super) fn postpone_first_run(mut request: Request, state: &State) -> Request
 pub(super) fn check_definition(spec: &TaskSpec, state: &State) -> Result<(), ChangeError> {
     let missing = state.tasks.blocks().missing(&spec.run.rollout);
     if !missing.is_empty() {
-        let (name, missing) = (&spec.name, missing.join(" and "));
+        let name = &spec.name;
+        let missing = missing.join(" and ");
         return Err(ChangeError::Invalid(format!(
             "task '{name}' names {missing}, which the leader's files do not define"
         )));

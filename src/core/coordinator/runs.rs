@@ -59,7 +59,7 @@ struct Cancel {
     again_at: Duration,
 }
 
-/// See the module.
+/// The attempts that this agent has started or adopted as the leader, until their ends are stored.
 #[derive(Debug, Default)]
 pub(super) struct Runs {
     attempts: BTreeMap<RunId, Attempt>,
@@ -79,8 +79,10 @@ struct Ending {
 
 impl Attempt {
     pub(super) fn new(start: &Start, executor: Option<ExecutorProcess>, state: &State) -> Self {
-        let (task, run) = (&start.task, start.run);
-        let (trigger, at) = (start.trigger.as_str().to_owned(), start.began(state.time.wall).timestamp_micros());
+        let task = &start.task;
+        let run = start.run;
+        let trigger = start.trigger.as_str().to_owned();
+        let at = start.began(state.time.wall).timestamp_micros();
         let agent = executor.as_ref().map_or(&state.settings.me, |process| &process.id).clone();
         let entry = JournalEntry {
             begun: Some(Begun { trigger, at, only_looks: !start.kind.applies() }),
@@ -98,7 +100,7 @@ impl Attempt {
             kind: start.kind,
             grace: start.spec.grace,
             basis: Some(plans::basis_of(run, &start.spec, &start.inputs)),
-            success: success_of(start, state.settings.rules).filter(|_| executor.is_none()),
+            success: if executor.is_none() { success_of(start, state.settings.rules) } else { None },
             executor,
             module_inputs: start.spec.module().map(|_| start.inputs.clone()),
             since: state.time.now.mono,
@@ -192,7 +194,8 @@ impl Runs {
         };
         let run = *run;
         let is_ours = self.get(run).is_some_and(|attempt| state.recorder.epoch() == Some(attempt.epoch));
-        let Some(task) = self.task_at(from, run).filter(|_| is_ours).cloned() else {
+        let task = if is_ours { self.task_at(from, run).cloned() } else { None };
+        let Some(task) = task else {
             return state.emit(Output::Reply(id, Reply::NotLeading));
         };
         match call {
@@ -287,7 +290,8 @@ impl Runs {
         for (run, cancel) in self.cancels.iter_mut().filter(|(_, cancel)| cancel.again_at <= now) {
             cancel.again_at = now + CANCEL_PERIOD;
             if let Some(process) = self.attempts.get(run).and_then(|attempt| attempt.executor.as_ref()) {
-                let (member, by) = (process.id.clone(), cancel.by.clone());
+                let member = process.id.clone();
+                let by = cancel.by.clone();
                 state.emit(Output::CancelAt { member, run: *run, by, grace: cancel.grace });
             }
         }
@@ -310,7 +314,8 @@ impl Runs {
     /// This end, if it is the success of a scheduled command under a leadership that this agent has lost.
     pub(super) fn late_success(&self, run: RunId, end: &RunEnd, state: &State) -> Option<Success> {
         let is_late = |attempt: &&Attempt| attempt.is_entered && state.recorder.epoch() != Some(attempt.epoch);
-        self.get(run).filter(is_late)?.success.filter(|_| end.outcome == WireOutcome::Success)
+        let attempt = self.get(run).filter(is_late)?;
+        if end.outcome == WireOutcome::Success { attempt.success } else { None }
     }
 
     /// Nothing is left of an attempt. Its end goes to the journal and to its task.
@@ -318,18 +323,23 @@ impl Runs {
         self.cancels.remove(&run);
         let Some(attempt) = self.attempts.remove(&run) else { return };
         let at = state.time.moment();
-        let (is_entered, is_ours) = (attempt.is_entered, state.recorder.epoch() == Some(attempt.epoch));
+        let is_entered = attempt.is_entered;
+        let is_ours = state.recorder.epoch() == Some(attempt.epoch);
         let mut outcome = Outcome::from(end.outcome);
-        let success = attempt.success.filter(|_| is_entered && outcome == Outcome::Success);
+        let success = if is_entered && outcome == Outcome::Success { attempt.success } else { None };
         if is_entered {
             // This agent may lead again, and have taken the success like that of any former leader.
             let is_taken = success.is_some() && state.is_recovered && state.tasks.has_succeeded(&attempt.task, run);
             let journalled = if is_ours || is_taken { Ok(()) } else { Err(ProposeError::NotLeader) };
             outcome = journal::outcome(outcome, journalled);
-            let review =
-                attempt.basis.as_ref().map(|basis| &basis.review).filter(|_| is_ours && attempt.kind.applies());
-            let counts = review.is_none_or(|review| plans::handle_end(&attempt.task, review, &outcome, state));
-            state.tasks.note_end(run, attempt.agent(state), end.exit_code, end.fingerprint.filter(|_| counts), at.wall);
+            let keeps_fingerprint = match &attempt.basis {
+                Some(basis) if is_ours && attempt.kind.applies() => {
+                    plans::handle_end(&attempt.task, &basis.review, &outcome, state)
+                }
+                _ => true,
+            };
+            let fingerprint = if keeps_fingerprint { end.fingerprint } else { None };
+            state.tasks.note_end(run, attempt.agent(state), end.exit_code, fingerprint, at.wall);
         }
         if is_ours && !matches!(outcome, Outcome::Unchanged | Outcome::Interrupted(_)) {
             // It may have failed before it was in the journal.
@@ -371,7 +381,8 @@ impl Runs {
             _ => LogEnd::Discard,
         };
         let begun = end.counts.then_some(attempt.since);
-        self.ending.push(Ending { run, is_here: attempt.executor.is_none(), success: success.filter(|_| is_ours) });
+        let success = if is_ours { success } else { None };
+        self.ending.push(Ending { run, is_here: attempt.executor.is_none(), success });
         let report = RunReport { task: attempt.task, run, outcome, begun, log };
         if is_ours { state.recorder.hold(Held::Ended(report)) } else { self.report(report, true, state) }
     }

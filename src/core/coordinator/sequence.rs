@@ -11,7 +11,7 @@ use super::{ChangeError, Mode, Output, Plan};
 use crate::rollout::chain::Chains;
 use crate::task::{Outcome, RunId, RunKind, TaskName, TaskSpec};
 
-/// See the module.
+/// The progress of `-once` or `-inspect` through the tasks.
 #[derive(Debug, Default)]
 pub(super) struct Sequence {
     /// The tasks that have not had their turn.

@@ -24,7 +24,7 @@ use crate::task::report::RunEvent;
 use crate::task::spec::Work;
 use crate::task::{Assigner, ObstacleKind, Query, RunId, RunKind, TaskName, TaskSpec, Tasks};
 
-/// See the module.
+/// The data that all machines of the coordinator read and change.
 #[derive(Debug)]
 pub(super) struct State {
     pub(super) settings: Settings,
@@ -247,7 +247,8 @@ impl State {
 
     /// Writes since when a task is behind.
     pub(super) fn record_sync(&mut self, task: &TaskName) {
-        let kept = self.tasks.kept(task).filter(|_| self.is_recovered && !self.leading.is_undecodable(task));
+        let may_write = self.is_recovered && !self.leading.is_undecodable(task);
+        let kept = if may_write { self.tasks.kept(task) } else { None };
         self.recorder.write(kept.map(|kept| records::SYNC.put(task, &records::SyncRecord::of(kept))));
     }
 
@@ -430,8 +431,10 @@ impl State {
     /// Refuses a definition of which an older leader would drop a part when it writes the record again.
     pub(super) fn check_storable(&self, spec: &TaskSpec) -> Result<(), ChangeError> {
         self.check_version(spec)?;
-        let too_old = self.view.version.require(Feature::RunOptions).err().filter(|_| !spec.run.is_default());
-        too_old.map_or(Ok(()), |why| Err(ChangeError::Conflict(why.to_string())))
+        if spec.run.is_default() {
+            return Ok(());
+        }
+        self.view.version.require(Feature::RunOptions).map_err(|why| ChangeError::Conflict(why.to_string()))
     }
 
     /// A provider with `auto_commit` can have only one task, as in CTS: a commit would include half of the changes of

@@ -40,7 +40,7 @@ const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(45);
 const STEP_DOWN_COOLDOWN: Duration = Duration::from_mins(10);
 const STOPS: &str = "this agent stops";
 
-/// See the module.
+/// Whether this agent leads, hands over, leaves the cluster or stops.
 #[derive(Debug, Default)]
 pub struct Tenure {
     leading: Option<Leading>,
@@ -222,9 +222,13 @@ impl Tenure {
     pub(super) fn hand_over(&mut self, successor: Option<&MemberId>, after_runs: bool, runs: &Runs, state: &mut State) {
         let Some(leading) = &mut self.leading else { return };
         let now = state.time.now.mono;
-        if let Some(until) = leading.keeps_leading(successor, runs, state).filter(|_| after_runs) {
+        if let Some(until) = leading.keeps_leading(successor, runs, state)
+            && after_runs
+        {
             let postponed = successor.map(|member| (member.clone(), until));
-            if let Some((member, until)) = postponed.as_ref().filter(|_| leading.postponed != postponed) {
+            if leading.postponed != postponed
+                && let Some((member, until)) = &postponed
+            {
                 info!(%member, "the member with the lower id gets the leadership {until}");
             }
             (leading.postponed, leading.is_postponed) = (postponed, true);
@@ -241,7 +245,8 @@ impl Tenure {
     /// Marks the voters that cannot do the work. If this leader is one of them, it hands over when the marks are stored.
     pub(super) fn handle_abilities(&mut self, reports: &BTreeMap<MemberId, AbilityReport>, state: &mut State) {
         let Some(leading) = self.leading.as_mut().filter(|leading| leading.hand_over.is_none()) else { return };
-        let (view, time) = (state.view.clone(), state.time);
+        let view = state.view.clone();
+        let time = state.time;
         let executors = if state.tasks.assigner().is_some() { Executors::Members } else { Executors::Leader };
         state.abilities.note_reports(reports, executors, |task| state.roster.has(task), &view, time.now.mono);
         if !state.is_recovered {
@@ -266,7 +271,7 @@ impl Tenure {
             }
         }
         // The lower id that waits may have lost its place to another.
-        let waiting = leading.postponed.as_ref().filter(|_| leading.is_postponed);
+        let waiting = if leading.is_postponed { leading.postponed.as_ref() } else { None };
         let is_silent = |member| state.abilities.requires_reports(&view) && !reports.contains_key(member);
         if waiting.is_some_and(|(member, _)| state.abilities.is_marked(member) || is_silent(member)) {
             leading.is_postponed = false;
@@ -275,7 +280,8 @@ impl Tenure {
     }
 
     pub(super) fn step_down(&mut self, caller: CallId, state: &mut State) {
-        let (me, view) = (&state.settings.me, &state.view);
+        let me = &state.settings.me;
+        let view = &state.view;
         let others = || view.members.iter().filter(|it| it.id != *me && it.voter && it.state == MemberState::Alive);
         let next = others().filter(|it| it.role == AgentRole::Agent).min_by_key(|it| state.abilities.is_marked(&it.id));
         let refusal = match (&mut self.leading, next) {
@@ -338,7 +344,8 @@ impl Tenure {
     }
 
     pub(super) fn leave(&mut self, caller: CallId, state: &mut State) {
-        let (me, voters) = (&state.settings.me, || state.view.members.iter().filter(|member| member.voter));
+        let me = &state.settings.me;
+        let voters = || state.view.members.iter().filter(|member| member.voter);
         let votes = voters().any(|member| member.id == *me);
         let others_lead = state.settings.is_witness || voters().any(|it| it.id != *me && it.role == AgentRole::Agent);
         let has_majority = |voters: Option<Tolerance>| voters.is_none_or(Tolerance::has_majority);
@@ -388,7 +395,8 @@ impl Tenure {
 
     /// Asks the leader to remove this agent from the voters, until that is done. Then the agent stops.
     fn advance_leaving(&mut self, state: &mut State) {
-        let (now, view) = (state.time.now.mono, state.view.clone());
+        let now = state.time.now.mono;
+        let view = state.view.clone();
         let Some(leaving) = self.leaving.as_mut().filter(|leaving| now >= leaving.next_ask) else { return };
         leaving.next_ask = now + LEAVE_PERIOD;
         if self.leading.is_some() {
@@ -408,9 +416,9 @@ impl Tenure {
             self.stopping.get_or_insert_default();
             Ok(Answer::Done)
         } else if now >= leaving.since + timeout {
-            let when = match replacement.filter(|_| view.leader.is_some()) {
-                Some(id) => format!("its replacement {id} is `ready`"),
-                None => "there is a leader".to_owned(),
+            let when = match replacement {
+                Some(id) if view.leader.is_some() => format!("its replacement {id} is `ready`"),
+                _ => "there is a leader".to_owned(),
             };
             let text = format!(
                 "the leader did not remove this agent from the voters in time: it has not left, and it will not lead \
@@ -432,7 +440,9 @@ impl Tenure {
     /// Leaves the gossip when another agent leads, or none can.
     fn say_goodbye(&mut self, state: &mut State) {
         let Some(stopping) = self.stopping.as_mut().filter(|stopping| !stopping.said_goodbye) else { return };
-        let (me, view, now) = (&state.settings.me, &state.view, state.time.now.mono);
+        let me = &state.settings.me;
+        let view = &state.view;
+        let now = state.time.now.mono;
         let can_lead = |it: &MemberView| it.voter && it.role == AgentRole::Agent && it.state == MemberState::Alive;
         let others = view.members.iter().any(|it| it.id != *me && can_lead(it));
         let needs_me = view.tiebreaker.as_ref().is_some_and(|witness| witness.leader_needs_me);

@@ -9,7 +9,7 @@ use crate::revision::RevisionId;
 use crate::rollout::OutputsByTask;
 use crate::task::{Data, Inputs, Query, RunId};
 
-/// See the module. Another agent plans with it, to tell a real removal from a module that differs there. Each successful
+/// The last successful apply of a module. Another agent plans with it, to tell a real removal from a module that differs there. Each successful
 /// apply replaces the whole record.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct LastApply {

@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::{Content, ModuleSnapshot};
 use crate::ids::TaskName;
 
-/// See the module.
+/// One stored set of the files of a module.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Layer {
