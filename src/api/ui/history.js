@@ -32,7 +32,7 @@ export function historySection(name, again) {
     again();
     try {
       const { id, changes, diffs = [], plan } = await change("POST", `${path}/rollback?revision=${number}&run=inspect`);
-      const shown = [changeList(changes), diffs.map(({ file, lines }) => planText([file, ...lines].join("\n"))), resourceList(resourcesIn(plan || "")), planText(plan || "No changes.")];
+      const shown = [changeList(changes), diffs.map(({ file, lines }) => planText([file, ...lines].join("\n").replace(/^[-+ ]/gm, "$& "))), resourceList(resourcesIn(plan || "")), planText(plan || "No changes.")];
       if (await sureAfter(`Roll ${name} back to revision ${number}?`, shown, "Roll it back")) {
         const { to, reason } = await change("POST", `${path}/rollback?plan=${part(id)}`);
         say(`${name} has revision ${to}`);
