@@ -35,7 +35,7 @@ pub struct BatchBody {
     /// A later task takes its outputs, so it must store them.
     pub gives_outputs: bool,
     /// A task on which it depends is not deployed yet. If it cannot be planned, it is only validated.
-    pub awaits_earlier: bool,
+    pub has_pending_dependency: bool,
 }
 
 /// The body of a roll-back or an upgrade, which may be left out.

@@ -63,7 +63,8 @@ pub(crate) async fn deploy(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
     {
         return Err(ApiError::invalid("a `batch` needs its `task`, and a local module must be sent with it"));
     }
-    let batch = batch.map(|it| BatchMember { gives_outputs: it.gives_outputs, awaits_earlier: it.awaits_earlier });
+    let batch = batch
+        .map(|it| BatchMember { gives_outputs: it.gives_outputs, has_pending_dependency: it.has_pending_dependency });
     let options = DeployOptions { message, commit, sent_code, batch, ..DeployOptions::default() };
     answer(at, call, ask(at, call, wanted, source, options).await?).await
 }

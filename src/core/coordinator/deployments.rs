@@ -62,7 +62,7 @@ pub(super) fn plan(
         deployment.to = deployment.from.clone().unwrap_or(deployment.to);
         return Ok(Progress::Unchanged(Answer::Deployment(deployment)));
     }
-    let may_defer = options.batch.is_some_and(|member| member.awaits_earlier);
+    let may_defer = options.batch.is_some_and(|member| member.has_pending_dependency);
     let step = if options.auto_approve {
         check_storable(&submission, cx)?;
         Step::AutoApprove { by, force: cx.force }

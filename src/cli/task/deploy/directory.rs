@@ -78,8 +78,8 @@ impl Directory<'_> {
         for task in &self.tasks {
             let dialogue = self.dialogue(task);
             self.flags.say(&format!("==> Checking '{}'...\n", task.spec.name))?;
-            let awaits_earlier = task.spec.depends_on().any(|other| changed.contains(other));
-            let report = dialogue.plan(&self.request(task, awaits_earlier));
+            let has_pending_dependency = task.spec.depends_on().any(|other| changed.contains(other));
+            let report = dialogue.plan(&self.request(task, has_pending_dependency));
             if is_pending(&report) {
                 task.list_files(self.flags)?;
             }
@@ -158,8 +158,8 @@ impl Directory<'_> {
         Dialogue { client: &self.client, flags: self.flags, change: Change::Deploy, task: &task.spec.name }
     }
 
-    fn request(&self, task: &SentTask, awaits_earlier: bool) -> DeployRequest {
+    fn request(&self, task: &SentTask, has_pending_dependency: bool) -> DeployRequest {
         let gives_outputs = self.tasks.iter().flat_map(|it| it.spec.takes_outputs_of()).any(|it| *it == task.spec.name);
-        DeployRequest { batch: Some(BatchBody { gives_outputs, awaits_earlier }), ..task.request.clone() }
+        DeployRequest { batch: Some(BatchBody { gives_outputs, has_pending_dependency }), ..task.request.clone() }
     }
 }

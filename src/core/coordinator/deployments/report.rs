@@ -27,7 +27,7 @@ pub struct BatchMember {
     /// A later task takes its outputs.
     pub gives_outputs: bool,
     /// A task on which it depends has a change that is not applied yet.
-    pub awaits_earlier: bool,
+    pub has_pending_dependency: bool,
 }
 
 /// The answer to a deployment, a roll-back or an upgrade that was not refused.
