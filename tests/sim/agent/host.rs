@@ -77,7 +77,7 @@ pub(super) struct Process {
     pub(super) saved_plans: SavedPlans,
     /// The tasks with a request about their state, and the number of that request.
     pub(super) state_locks: BTreeMap<String, u64>,
-    watches: bool,
+    pub(super) watches: bool,
     answers: BTreeMap<CallId, Then<Result<Answer, ChangeError>>>,
     replies: BTreeMap<CallId, Then<Reply>>,
     /// The inputs that wait while the process is stopped.
