@@ -3,7 +3,7 @@
 //! A change mostly concerns few of many instances. So the list is cut into chunks at instances that their hashes select,
 //! and the next list compresses only the chunks that differ.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::io::BufReader;
 use std::sync::Arc;
@@ -23,6 +23,8 @@ const CHUNKED_MIN: usize = 16;
 
 /// The hash of the service, key, address and port of an instance.
 pub(super) type InstanceId = u64;
+/// Most sets are those of a whole list, and share its memory.
+pub(super) type IdSet = Arc<BTreeSet<InstanceId>>;
 /// Instances as compressed JSON, in base64.
 pub(super) type Chunk = Arc<str>;
 
@@ -31,6 +33,7 @@ pub(super) type Chunk = Arc<str>;
 pub(super) struct Instances {
     pub(super) list: Arc<Vec<Instance>>,
     ids: Arc<[InstanceId]>,
+    pub(super) set: IdSet,
     chunks: Vec<Chunk>,
 }
 
@@ -38,8 +41,9 @@ impl Instances {
     /// Hashes and compresses a list. It takes the unchanged chunks from a `similar` one.
     pub(super) fn new(list: Arc<Vec<Instance>>, similar: Option<&Self>) -> Self {
         let mut buffer = String::new();
-        let ids = list.iter().map(|instance| id(instance, &mut buffer)).collect();
-        let new = Self { list, ids, chunks: Vec::new() };
+        let ids: Arc<[InstanceId]> = list.iter().map(|instance| id(instance, &mut buffer)).collect();
+        let set = Arc::new(ids.iter().copied().collect());
+        let new = Self { list, ids, set, chunks: Vec::new() };
         if new.list.len() < CHUNKED_MIN {
             return new;
         }
@@ -98,6 +102,11 @@ impl<'de> Deserialize<'de> for Instances {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         Ok(Self::new(Arc::deserialize(deserializer)?, None))
     }
+}
+
+/// The ids of `all` that are not in `others`.
+pub(super) fn difference(all: &IdSet, others: &IdSet) -> BTreeSet<InstanceId> {
+    if Arc::ptr_eq(all, others) { BTreeSet::new() } else { all.difference(others).copied().collect() }
 }
 
 /// Hashes an instance. The id is stored, so it must stay the same in later releases.

@@ -22,7 +22,7 @@ pub use self::choice::HeldBack;
 use self::choice::{Choice, Chooser};
 use self::place::{Place, places};
 use super::Outputs;
-use super::instances::{InstanceId, Instances};
+use super::instances::{IdSet, InstanceId, Instances};
 use super::progress::{self, Attempt, Basis, Effect, Entry, Progress};
 use crate::extensible::UnknownFields;
 use crate::rules::Rules;
@@ -55,8 +55,8 @@ struct Link {
     place: Place,
     progress: Progress,
     /// Those of `progress`.
-    certain: BTreeSet<InstanceId>,
-    possible: BTreeSet<InstanceId>,
+    certain: IdSet,
+    possible: IdSet,
     /// `None`: an answer is missing.
     choice: Option<Choice>,
     has_other_outputs: bool,
@@ -368,8 +368,7 @@ impl Order {
 impl Link {
     fn update(&mut self, change: impl FnOnce(&mut Progress)) {
         change(&mut self.progress);
-        self.certain = self.progress.certain();
-        self.possible = self.progress.possible().map(|it| it.id).collect();
+        (self.certain, self.possible) = self.progress.bounds();
     }
 
     fn note_end(&mut self, effect: Effect) {

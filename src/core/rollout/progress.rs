@@ -14,7 +14,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::Outputs;
-use super::instances::{InstanceId, Instances};
+use super::instances::{IdSet, InstanceId, Instances, difference};
 use crate::extensible::{UnknownFields, is_default};
 use crate::task::{Instance, Query, RunId, TaskName};
 
@@ -45,7 +45,7 @@ pub struct Progress {
     #[serde(skip_serializing_if = "is_default")]
     pub(super) served: BTreeMap<TaskName, RunId>,
     /// Both sets are without `attempt`.
-    certain: BTreeSet<InstanceId>,
+    certain: IdSet,
     possible: Listed,
     /// The attempt whose end is not known.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -96,9 +96,20 @@ pub enum Effect {
 }
 
 impl Progress {
-    /// The instances that the task certainly has.
-    pub(super) fn certain(&self) -> BTreeSet<InstanceId> {
-        self.attempt.as_ref().map_or_else(|| self.certain.clone(), |attempt| &self.certain & &ids(&attempt.instances))
+    /// The instances that the task certainly has, and those that it may have.
+    pub(super) fn bounds(&self) -> (IdSet, IdSet) {
+        let mut certain = Arc::clone(&self.certain);
+        let mut possible = ids(&self.possible);
+        if let Some(attempt) = &self.attempt {
+            let attempted = ids(&attempt.instances);
+            for removed in difference(&certain, &attempted) {
+                Arc::make_mut(&mut certain).remove(&removed);
+            }
+            for added in difference(&attempted, &possible) {
+                Arc::make_mut(&mut possible).insert(added);
+            }
+        }
+        (certain, possible)
     }
 
     /// The instances that it may have, the newest form of each first.
@@ -125,7 +136,7 @@ impl Progress {
     pub(super) fn distrust(&mut self) {
         self.end(Effect::Partial);
         self.basis = Basis::Restored;
-        self.certain.clear();
+        self.certain = IdSet::default();
     }
 
     pub(super) fn begin(&mut self, attempt: Attempt) {
@@ -135,7 +146,7 @@ impl Progress {
 
     pub(super) fn end(&mut self, effect: Effect) {
         if effect == Effect::Partial && self.attempt.is_some() {
-            self.certain = self.certain();
+            (self.certain, _) = self.bounds();
             self.possible = collect(self.possible());
         }
         let Some(attempt) = self.attempt.take() else { return };
@@ -153,7 +164,7 @@ impl Progress {
     /// What is stored if the instances do not fit into a register. The next leader then goes on as after a restore.
     #[must_use]
     pub fn without_instances(&self) -> Self {
-        Self { basis: Basis::Restored, certain: BTreeSet::new(), possible: Vec::new(), attempt: None, ..self.clone() }
+        Self { basis: Basis::Restored, certain: IdSet::default(), possible: Vec::new(), attempt: None, ..self.clone() }
     }
 }
 
@@ -171,6 +182,9 @@ pub(super) fn collect<'a>(entries: impl Iterator<Item = Entry<'a>>) -> Listed {
     merged.into_iter().map(|(query, all)| (query.clone(), Instances::new(all.into(), None))).collect()
 }
 
-pub(super) fn ids(listed: &Listed) -> BTreeSet<InstanceId> {
-    entries(listed).map(|it| it.id).collect()
+pub(super) fn ids(listed: &Listed) -> IdSet {
+    match listed.as_slice() {
+        [(_, only)] => Arc::clone(&only.set),
+        several => Arc::new(several.iter().flat_map(|(_, instances)| instances.set.iter().copied()).collect()),
+    }
 }

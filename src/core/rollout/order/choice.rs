@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Answers, Link};
-use crate::rollout::instances::{InstanceId, Instances};
+use crate::rollout::instances::{IdSet, InstanceId, Instances, difference};
 use crate::rollout::progress::{Basis, Entry, Listed, entries, ids};
 use crate::rules::{Rule, Rules};
 use crate::task::{Answer, Data, Instance, Query, TaskName};
@@ -27,7 +27,7 @@ pub(super) struct Choice {
     pub(super) listed: Listed,
     /// The same instances in the form for runs and guards.
     pub(super) answers: Answers,
-    pub(super) instances: BTreeSet<InstanceId>,
+    pub(super) instances: IdSet,
     pub(super) held_back: Vec<HeldBack>,
     /// An earlier task that may still turn out to watch one of the instances of the first answers.
     pub(super) undecided: Option<TaskName>,
@@ -126,17 +126,16 @@ impl<'a> Chooser<'a> {
         choice.leaving = self.first_times(&leaving, before.map(|it| &it.leaving));
         let mut kept = self.kept_for_later_tasks(link, &leaving, &mut choice);
 
-        let earlier = self.others(link, &link.place.earlier, Rule::AdditionsForward);
-        let kept_ids: BTreeSet<&String> = kept.values().map(|it| &it.instance.id).collect();
-        let (mut chosen, waiting): (Vec<_>, Vec<_>) = entries(&present).partition(|entry| {
-            // An instance that has moved has its old key, so its new address must wait until the old one is gone.
-            if kept_ids.contains(&entry.instance.id) && kept.contains_key(&entry.instance.key()) {
-                return false;
-            }
-            self.lacking(link, &earlier, *entry, &mut choice).inspect(|by| choice.hold_back(by, false)).is_none()
-        });
+        let waiting = self.waiting(link, &present, &kept, &mut choice);
         choice.waiting = self.first_times(&waiting, before.map(|it| &it.waiting));
+        if waiting.is_empty() && kept.is_empty() {
+            choice.answers = present.iter().map(|(query, _)| (query.clone(), self.answers[query].clone())).collect();
+            choice.instances = ids(&present);
+            choice.listed = present;
+            return Some(choice);
+        }
 
+        let mut chosen: Vec<Entry<'_>> = entries(&present).filter(|it| !choice.waiting.contains_key(&it.id)).collect();
         if !waiting.is_empty() && !leaving.is_empty() {
             let moved = moved(&leaving, &present);
             let gone = leaving.iter().filter(|it| !moved.contains(&it.id));
@@ -145,6 +144,33 @@ impl<'a> Chooser<'a> {
         chosen.extend(kept.into_values());
         self.fill(&mut choice, &present, &chosen, before);
         Some(choice)
+    }
+
+    /// The instances of the source that a task does not get yet.
+    fn waiting<'b>(&self, link: &'a Link, present: &'b Listed, kept: &Kept<'_>, choice: &mut Choice) -> Vec<Entry<'b>> {
+        let earlier = self.others(link, &link.place.earlier, Rule::AdditionsForward);
+        let new = match link.progress.basis {
+            _ if earlier.is_empty() => IdSet::default(),
+            Basis::Restored => ids(present),
+            Basis::New | Basis::Joined | Basis::Success => Arc::new(difference(&ids(present), &link.possible)),
+        };
+        let mut waiting = Vec::new();
+        if new.is_empty() && kept.is_empty() {
+            return waiting;
+        }
+        let kept_ids: BTreeSet<&String> = kept.values().map(|it| &it.instance.id).collect();
+        for entry in entries(present) {
+            // An instance that has moved has its old key, so its new address must wait until the old one is gone.
+            if kept_ids.contains(&entry.instance.id) && kept.contains_key(&entry.instance.key()) {
+                waiting.push(entry);
+            } else if new.contains(&entry.id)
+                && let Some(by) = self.lacking(link, &earlier, entry, choice)
+            {
+                choice.hold_back(by, false);
+                waiting.push(entry);
+            }
+        }
+        waiting
     }
 
     /// The time of each entry: the one that it had `before`, or now.
@@ -210,7 +236,7 @@ impl<'a> Chooser<'a> {
         moved
     }
 
-    /// An earlier task that must apply a present instance before this task gets it.
+    /// An earlier task that must apply a new instance before this task gets it.
     fn lacking(
         &self,
         link: &Link,
@@ -219,9 +245,6 @@ impl<'a> Chooser<'a> {
         choice: &mut Choice,
     ) -> Option<&'a TaskName> {
         let Entry { query, id, instance } = entry;
-        if earlier.is_empty() || link.possible.contains(&id) && link.progress.basis != Basis::Restored {
-            return None;
-        }
         // A task that waits for its first apply is inspected with what it will get.
         let is_awaited = |other: &Other<'_>| link.is_unknown() && other.link.progress.basis != Basis::Success;
         for other in earlier.iter().filter(|other| !other.link.certain.contains(&id) && !is_awaited(other)) {
@@ -291,7 +314,10 @@ impl<'a> Chooser<'a> {
 
 /// The instances that a task may have and that its source does not list, the newest form of each first.
 fn leaving<'a>(link: &'a Link, present: &Listed) -> Vec<Entry<'a>> {
-    let gone = &link.possible - &ids(present);
+    let gone = difference(&link.possible, &ids(present));
+    if gone.is_empty() {
+        return Vec::new();
+    }
     link.progress.possible().filter(|it| gone.contains(&it.id)).collect()
 }
 

@@ -5,12 +5,13 @@
 //! instances are unknown.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::{Attempt, Basis, Listed, Progress, ids};
-use crate::rollout::instances::{Chunk, InstanceId, Instances};
+use crate::rollout::instances::{Chunk, InstanceId, Instances, difference};
 use crate::task::Query;
 
 /// A record with more instances than this is packed.
@@ -79,7 +80,7 @@ impl Packed {
             let positions = pack(&std::mem::take(&mut attempt.instances));
             (attempt, positions)
         });
-        let doubtful = &ids(&progress.possible) - &progress.certain;
+        let doubtful = difference(&ids(&progress.possible), &progress.certain);
         Self { epoch: progress.epoch, basis: progress.basis, chunks, possible, doubtful, attempt }
     }
 
@@ -94,7 +95,8 @@ impl Packed {
             Some((attempt, positions)) => Some(Attempt { instances: unpack(positions)?, ..attempt }),
             None => None,
         };
-        Some(Progress { basis: self.basis, certain: &ids(&possible) - &self.doubtful, possible, attempt, ..plain })
+        let certain = Arc::new(&*ids(&possible) - &self.doubtful);
+        Some(Progress { basis: self.basis, certain, possible, attempt, ..plain })
     }
 }
 
