@@ -133,7 +133,7 @@ fn forgetting() -> Scenario {
 
 /// Recoveries have many parts, most data is lost, and leaders do not live long.
 fn broken_recoveries() -> Scenario {
-    Scenario { name: "broken-recoveries", keys: 9, small: true, write_loss: 60, ..restarts() }
+    Scenario { name: "broken-recoveries", deletes: 40, keys: 9, small: true, write_loss: 60, ..restarts() }
 }
 
 /// Two agents of five do not know horizons, and claim as often as the others.
