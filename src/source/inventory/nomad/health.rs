@@ -202,7 +202,8 @@ impl Known {
 
 /// Whether all checks of this service succeed, among those of its allocation.
 fn passes(registration: &Registration, checks: &[Check]) -> bool {
-    let is_named = |check: &&Check| check.service_name() == registration.service_name;
+    let is_named =
+        |check: &&Check| check.service_name() == registration.service_name && !check.is_of_other_task(registration);
     if checks.iter().any(|check| is_named(&check)) {
         return checks.iter().filter(is_named).all(Check::passes);
     }
@@ -217,6 +218,14 @@ impl Check {
     /// The name of its service, as far as we know the variables in it.
     fn service_name(&self) -> String {
         self.service.replace("${NOMAD_TASK_NAME}", &self.task)
+    }
+
+    /// Whether the registration is surely of another task. One of the group never is: its checks can name any task.
+    fn is_of_other_task(&self, registration: &Registration) -> bool {
+        let Registration { id, allocation, service_name, .. } = registration;
+        let Some(owner) = id.strip_prefix(&format!("_nomad-task-{allocation}-")) else { return false };
+        let own = format!("{}-{service_name}-", self.task);
+        !self.task.is_empty() && !owner.starts_with("group-") && !owner.starts_with(&own)
     }
 
     /// Whether the registration is of the same task, and the variables in the name could expand to its name.
@@ -253,6 +262,19 @@ mod tests {
         ] {
             let check = Check { service: service.into(), task: task.into(), status: "failure".into() };
             assert_eq!(passes(&registration(0), &[check]), !counts, "{service} of {task}");
+        }
+    }
+
+    #[test]
+    fn two_tasks_with_the_same_service_each_have_their_own_health() {
+        let of = |owner: &str| Registration { id: format!("_nomad-task-a0-{owner}-web-http"), ..registration(0) };
+        for (written, group_passes) in [("web", false), ("${NOMAD_META_role}", true)] {
+            let checks = [
+                Check { service: "web".into(), task: "app".into(), status: "success".into() },
+                Check { service: written.into(), task: "app-2".into(), status: "failure".into() },
+            ];
+            let passing = ["app", "app-2", "group-shop"].map(|owner| passes(&of(owner), &checks));
+            assert_eq!(passing, [true, false, group_passes], "{written}");
         }
     }
 
