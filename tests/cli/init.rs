@@ -135,6 +135,7 @@ fn a_refused_call_says_why_and_changes_nothing() {
     refuses("edge-4=10.0.0.4 edge-1=10.0.0.9", 11, "does not have the address 10.0.0.9");
     refuses("-renew edge-4=10.0.0.3", 11, "edge-3 has the address");
     refuses("-witness edge-3 edge-3=10.0.0.3", 11, "never overwritten");
+    refuses("edge-4=fd00::4", 11, "one IP version");
     refuses("-name other", 11, "not named other");
     fs::remove_file(dir.path().join("admin/secrets/ca.key")).unwrap();
     refuses("edge-4=10.0.0.4", 11, "ca.key is missing");

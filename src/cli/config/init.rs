@@ -98,7 +98,7 @@ fn prepare(args: &InitArgs, directory: &mut Directory, now: DateTime<Utc>) -> Re
         update_certificate(id, args, &authority, directory, now, &mut changes)?;
     }
     for machine in args.machines.iter().filter(|machine| !known.contains(&machine.id)) {
-        check_address_is_free(machine, &known, directory)?;
+        check_new_address(machine, &known, &authority, directory)?;
         for shared in [CLUSTER_CONFIG, AUTHORITY_CERTIFICATE, GOSSIP_KEY, AT_REST_KEY] {
             directory.create(&machine.id, shared, directory.require(ADMIN, shared)?);
         }
@@ -186,13 +186,24 @@ fn check_matches_config(machine: &Machine, is_witness: bool, directory: &Directo
     ))
 }
 
-fn check_address_is_free(machine: &Machine, known: &[String], directory: &Directory) -> Result<(), String> {
+/// Refuses an address that an earlier machine has, or cannot reach.
+fn check_new_address(
+    machine: &Machine,
+    known: &[String],
+    authority: &Authority,
+    directory: &Directory,
+) -> Result<(), String> {
     let Machine { id, host } = machine;
     for other in known {
-        if certificate_of(other, directory)?.is_some_and(|certificate| certificate.host == *host) {
+        let Some(certificate) = certificate_of(other, directory)? else { continue };
+        if certificate.host == *host {
             return Err(format!(
                 "{other} has the address {host}: if {id} replaces it, delete the folder {other} first"
             ));
+        }
+        // The first name in a certificate of another authority need not be the machine's address.
+        if authority.has_issued(&certificate) {
+            machine::check_list(&[Machine { id: other.clone(), host: certificate.host }, machine.clone()], &[])?;
         }
     }
     Ok(())
