@@ -8,6 +8,21 @@ const MODULE: &str =
     "task {\n  name = \"net\"\n  module = \"./module\"\n  condition \"schedule\" { cron = \"@daily\" }\n}\n";
 
 #[test]
+fn an_argument_that_looks_like_a_secret_is_not_printed() {
+    let sandbox = Sandbox::new();
+    for (option, is_secret) in [("--password", true), ("--pool", false)] {
+        let command = format!("command = [\"echo\", \"{option}\", \"hunter2\"]");
+        sandbox.file("a.hcl", &MODULE.replace("module = \"./module\"", &command));
+        for flags in [&[][..], &["-json"]] {
+            let out = sandbox.command(&["config", "check", "-config-file", "a.hcl"]).args(flags).output().unwrap();
+            let text = String::from_utf8(out.stdout).unwrap();
+            assert_eq!(text.contains("looks like a secret"), is_secret, "{text}");
+            assert_eq!(text.contains("hunter2"), !is_secret, "{text}");
+        }
+    }
+}
+
+#[test]
 fn terraform_is_looked_for() {
     let sandbox = Sandbox::new();
     sandbox.file("module/main.tf", "variable \"services\" {}\n");

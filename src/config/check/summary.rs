@@ -11,6 +11,7 @@ use crate::api::tls::Tls;
 use crate::clock;
 use crate::cluster::settings::LeadershipMode;
 use crate::config::settings::{AtRest, HighAvailability, Settings};
+use crate::secret::has_secret_argument;
 use crate::task::cron::Upcoming;
 use crate::task::duration::show;
 use crate::task::spec::{Condition, Executors, RunOn, TaskSpec, Work};
@@ -171,7 +172,12 @@ impl TaskSummary {
                 Condition::None => "take-over only".to_owned(),
             },
             runs: match &task.work {
-                Work::Command { argv } => argv.join(" "),
+                Work::Command { argv } => match argv.split_first() {
+                    Some((program, arguments)) if has_secret_argument(arguments) => {
+                        format!("{program} (arguments hidden)")
+                    }
+                    _ => argv.join(" "),
+                },
                 Work::Terraform(work) => format!("module {}", crate::task::address::hide_credentials(&work.module)),
             },
             buffer: task
