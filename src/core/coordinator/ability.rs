@@ -152,6 +152,11 @@ impl Abilities {
         self.voters.get(&view.observer).is_some_and(|own| own.ability != Ability::Unneeded)
     }
 
+    /// Whether this leader will hand over unless the reports change.
+    pub(super) fn expects_hand_over(&self, view: &View) -> bool {
+        self.voter(&view.observer).rank == Rank::Worse && view.version.allows(Feature::Ability)
+    }
+
     /// Returns the marks to set and to remove, and then the hand-over if this leader must go.
     pub(super) fn decide(&mut self, view: &View, now: Duration) -> Vec<Decision> {
         if self.is_leaving {

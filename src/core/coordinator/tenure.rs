@@ -3,7 +3,7 @@
 //! A hand-over starts nothing new, waits for the runs here, stores their ends, and only then lets the successor lead. A
 //! lower id that returns interrupts no run: it waits for a moment without one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_proto::identity::AgentRole;
@@ -252,6 +252,11 @@ impl Tenure {
         if !state.is_recovered {
             return;
         }
+        let leaves_runs = executors == Executors::Leader && state.abilities.expects_hand_over(&view);
+        state.tasks.leave_to_successor(match reports.get(&view.observer) {
+            Some(own) if leaves_runs => own.tasks_to_avoid(),
+            _ => BTreeSet::new(),
+        });
         for decision in state.abilities.decide(&view, time.now.mono) {
             match decision {
                 Decision::Mark(member) => {

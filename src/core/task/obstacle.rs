@@ -72,7 +72,7 @@ obstacles! {
     Guard = "guard", stops OWN, Waiver::Loss, Wait::Delay;
     /// The task has failed too often in a row.
     Parked = "parked", stops OWN, Waiver::Request, Wait::Delay;
-    /// This leader starts nothing more.
+    /// This leader leaves the task to the next one.
     HandOver = "hand-over", stops ALL, Waiver::None, Wait::Delay;
     /// One of its targets is in use, or was used a short time ago.
     Target = "target", stops PLANS, Waiver::None, Wait::Delay;

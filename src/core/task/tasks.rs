@@ -43,7 +43,7 @@ mod turns;
 mod views;
 mod wait;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_proto::Epoch;
@@ -111,6 +111,8 @@ pub struct Tasks {
     slots: Slots,
     lease: Option<Epoch>,
     stopping: bool,
+    /// The tasks that start nothing more, because only the next leader can run them.
+    left_to_successor: BTreeSet<TaskName>,
     only_trials: bool,
     /// An input has changed something since [`Self::settle`].
     is_unsettled: bool,
@@ -140,6 +142,7 @@ impl Tasks {
             slots: Slots::default(),
             lease: None,
             stopping: false,
+            left_to_successor: BTreeSet::new(),
             only_trials: false,
             is_unsettled: false,
 

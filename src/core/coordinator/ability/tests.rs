@@ -130,6 +130,15 @@ fn no_successor_hands_over_again() {
 }
 
 #[test]
+fn a_hand_over_is_expected_from_the_first_reports_that_call_for_it() {
+    let mut leader = Leader::new("a1");
+    for (lacking, is_expected) in [(["t", "", ""], true), (["t", "t", "t"], false), (["t", "u", "u"], false)] {
+        assert_eq!(leader.hear_reports(lacking.map(|tasks| lacks(Able, tasks)), 2), []);
+        assert_eq!(leader.abilities.expects_hand_over(&leader.view), is_expected, "{lacking:?}");
+    }
+}
+
+#[test]
 fn one_task_stops_no_hand_over() {
     assert_eq!(successor_of("a1", [lacks(Unable, "t"), lacks(Able, "u"), lacks(Able, "u")]), Some(id("a2")));
     let mut leader = Leader::new("a1");

@@ -30,7 +30,8 @@ impl Tasks {
                 Parked
                     .until(until.wall, format!("the task is parked: its last {} runs failed", slot.history.failures()))
             }),
-            self.stopping.then(|| HandOver.by_itself("the task waits for the next leader")),
+            (self.stopping || self.left_to_successor.contains(task))
+                .then(|| HandOver.by_itself("the task waits for the next leader")),
             self.sources.failing(slot),
         ];
         let placed = self.placed.get(task).into_iter().flat_map(|placed| placed.values().cloned());

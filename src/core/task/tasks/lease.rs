@@ -129,6 +129,16 @@ impl Tasks {
         self.slots.touch_all();
     }
 
+    /// Sets the tasks that this leader cannot run while a hand-over is likely. The scheduled commands among them wait,
+    /// because the next leader makes up for a missed tick, but not for a failed one. It runs other failed tasks anyway.
+    pub fn leave_to_successor(&mut self, mut tasks: BTreeSet<TaskName>) {
+        tasks.retain(|task| self.slots.named_if(task, |slot| slot.definition.spec.runs_only_on_schedule()).is_some());
+        for task in &self.left_to_successor ^ &tasks {
+            self.unsettle(&task);
+        }
+        self.left_to_successor = tasks;
+    }
+
     /// Drops all triggers, timers and obstacles of this leadership. Nothing starts until the next `handle_lease`.
     pub fn handle_lease_lost(&mut self) {
         self.placed.clear();
@@ -139,6 +149,7 @@ impl Tasks {
     fn forget_lease(&mut self) {
         self.lease = None;
         self.stopping = false;
+        self.left_to_successor.clear();
         self.slots.iter_mut().for_each(Slot::forget);
         let provisional = self.slots.iter().filter(|slot| slot.definition.provisional);
         for task in provisional.map(|slot| slot.name().clone()).collect::<Vec<_>>() {

@@ -141,6 +141,31 @@ fn take_over(world: &mut World, epoch: u64, due_since: Option<DateTime<Local>>, 
 }
 
 #[test]
+fn a_tick_that_is_left_to_the_successor_runs_once_with_or_without_the_hand_over() {
+    for hands_over in [true, false] {
+        let mut world = World::calm(vec![on_schedule("a", EVERY_TEN_SECONDS), command("b")]);
+        world.pass(10.0);
+        let start = world.started();
+        world.finish(&start, Outcome::Success);
+        world.tasks.leave_to_successor(["a".into(), "b".into()].into());
+        world.pass(12.0);
+        assert_eq!(world.take_starts(), [""; 0]);
+        world.request("b").unwrap();
+        let unscheduled = world.started();
+        world.finish(&unscheduled, Outcome::Success);
+        if hands_over {
+            world.lose();
+            world.lead(2);
+        } else {
+            world.tasks.leave_to_successor([].into());
+        }
+        world.pass(1.0);
+        world.starts.retain(|start| start.task.as_str() == "a");
+        assert_eq!(world.take_starts(), ["a schedule 0"], "{hands_over}");
+    }
+}
+
+#[test]
 fn a_tick_missed_without_a_leader_runs_once() {
     let mut world = World::calm(vec![module(on_schedule("a", "0 * * * *"))]);
     let led = |world: &mut World, epoch, after| {
