@@ -203,6 +203,10 @@ impl Dialogue<'_> {
             }
             ChangeOutcome::Waiting => format!("'{task}' has {revision}; it is stored and waits\n{reason}"),
             ChangeOutcome::Applied => format!("'{task}' has {revision}; it is applied"),
+            ChangeOutcome::Failed if matches!(self.change, Change::Rollback(_)) => format!(
+                "'{task}' has {revision}; it is stored and its run has failed\n{reason}\n\
+                 Later runs use it too. Remove the cause, or choose another revision from: quorate task history {task}"
+            ),
             ChangeOutcome::Failed => format!(
                 "'{task}' has {revision}; it is stored and its run has failed\n{reason}\n\
                  Later runs use it too. Correct it, or go back: quorate task rollback {task}"

@@ -43,17 +43,33 @@ impl Task {
     }
 
     /// The revision that a roll-back without a number takes. A roll-back that is not applied yet is its own target, so
-    /// that repeating the command does not return to the bad revision.
+    /// that repeating the command does not return to the bad revision, unless it has failed with one that never worked.
     pub fn rollback_target(&self) -> Option<&Arc<TaskRevision>> {
         let newest = self.newest()?;
         let is_unapplied = self.outcome(newest.number).is_some_and(|outcome| outcome != RevisionOutcome::Succeeded);
         if newest.cause == Cause::Rollback && newest.rejection.is_none() && is_unapplied {
-            return Some(newest);
+            return self.last_success_before_failed(newest).or(Some(newest));
         }
         // Files that appear during a run make revisions, but a person wants to undo the last edit.
         let last_edit = self.revisions.windows(2).rposition(|pair| !pair[1].differs_only_in_run_files(&pair[0]));
         let before_edit = &self.revisions[..last_edit.map_or(0, |place| place + 1)];
         self.last_working(before_edit).or_else(|| self.last_working(&self.revisions[..self.revisions.len() - 1]))
+    }
+
+    /// The last success before the revision that a failed roll-back has brought back, if that revision never worked.
+    /// Only a number can have chosen such a revision, and repeating it would rescue nothing.
+    fn last_success_before_failed(&self, rollback: &TaskRevision) -> Option<&Arc<TaskRevision>> {
+        if self.outcome(rollback.number) != Some(RevisionOutcome::Failed) {
+            return None;
+        }
+        let digest = rollback.digest();
+        let is_same = |it: &TaskRevision| it.number < rollback.number && it.digest() == digest;
+        let may_have_worked = |number| matches!(self.outcome(number), None | Some(RevisionOutcome::Succeeded));
+        if self.revisions.iter().any(|it| is_same(it) && may_have_worked(it.number)) {
+            return None;
+        }
+        let original = self.revisions.iter().position(|it| is_same(it))?;
+        self.revisions[..original].iter().rfind(|it| it.is_valid() && self.has_succeeded(it.number))
     }
 
     /// The last of these revisions that was applied with success. If none is known to be, the last valid one.

@@ -41,6 +41,22 @@ fn a_roll_back_means_the_same_revision_until_it_is_applied() {
 }
 
 #[test]
+fn a_failed_roll_back_is_repeated_only_if_its_revision_has_worked() {
+    for (outcome, expected) in [(Failed, "first"), (NotRun, "first"), (Succeeded, "second")] {
+        let mut cluster = Cluster::new(&[command("a", "first")]);
+        cluster.end_apply("a", Succeeded);
+        cluster.reload(&[command("a", "second")]);
+        cluster.end_apply("a", outcome);
+        cluster.reload(&[command("a", "bad")]);
+        cluster.end_apply("a", Succeeded);
+        cluster.submit("a", Source::Earlier(Some(2))).unwrap();
+        assert_eq!(cluster.roll_back("a"), command("a", "second"), "it has not failed yet");
+        cluster.end_apply("a", Failed);
+        assert_eq!(cluster.roll_back("a"), command("a", expected));
+    }
+}
+
+#[test]
 fn a_global_default_undoes_no_roll_back_deployment_or_deletion() {
     let inheriting = |argument, seconds| {
         let mut spec = command("a", argument);
