@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::supplied::portable;
 use super::task_revision::PROVIDERS_PART;
 use super::{
     Agents, Files, Leader, ModuleCopies, ModuleCopy, Offers, Origin, Report, Roster, Secrets, Standing, Task,
@@ -267,7 +268,7 @@ impl Roster {
         let counted = task.record.offers.counted();
         let counted_code = task.record.offers.counted_code();
         let code = self.own.code(name, &task);
-        if files.definition != counted.definition && !counted_code.has_same_block(counted, &code) {
+        if files.definition != counted.definition && !self.has_counted_block(name, &task, &code) {
             return false;
         }
         let is_no_edit = |(key, digest): (&String, &Digest)| {
@@ -294,6 +295,20 @@ impl Roster {
         self.edit(name, leader.origin.at, |task| task.record.offers.set_counted(files));
         self.record_counted_code(name, leader);
         true
+    }
+
+    /// Whether the leader's files, which have these `code` hashes, have the block and the variables that last counted.
+    fn has_counted_block(&self, name: &str, task: &Task, code: &Files) -> bool {
+        let counted = task.record.offers.counted();
+        let counted_code = task.record.offers.counted_code();
+        if counted_code.knows_block(counted) {
+            return counted_code.has_same_block(counted, code);
+        }
+        // Release 0.3 records no such hash, so compare with the revision that it has made of those files.
+        let Some((own, revision)) = self.own.spec(name).zip(task.last_of_files()) else { return false };
+        let mut former = portable(&revision.spec);
+        former.run.inherited.clone_from(&own.run.inherited);
+        Some(Digest::of(&former)) == counted.definition && Some(former.block_digest()) == code.definition
     }
 
     /// Stores the hashes by which a later edit is recognised, if the leader has the files that last counted.

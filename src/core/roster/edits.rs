@@ -52,6 +52,11 @@ impl CountedCode {
         self.packages.retain(|key, hashes| counted.parts.get(key) == Some(&hashes.whole));
     }
 
+    /// Whether the hash of the block in the `counted` files is recorded.
+    pub(super) fn knows_block(&self, counted: &Files) -> bool {
+        self.definition.is_some_and(|hashes| Some(hashes.whole) == counted.definition)
+    }
+
     /// Whether files with these `code` hashes are known to have the same block and variables as the `counted` ones.
     pub(super) fn has_same_block(&self, counted: &Files, code: &Files) -> bool {
         self.definition.is_some()

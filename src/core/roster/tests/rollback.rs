@@ -86,6 +86,22 @@ fn a_global_default_undoes_no_roll_back_deployment_or_deletion() {
 }
 
 #[test]
+fn a_global_default_that_comes_with_the_upgrade_undoes_no_roll_back() {
+    for (argument, is_edit) in [("bad", false), ("better", true)] {
+        let mut cluster = Cluster::new(&[command("a", "good")]);
+        cluster.reload(&[command("a", "bad")]);
+        let rolled_back = cluster.roll_back("a");
+        // Release 0.3 has recorded no hashes of the code.
+        cluster.roster.edit(&"a".into(), 0, |task| task.record.offers.record_code(&Files::default()));
+        let mut spec = command("a", argument);
+        spec.run.warn_behind = Some(Duration::from_secs(1));
+        spec.run.inherited.0.insert(GlobalDefault::WarnBehind);
+        cluster.reload(std::slice::from_ref(&spec));
+        assert_eq!(cluster.roster.tasks(), [if is_edit { spec } else { rolled_back }]);
+    }
+}
+
+#[test]
 fn the_files_are_rolled_back_until_they_are_corrected_or_reverted() {
     for correction in ["good", "better"] {
         let mut cluster = Cluster::new(&[command("a", "good")]);
