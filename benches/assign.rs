@@ -9,10 +9,11 @@ use std::time::{Duration, Instant};
 
 use chrono::Local;
 use clap::Args;
+use quorate::definition::TaskSpec;
+use quorate::definition::run_on::{Executor, RunOn};
+use quorate::definition::spec::{RunOptions, Work};
 use quorate::task::Moment;
-use quorate::task::run_on::{Executor, RunOn};
-use quorate::task::spec::{RunOptions, Work};
-use quorate::task::{Assigner, Outcome, Output, RunId, Settings, TaskSpec, Tasks};
+use quorate::task::{Assigner, Outcome, Output, RunId, Settings, Tasks};
 use quorate_proto::{Epoch, MemberId};
 
 /// How many of what.

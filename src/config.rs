@@ -113,7 +113,7 @@ pub fn load_tasks(
     env: &BTreeMap<String, String>,
     hostname: &str,
     cwd: &Path,
-) -> Option<Vec<crate::task::TaskSpec>> {
+) -> Option<Vec<crate::definition::TaskSpec>> {
     let world = ConfigContext { env, hostname, cwd };
     let mut ignored = Problems::default();
     let files = source::collect(sources, cwd, &mut ignored);

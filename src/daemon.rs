@@ -51,14 +51,14 @@ use crate::agent::settings::Mode;
 use crate::api;
 use crate::cluster::settings::LeadershipMode;
 use crate::config;
+use crate::definition::TaskSpec;
+use crate::definition::spec::Work;
 use crate::guardian::core_dumps;
 use crate::report::audit::sinks;
 use crate::report::logging;
 use crate::run::state::RunCredentials;
 use crate::run::state::service::ClusterState;
 use crate::source::consul;
-use crate::task::TaskSpec;
-use crate::task::spec::Work;
 use crate::terraform::binary::{self, BinaryError};
 
 /// Threads for everything but gossip, the disk and HTTP.

@@ -4,8 +4,8 @@
 
 // Layer 1: pure logic, a crate of its own.
 pub use quorate_core::{
-    access, attempt, cluster, commit, coordinator, delegation, hold, journal, keyring, plan, records, restore,
-    revision, rollout, roster, rules, state, task, workspace,
+    access, attempt, cluster, commit, coordinator, definition, delegation, hold, journal, keyring, plan, records,
+    restore, revision, rollout, roster, rules, state, task, workspace,
 };
 
 // Layer 1: the clocks, users' text and secrets, and trust in certificates.

@@ -17,7 +17,8 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 
 pub use self::registry::Registry;
-use crate::task::{Data, Fault, Query, Seen};
+use crate::definition::{Data, Fault, Query};
+use crate::task::Seen;
 
 /// How long a source holds an empty answer back before it asks again: normally, and if it has failed within
 /// `UNSTABLE_WINDOW`.

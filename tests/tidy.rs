@@ -11,14 +11,15 @@ const CORE: &[(&str, &[&str])] = &[
     ("ids", &[]),
     ("hold", &["ids"]),
     ("revision", &["ids"]),
-    ("task", &["cluster", "hold", "ids", "revision", "rollout", "rules", "workspace"]), // Only its version, see below.
-    ("delegation", &["cluster", "revision", "task"]), // Its clock, its lease and its timing.
-    ("journal", &["cluster", "records", "task"]),     // One layer with `records`, which names its types.
-    ("roster", &["revision", "rules", "task"]),
-    ("rollout", &["rules", "task"]), // One layer with `task`, whose definitions and data it reads.
+    ("definition", &["ids", "revision"]),
+    ("task", &["access", "cluster", "definition", "hold", "ids", "revision", "rollout", "rules", "workspace"]), // Only its version, see below.
+    ("delegation", &["cluster", "definition", "revision", "task"]), // Its clock, its lease and its timing.
+    ("journal", &["cluster", "definition", "records", "task"]),     // One layer with `records`, which names its types.
+    ("roster", &["definition", "revision", "rules", "task"]),
+    ("rollout", &["access", "definition", "ids", "parts", "rules"]),
     ("parts", &[]),
-    ("plan", &["revision", "task"]),
-    ("workspace", &[]),
+    ("plan", &["definition", "revision", "task"]),
+    ("workspace", &["ids", "state"]),
     ("extensible", &[]), // Every module may use it.
     ("state", &["hold", "ids", "parts"]),
     ("keyring", &[]),
@@ -28,6 +29,7 @@ const CORE: &[(&str, &[&str])] = &[
         &[
             "access",
             "cluster",
+            "definition",
             "hold",
             "journal",
             "keyring",
@@ -41,7 +43,7 @@ const CORE: &[(&str, &[&str])] = &[
         ],
     ),
     ("restore", &["cluster", "hold", "ids", "journal", "records", "state"]),
-    ("attempt", &["delegation", "plan", "records", "revision", "task"]),
+    ("attempt", &["definition", "delegation", "plan", "records", "revision", "task"]),
     ("commit", &["cluster", "records", "rules"]),
     (
         "coordinator",
@@ -50,6 +52,7 @@ const CORE: &[(&str, &[&str])] = &[
             "attempt",
             "cluster",
             "commit",
+            "definition",
             "delegation",
             "hold",
             "journal",
@@ -124,6 +127,10 @@ fn modules_use_only_lower_layers() {
 fn uses_of(dir: &str, module: &str, is_forbidden: impl Fn(&str) -> bool) -> Vec<String> {
     let mut found = Vec::new();
     for (file, line, text) in lines_of(&format!("{dir}/{module}")) {
+        // Like `tests.rs`, the files below it may use higher layers.
+        if file.iter().any(|folder| folder == "tests") {
+            continue;
+        }
         for named in modules_named(&text).into_iter().filter(|named| named != module && is_forbidden(named)) {
             found.push(format!("{}:{line}: {module} names {named}: {}", file.display(), text.trim()));
         }

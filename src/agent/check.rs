@@ -7,12 +7,12 @@ use std::path::Path;
 use quorate_proto::MemberId;
 
 use super::driver::StartError;
+use crate::definition::TaskSpec;
+use crate::definition::spec::Work;
 use crate::peer::{address, gossip};
 use crate::run::runner::machine::program;
 use crate::run::runner::run_user::RunUser;
 use crate::store::{OpenError, Store};
-use crate::task::TaskSpec;
-use crate::task::spec::Work;
 
 /// Checks that this agent could use a data directory.
 pub fn data_dir(path: &Path, id: &MemberId) -> Result<(), StartError> {

@@ -10,12 +10,12 @@ use quorate_proto::MemberId;
 use quorate_proto::seal::Ring;
 
 pub use crate::coordinator::Mode;
+use crate::definition::spec::{Executor, Executors, RunEnv, TaskSpec};
 use crate::peer::{at_rest, tiebreaker};
 use crate::rollout::Blocks;
 use crate::run::Secrets;
 pub use crate::run::revisions::ConfigOnDisk;
 use crate::task::LogBounds;
-use crate::task::spec::{Executor, Executors, RunEnv, TaskSpec};
 use crate::terraform;
 use crate::{access, cluster, source};
 

@@ -4,8 +4,8 @@ use super::handlers::query::{flag, form_pairs};
 use super::handlers::{executors, patch};
 use super::routes::Operation;
 use crate::agent::handle::{ApiRequest, Caller};
+use crate::definition::duration;
 use crate::state::Content;
-use crate::task::duration;
 
 /// Answers a request: the method, a space, the target, a line break, the body. Returns whether anything accepted the
 /// body.

@@ -11,7 +11,7 @@ use super::env;
 use super::output::print_stderr;
 use super::tls::Trust;
 use super::token_source::Token;
-use crate::task::duration;
+use crate::definition::duration;
 
 /// The default address of an agent.
 pub(super) const DEFAULT: &str = "http://localhost:8558";

@@ -14,7 +14,7 @@ use crate::config::{self, Program, REPORT_WIDTH, Settings};
 use crate::daemon::preflight::{self, StartResources};
 use crate::daemon::start_problem::StartProblem;
 use crate::daemon::{inventories, stored_id};
-use crate::task::spec::Work;
+use crate::definition::spec::Work;
 use crate::terraform::binary::{self, BinaryError};
 
 /// Commands about the configuration.

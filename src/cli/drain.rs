@@ -13,7 +13,7 @@ use super::output::{Failure, pretty, print_stdout};
 use crate::api::bodies::{Cluster, DrainWanted, Drained, Executors};
 use crate::api::endpoints::{DRAIN, GET_CLUSTER, GET_EXECUTORS};
 use crate::clock;
-use crate::task::duration;
+use crate::definition::duration;
 
 /// Interval of the requests while waiting.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

@@ -7,7 +7,7 @@ use super::client_error::ClientError;
 use super::output::print_stderr;
 use crate::api::bodies::ErrorCode;
 use crate::clock;
-use crate::task::duration;
+use crate::definition::duration;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 

@@ -15,7 +15,7 @@ use crate::api::Endpoint;
 use crate::api::bodies::{PauseBody, PauseStatus, PauseWanted};
 use crate::api::endpoints::{GET_PAUSE, PAUSE, RESUME};
 use crate::clock;
-use crate::task::duration;
+use crate::definition::duration;
 
 /// Flags of `pause`.
 #[derive(Debug, Args)]

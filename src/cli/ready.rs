@@ -11,7 +11,7 @@ use super::color::clean;
 use super::output::{Failure, pretty, print_stdout};
 use crate::api::endpoints::{GET_LIVE, GET_READY};
 use crate::clock;
-use crate::task::duration;
+use crate::definition::duration;
 
 /// Interval of the requests while waiting.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);

@@ -41,7 +41,7 @@ use super::time;
 use crate::api::bodies::{ClusterTaskBody, ClusterTasksBody, DriftBody, PlanBody, TaskChange};
 use crate::api::endpoints::GET_CLUSTER_TASKS;
 use crate::clock;
-use crate::task::cron::Upcoming;
+use crate::definition::cron::Upcoming;
 
 use self::names::one_name;
 

@@ -2,7 +2,7 @@
 
 use chrono::{DateTime, FixedOffset, TimeDelta};
 
-use crate::task::duration;
+use crate::definition::duration;
 
 /// Converts days and weeks to hours, because agents before 0.4 read only Go's units.
 pub(super) fn in_hours(text: &str) -> String {

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use chrono::{Datelike as _, Local, Offset as _, TimeZone as _, Utc};
 
-use crate::task::cron::Zone;
+use crate::definition::cron::Zone;
 
 const SYSTEM_ZONE: &str = "/etc/localtime";
 

@@ -9,8 +9,8 @@ use super::read::Spanned;
 use super::resolve::ConfigContext;
 use super::settings::{HTTP_ADDR, Settings};
 use super::span::Span;
-use crate::task::cron::weekdays_that_cts_misreads;
-use crate::task::spec::{Condition, ModuleInput, Services, Work};
+use crate::definition::cron::weekdays_that_cts_misreads;
+use crate::definition::spec::{Condition, ModuleInput, Services, Work};
 
 /// All differences, grouped by topic.
 pub(super) fn of(raw: &RawRoot, settings: &Settings, world: &ConfigContext<'_>) -> Vec<Diagnostic> {

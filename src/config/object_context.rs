@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use crate::task::spec::Buffer;
+use crate::definition::spec::Buffer;
 use crate::terraform;
 
 /// The settings of the configuration that affect a task.

@@ -127,7 +127,7 @@ pub(super) fn settings(raw: &RawRoot, world: &ConfigContext<'_>, problems: &mut 
         problems.add(Diagnostic::error(message).at(&span, "asks Vault").help(help));
     }
     let backend = terraform.backend.as_ref().is_some_and(|backend| backend.kind == "consul");
-    let queries = tasks.iter().any(|task| task.sources().contains(&crate::task::SourceId::Consul));
+    let queries = tasks.iter().any(|task| task.sources().contains(&crate::definition::SourceId::Consul));
     let witness = cluster.as_ref().is_some_and(|ha| ha.witness.is_some());
     let asked = raw.consul.is_some() || asks.consul || backend || queries || witness;
     let settings = Settings {

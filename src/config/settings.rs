@@ -16,7 +16,7 @@ use crate::api::{Addr, Limits};
 use crate::report::logging::LogSettings;
 use crate::report::{audit, notify, telemetry};
 use crate::source::{consul, vault};
-use crate::{access, cluster, task, terraform};
+use crate::{access, cluster, definition, task, terraform};
 
 /// Port of the API.
 pub const HTTP_PORT: u16 = 8558;
@@ -49,7 +49,7 @@ pub struct Settings {
     /// `None`: a single agent that leads at once, as CTS.
     pub cluster: Option<HighAvailability>,
     /// In order of configuration.
-    pub tasks: Vec<task::spec::TaskSpec>,
+    pub tasks: Vec<definition::spec::TaskSpec>,
     /// The targets and windows that tasks name.
     pub blocks: crate::rollout::Blocks,
     /// The driver and its providers.
@@ -120,13 +120,13 @@ pub struct RunSettings {
     /// Maximum number of parallel runs.
     pub max_parallel: u16,
     /// The executors of runs.
-    pub executors: task::spec::Executors,
+    pub executors: definition::spec::Executors,
     /// This agent as an executor.
-    pub executor: task::spec::Executor,
+    pub executor: definition::spec::Executor,
     /// Limits for the logs of runs.
     pub logs: task::LogBounds,
     /// The environment variables of runs, for all tasks.
-    pub env: task::spec::RunEnv,
+    pub env: definition::spec::RunEnv,
 }
 
 impl Settings {

@@ -18,7 +18,7 @@ use super::source;
 use super::span::{Format, SourceFile};
 use super::task_object::whole;
 use super::{Diagnostic, Report, hcl1, json as json_text, repeated};
-use crate::task::TaskSpec;
+use crate::definition::TaskSpec;
 use crate::terraform;
 
 /// The ends of names of Terraform's own files, which may lie beside those of tasks.

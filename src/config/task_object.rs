@@ -18,8 +18,8 @@ use super::raw::task::RawTask;
 use super::read::Spanned;
 use super::resolve::{ConfigContext, api_buffer, one_task, own_overlaps};
 use super::span::{Format, SourceFile, Span};
-use crate::task::duration;
-use crate::task::spec::{Buffer, Condition, TaskSpec};
+use crate::definition::duration;
+use crate::definition::spec::{Buffer, Condition, TaskSpec};
 
 pub use show::to_object;
 pub(super) use show::whole;

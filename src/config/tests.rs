@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::*;
 use crate::cluster::settings::{LeadershipMode, Profile};
-use crate::task::spec::{Buffer, Condition, Work};
+use crate::definition::spec::{Buffer, Condition, Work};
 
 mod consul;
 mod dialects;

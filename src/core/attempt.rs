@@ -8,9 +8,10 @@ mod saved_plans;
 
 pub use self::review::{Outdated, Review, Verdict, check_approved, ends_waiting_plan, is_reviewed};
 pub use self::saved_plans::{SAVED_BYTES_MAX, SavedPlan, SavedPlans};
+use crate::definition::Fingerprint;
 use crate::delegation::calls::RunEnd;
 use crate::task::manual::ManualRun;
-use crate::task::{Fingerprint, Outcome, RunKind, Start};
+use crate::task::{Outcome, RunKind, Start};
 
 /// Whether an edit of the leader's module counts with this attempt. A check for drift, a destruction and most commands of
 /// Terraform are about what is applied.

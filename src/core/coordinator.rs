@@ -103,12 +103,13 @@ pub use self::tenure::{SUCCESSOR_WAIT, Tenure};
 use crate::cluster::leadership::{PastLeaders, Released};
 use crate::cluster::{Event, Lease, View};
 use crate::commit::ProposeError;
+use crate::definition::{Data, Fault, Query, TaskSpec};
 use crate::delegation::calls::{Call, ExecutorProcess, Reply, RunEnd};
 use crate::revision::{Content, ModuleSnapshot, Order};
 use crate::rollout::Blocks;
 use crate::roster::{ModuleCopies, ModuleCopy, Roster, TaskRevision};
 use crate::rules::Rule;
-use crate::task::{self, Data, MemberInput, Query, RunId, TaskName, TaskSpec};
+use crate::task::{self, MemberInput, RunId, TaskName};
 
 /// The state machine of one agent. It passes each input to the machine that decides about it, and queues their outputs.
 #[derive(Debug)]
@@ -272,7 +273,7 @@ impl Coordinator {
     }
 
     /// The queries that fail at the moment, and why, for people.
-    pub fn handle_faults(&mut self, faults: BTreeMap<Query, task::Fault>, time: Time) {
+    pub fn handle_faults(&mut self, faults: BTreeMap<Query, Fault>, time: Time) {
         self.state.time = time;
         self.state.tasks.handle_faults(faults);
     }

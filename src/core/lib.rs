@@ -9,6 +9,7 @@ pub mod access;
 pub mod attempt;
 pub mod commit;
 pub mod coordinator;
+pub mod definition;
 pub mod delegation;
 pub mod extensible;
 pub mod hold;

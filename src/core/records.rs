@@ -38,6 +38,7 @@ pub use self::sync::SyncRecord;
 pub use self::terraform_runs::TerraformRuns;
 use crate::cluster::leadership::registers::{RECOVERED_KEY, TIEBREAKER_KEY, UNABLE_PREFIX};
 use crate::cluster::leadership::restore;
+use crate::definition::Query;
 pub use crate::extensible::{self, UnknownFields};
 use crate::hold::Hold;
 use crate::journal::{JournalEntry, RunInputs};
@@ -46,7 +47,7 @@ use crate::revision::Content;
 use crate::rollout::Progress;
 use crate::roster;
 use crate::task::report::RunEvent;
-use crate::task::{Accepted, Query, Seen, TaskName};
+use crate::task::{Accepted, Seen, TaskName};
 use crate::workspace::Workspace;
 
 /// The identity of a task, its current revision, its changes at run time, and the files that agents have for it.

@@ -48,9 +48,10 @@ pub use self::task::{REVISIONS_MAX, Task};
 pub use self::task_revision::{Rejection, TaskRevision};
 use self::variants::Setting;
 pub use self::variants::{SettingDigests, supply_variants};
+use crate::definition::TaskSpec;
 use crate::revision;
 use crate::rules::{Rule, Rules};
-use crate::task::{TaskName, TaskSpec};
+use crate::task::TaskName;
 
 /// The tasks by name. Copies share them.
 pub type TasksByName = BTreeMap<TaskName, Arc<Task>>;

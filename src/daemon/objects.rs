@@ -7,7 +7,7 @@ use serde_json::Value;
 use crate::agent::handle::TaskObjects;
 use crate::config::ObjectContext;
 use crate::config::task_object::{from_object, to_object};
-use crate::task::{SourceId, TaskSpec};
+use crate::definition::{SourceId, TaskSpec};
 
 /// Converts task objects with the settings of this agent.
 #[derive(Debug, Clone)]

@@ -7,7 +7,7 @@ use super::objects::Objects;
 use super::service_manager::ServiceManager;
 use crate::agent::settings::{ConfigOnDisk, Reload, Reloaded};
 use crate::config::{self, Overrides, REPORT_WIDTH, Settings};
-use crate::task::TaskSpec;
+use crate::definition::TaskSpec;
 use crate::terraform::revision::VariableFiles;
 
 /// The source of the configuration, to read it again.

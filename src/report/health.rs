@@ -6,7 +6,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::coordinator::{Ability, BlockedTasks};
-use crate::task::{SourceId, TaskName};
+use crate::definition::SourceId;
+use crate::task::TaskName;
 
 /// Health of this process.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -7,11 +7,12 @@ use chrono::{DateTime, Utc};
 use quorate_proto::MemberId;
 
 pub use crate::coordinator::ExecutorView;
+use crate::definition::{SourceId, TaskSpec};
 use crate::records::Pause;
 use crate::records::plans::PlanView;
 use crate::roster::{self, Differs};
 use crate::task::report::TaskReport;
-use crate::task::{RunId, SourceId, TaskName, TaskSpec};
+use crate::task::{RunId, TaskName};
 
 /// The tasks as the leader sees them (empty on a follower).
 #[derive(Debug, Clone, Default)]

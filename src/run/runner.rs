@@ -75,11 +75,11 @@ use super::logs::Logs;
 use super::traces::Traces;
 use crate::clock;
 use crate::coordinator::{TrialResult, success_of};
+use crate::definition::spec::TaskSpec;
 use crate::delegation::calls::RunEnd;
 use crate::guardian::RunKey;
 use crate::report::metrics::{Metrics, Outcome as Counted};
 use crate::rules::Rules;
-use crate::task::spec::TaskSpec;
 use crate::task::{Outcome, RunId, Start};
 use crate::terraform::template::RunTexts;
 

@@ -31,7 +31,8 @@ use self::settings::Kind;
 pub use self::settings::Settings;
 use super::{Health, Resources, Source, Update};
 use crate::clock;
-use crate::task::{Fault, InventoryQuery, Query, Seen};
+use crate::definition::{Fault, InventoryQuery, Query};
+use crate::task::Seen;
 
 /// What fetches the instances of an inventory with these settings.
 pub fn lister(settings: &Settings, host: Arc<dyn Host>) -> Arc<dyn Lister> {

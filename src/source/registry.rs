@@ -8,7 +8,7 @@ use tokio::sync::mpsc;
 use super::consul::{self, Consul, ConsulError};
 use super::inventory::{self, Inventory, Lister};
 use super::{Source, Update};
-use crate::task::{Fault, SourceId};
+use crate::definition::{Fault, SourceId};
 
 /// The sources that this agent is configured for.
 #[derive(Debug, Default)]

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use super::Settings;
-use crate::task::spec::TerraformWork;
+use crate::definition::spec::TerraformWork;
 
 /// Exact names that never come from the agent's environment.
 pub(super) const WITHHELD: [&str; 12] = [

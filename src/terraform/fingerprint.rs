@@ -5,7 +5,7 @@
 //! version, and the contents of local modules and of the local modules that they use. Modules from a registry or
 //! repository are included by address and version. A task with a revision has the hash of its module from there.
 //!
-//! It begins with the hash of the module's own files ([`crate::task::MODULE_HASH`]), so that a change of these files is recognised.
+//! It begins with the hash of the module's own files ([`crate::definition::MODULE_HASH`]), so that a change of these files is recognised.
 //!
 //! It includes secrets, so it must stay in the cluster's own storage.
 //!
@@ -22,7 +22,7 @@ use std::sync::LazyLock;
 
 use regex::Regex;
 
-use crate::task::spec::{TaskSpec, TerraformWork};
+use crate::definition::spec::{TaskSpec, TerraformWork};
 
 use super::directory::read_regular;
 use super::{Binary, Chosen, Inputs, Settings, workspace};

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::task::spec::TerraformWork;
+use crate::definition::spec::TerraformWork;
 
 use super::{Provider, Settings};
 use panos::Panos;

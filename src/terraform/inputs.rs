@@ -8,11 +8,11 @@ use std::sync::Arc;
 
 use serde_json::{Map, Value};
 
+use crate::definition::run_data::{Subject, parts};
+use crate::definition::spec::TaskSpec;
+use crate::definition::{Attribute, Data, Instance, Query};
 use crate::rollout::OutputsByTask;
 use crate::task::members::{self, MemberInput};
-use crate::task::run_data::{Subject, parts};
-use crate::task::spec::TaskSpec;
-use crate::task::{Attribute, Data, Instance, Query};
 
 use super::hcl::{Expr, Type};
 

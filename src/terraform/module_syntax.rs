@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::directory::read_regular;
 use super::hcl::reader::{self, Content, Item, Mistake, SyntaxError};
-use crate::task::spec::{TaskSpec, Work};
+use crate::definition::spec::{TaskSpec, Work};
 
 /// Larger files are left to Terraform. In bytes.
 const FILE_MAX: u64 = 8 * 1024 * 1024;

@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::hcl::reader::{self, Content};
 use super::inputs::agents_own;
 use super::module_syntax::configuration_files;
-use crate::task::spec::{TaskSpec, Work};
+use crate::definition::spec::{TaskSpec, Work};
 
 /// Largest file of a module that is read, in bytes.
 const FILE_MAX: u64 = 1024 * 1024;
@@ -98,7 +98,7 @@ fn from_json(text: &str) -> Option<Declared> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::task::spec::{Condition, TerraformWork};
+    use crate::definition::spec::{Condition, TerraformWork};
 
     #[test]
     fn a_variable_that_is_not_declared_is_found() {

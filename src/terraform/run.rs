@@ -33,7 +33,7 @@ use super::diagnostics::{self, Validation};
 use super::drift::{self, Drift, PlanInputs};
 use super::events;
 use super::steps::{self, Step, StepKind};
-use crate::task::address::hide_credentials;
+use crate::definition::address::hide_credentials;
 
 /// How many bytes of Terraform's text an error contains at most. The end is kept, because the reason is there.
 pub const ERROR_TEXT_MAX: usize = 16 * 1024;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fs;
 
 use quorate::config::{self, Check, Overrides};
-use quorate::task::spec::{Condition, ModuleInput};
+use quorate::definition::spec::{Condition, ModuleInput};
 
 use super::{check, text};
 

@@ -13,8 +13,8 @@ mod queries;
 mod rights;
 mod watcher;
 
+use quorate::definition::consul_query::{ConsulQuery, KvQuery, RegexpQuery, ServiceQuery};
 use quorate::source::consul::{Registrar, settings::Registration};
-use quorate::task::consul_query::{ConsulQuery, KvQuery, RegexpQuery, ServiceQuery};
 use rand::SeedableRng as _;
 use serde_json::json;
 

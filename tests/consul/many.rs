@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use quorate::definition::consul_query::{ConsulQuery, ServiceQuery};
 use quorate::source::consul::Settings;
-use quorate::task::consul_query::{ConsulQuery, ServiceQuery};
 use serde_json::json;
 
 use super::agent::WatchedConsul;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate::task::Data;
+use quorate::definition::Data;
 
 use super::agent::WatchedConsul;
 use super::watcher::TestWatcher;

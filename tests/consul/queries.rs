@@ -1,7 +1,7 @@
 //! Every kind of query follows its changes.
 
-use quorate::task::Data;
-use quorate::task::consul_query::{CatalogQuery, ConsulQuery, ServiceQuery};
+use quorate::definition::Data;
+use quorate::definition::consul_query::{CatalogQuery, ConsulQuery, ServiceQuery};
 use serde_json::json;
 
 use super::agent::WatchedConsul;

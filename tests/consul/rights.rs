@@ -1,8 +1,9 @@
 //! What a token may not read is never taken for absent.
 
+use quorate::definition::Data;
+use quorate::definition::consul_query::{CatalogQuery, ConsulQuery};
 use quorate::source::consul::{ConsulError, Settings};
-use quorate::task::consul_query::{CatalogQuery, ConsulQuery};
-use quorate::task::{Data, Seen};
+use quorate::task::Seen;
 use serde_json::json;
 
 use super::agent::{ROOT, WatchedConsul};

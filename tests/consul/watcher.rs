@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate::definition::consul_query::ConsulQuery;
+use quorate::definition::{Data, Instance};
 use quorate::source::consul::{ConsulError, Settings, Update, Watcher};
-use quorate::task::consul_query::ConsulQuery;
-use quorate::task::{Data, Instance, Seen};
+use quorate::task::Seen;
 use tokio::sync::mpsc::UnboundedReceiver;
 
 /// Long, because the machine may be busy. Updates normally arrive within milliseconds.

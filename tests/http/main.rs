@@ -16,9 +16,9 @@ use quorate::agent::handle::{
 };
 use quorate::api::{self, FollowerRequests, Limits, Server, Settings};
 use quorate::cluster::Lease;
+use quorate::definition::TaskSpec;
+use quorate::definition::spec::Work;
 use quorate::report::metrics::Metrics;
-use quorate::task::TaskSpec;
-use quorate::task::spec::Work;
 use quorate_proto::MemberId;
 use serde_json::{Value, json};
 use tokio::sync::{mpsc, oneshot, watch};

@@ -48,8 +48,8 @@ mod unsaved;
 mod witness;
 mod world;
 
+use quorate_core::definition::spec::Guards;
 use quorate_core::rules::{Rule, Rules};
-use quorate_core::task::spec::Guards;
 
 use self::scenario::Scenario;
 use self::world::run;

@@ -1,8 +1,8 @@
 //! Values from Consul arrive in the module unchanged.
 
-use quorate::task::Instance;
-use quorate::task::consul_query::{CatalogQuery, KvQuery, RegexpQuery};
-use quorate::task::spec::Services;
+use quorate::definition::Instance;
+use quorate::definition::consul_query::{CatalogQuery, KvQuery, RegexpQuery};
+use quorate::definition::spec::Services;
 
 use super::*;
 

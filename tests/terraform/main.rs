@@ -12,8 +12,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::sync::Arc;
 
-use quorate::task::spec::{Condition, ModuleInput, TaskSpec, TerraformWork, Work};
-use quorate::task::{Data, MemberInput, Query};
+use quorate::definition::spec::{Condition, ModuleInput, TaskSpec, TerraformWork, Work};
+use quorate::definition::{Data, Query};
+use quorate::task::MemberInput;
 use quorate::terraform::{
     Action, Binary, Chosen, DefaultBackend, Exit, Inputs, Plan, Provider, Run, Settings, Step, StepKind, Written,
     backend, binary, env, initialised, workspace,

@@ -21,6 +21,7 @@ use crate::agent::settings::{Mode, Settings};
 use crate::cluster::Success;
 use crate::cluster::settings::LeadershipMode;
 use crate::coordinator::{Load, LogEnd, Output, Recap, RunReport};
+use crate::definition::spec::Executors;
 use crate::delegation::DelegationTiming;
 use crate::guardian::{Datagram, Guardian, GuardianEvent, OnSuccess, successes};
 use crate::peer::api_request::Forwarded;
@@ -32,7 +33,6 @@ use crate::run::runner::{
 };
 use crate::run::traces::{Span, Traces};
 use crate::task::RunId;
-use crate::task::spec::Executors;
 use crate::terraform::revision::Sources;
 
 /// See the module.

@@ -17,6 +17,7 @@ use crate::clock;
 use crate::cluster::leadership::Rules;
 use crate::cluster::membership::{Routes, Stats};
 use crate::cluster::{Cluster, Lease, View};
+use crate::definition::spec::Executors;
 use crate::guardian;
 use crate::peer::address::{self, Listener};
 use crate::peer::api_request::Forwarded;
@@ -32,7 +33,6 @@ use crate::peer::traffic_keys::TrafficKeys;
 use crate::peer::{blobs, fetch, gossip, persist, resolve, tiebreaker};
 use crate::report::metrics::Metrics;
 use crate::store::{Opened, Store};
-use crate::task::spec::Executors;
 
 /// Limit of commands that wait for the gossip thread. It handles each in microseconds; when the queue is full, the
 /// sender waits.

@@ -18,6 +18,7 @@ use crate::clock;
 use crate::cluster::settings::LeadershipMode;
 use crate::cluster::{Event, Feature, View};
 use crate::coordinator::{Coordinator, Snapshot, Tenure};
+use crate::definition::spec::Executors;
 use crate::report::health::{Findings, Health};
 use crate::report::metrics::Metrics;
 use crate::report::tasks_snapshot::{SourceReport, TasksSnapshot};
@@ -25,7 +26,6 @@ use crate::roster::Differs;
 use crate::run::runner::ProgressTable;
 use crate::task::TaskName;
 use crate::task::report::TaskReport;
-use crate::task::spec::Executors;
 
 /// The published state, and the data that only it needs.
 pub(super) struct Published {
@@ -72,7 +72,7 @@ impl Published {
         &mut self,
         view: &Arc<View>,
         coordinator: &Coordinator,
-        sources: BTreeMap<crate::task::SourceId, SourceReport>,
+        sources: BTreeMap<crate::definition::SourceId, SourceReport>,
         progress: &ProgressTable,
     ) {
         let (mut view, shown) = (Self::shown_view(view, coordinator.tenure()), coordinator.snapshot());

@@ -14,11 +14,12 @@ use super::{Seeds, StartError};
 use crate::agent::settings::Settings;
 use crate::clock;
 use crate::coordinator::NewQueries;
+use crate::definition::{Fault, Query, SourceId};
 use crate::report::tasks_snapshot::{SourceFault, SourceReport};
 use crate::run::runner::{Runner, lister};
 use crate::source::inventory;
 use crate::source::{Health, Registry, Resources, Update};
-use crate::task::{Fault, Query, Seen, SourceId};
+use crate::task::Seen;
 
 /// The watches of this agent.
 pub(super) struct Sources {

@@ -10,13 +10,14 @@ use crate::api::bodies::{
     Progress as ProgressBody, ScheduleBody, SyncBody, TaskChange,
 };
 use crate::clock;
+use crate::definition::cron::Upcoming;
+use crate::definition::duration;
 use crate::hold::Hold;
 use crate::roster::Changed;
-use crate::task::cron::Upcoming;
 use crate::task::drift::DriftState;
 use crate::task::report::{Activity, RunEvent, TaskReport};
 use crate::task::sync::Behind;
-use crate::task::{Ends, Obstacle, duration};
+use crate::task::{Ends, Obstacle};
 
 fn drift_body(drift: &DriftState) -> DriftBody {
     let found = drift.found.as_ref();

@@ -8,7 +8,7 @@ use super::time::nanos;
 use crate::agent::handle::{AskError, CancelledReport, ChangeError, Handle, Request};
 use crate::api::bodies::{AffectedRuns, Cancelled, CurrentRun, Queued};
 use crate::api::limits;
-use crate::task::duration;
+use crate::definition::duration;
 
 /// `POST /v1/tasks/{name}/cancel[?force=true]`.
 pub(crate) async fn cancel(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {

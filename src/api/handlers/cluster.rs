@@ -28,7 +28,7 @@ use crate::cluster::settings::LeadershipMode;
 use crate::cluster::tolerance::Tolerance;
 use crate::cluster::version::{ClusterVersion, Feature, NEWEST};
 use crate::cluster::view::{MemberView, TiebreakerView};
-use crate::task::duration;
+use crate::definition::duration;
 
 /// `GET /v1/status/cluster`: 405 without high availability, as in CTS.
 pub(crate) async fn status(at: &AtAgent<'_>, call: &Call<'_>) -> ApiResult {

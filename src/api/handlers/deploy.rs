@@ -15,9 +15,9 @@ use super::{diff, history, rollout, tasks};
 use crate::agent::handle::{ApiResponse, AskError, Request, RunMode};
 use crate::api::bodies::{ChangeOutcome, DeployRequest, DeploymentBody, RevisionNote, SentModule, TaskObject};
 use crate::coordinator::{BatchMember, DeployOptions, DeployOutcome, Deployment};
+use crate::definition::TaskSpec;
 use crate::revision::{Digest, FILES_SIZE_MAX, Package, Packed, RevisionId};
 use crate::roster::{Source, module_directory};
-use crate::task::TaskSpec;
 use crate::terraform::revision::list_packed;
 
 /// The most bytes of the message of a revision, and of its commit.

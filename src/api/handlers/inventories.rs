@@ -11,8 +11,8 @@ use super::error::{ApiError, ApiResult, json};
 use super::path::percent_decode;
 use super::time::rfc3339;
 use crate::api::bodies::{InventoryBody, LeftOutBody, UnmatchedNameBody};
+use crate::definition::{Instance, InventoryQuery, Query, Selector};
 use crate::source::inventory::{Inventory, Listing, nearest};
-use crate::task::{Instance, InventoryQuery, Query, Selector};
 
 /// A page ends after about this many bytes, so that a follower can forward it.
 const PAGE_BYTES: usize = 2 << 20;

@@ -10,8 +10,8 @@ use super::error::{ApiError, ApiResult, json};
 use super::time::rfc3339;
 use crate::agent::handle::{ApiResponse, Request, TasksSnapshot};
 use crate::api::bodies::{PauseBody, PauseStatus, PauseWanted};
+use crate::definition::duration;
 use crate::records::Pause;
-use crate::task::duration;
 use crate::task::report::Activity;
 
 /// Limit of the characters of a reason. Every refusal and a metric repeat it.

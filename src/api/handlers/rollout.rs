@@ -10,9 +10,9 @@ use super::error::{ApiResult, json};
 use crate::access::{Need, Role, Scope};
 use crate::agent::handle::{Request, TasksSnapshot};
 use crate::api::bodies::{ChainLink, OutputBody, OutputsBody, RolloutBody};
+use crate::definition::TaskSpec;
 use crate::rollout::Outputs;
 use crate::rollout::chain::Chains;
-use crate::task::TaskSpec;
 
 /// `GET /v1/tasks/{name}/outputs`.
 pub(crate) async fn outputs(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {

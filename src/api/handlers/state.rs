@@ -195,8 +195,8 @@ mod tests {
     use super::*;
     use crate::agent::handle::ApiRequest;
     use crate::api::routes::{Handler, Operation};
-    use crate::task::TaskSpec;
-    use crate::task::spec::Work;
+    use crate::definition::TaskSpec;
+    use crate::definition::spec::Work;
 
     fn request(method: &str, target: &str) -> ApiRequest {
         ApiRequest {

@@ -14,7 +14,7 @@ use crate::api::bodies::{
     ClusterTasksBody, EnabledCounts, Event, EventConfig, Message, Overall, SourceBody, SourceFaultBody, StatusCounts,
     TaskStatus, TaskStatuses, TaskSummary,
 };
-use crate::task::SourceId;
+use crate::definition::SourceId;
 use crate::task::report::{RunEvent, Status, TaskReport};
 
 /// `GET /v1/cluster/tasks`.

@@ -11,7 +11,7 @@ use super::{access, cancel, patch};
 use crate::access::{Need, Role, Scope};
 use crate::agent::handle::{ApiResponse, AskError, Plan, Request};
 use crate::api::bodies::{Deleted, RunRequested, TaskObject, TaskResponse, TasksResponse, TrialPlan};
-use crate::task::TaskSpec;
+use crate::definition::TaskSpec;
 
 /// `GET /v1/tasks`.
 pub(crate) fn list(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {

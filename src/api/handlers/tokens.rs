@@ -9,7 +9,7 @@ use crate::access::{Identity, Record};
 use crate::agent::access::{Authorizer, CreatedToken, NewToken, TokenStoreError};
 use crate::agent::handle::ApiResponse;
 use crate::api::bodies::{TokenBody, TokenMade, TokenRevoked, TokenRole, TokenSelf, TokenText, TokenWanted, Tokens};
-use crate::task::duration;
+use crate::definition::duration;
 
 /// `GET /v1/tokens`.
 pub(crate) fn list(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {

@@ -11,8 +11,9 @@ use super::query::form_pairs;
 use crate::access::{Need, Role, Scope, check_pattern};
 use crate::agent::handle::{Request, TasksSnapshot};
 use crate::api::bodies::{AwaitedTask, InstanceBody, InstanceTask, ObstacleBody, WaitBody};
+use crate::definition::Presence;
 use crate::rollout::wait::{Goal, InstanceName, Location, Question, Stage, Status, WaitError};
-use crate::task::{Presence, TaskName};
+use crate::task::TaskName;
 
 /// Says how far a wait has come.
 pub(crate) async fn status(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {

@@ -221,7 +221,8 @@ impl Inner {
             }
             "cluster.pause" => {
                 let Ok((reason, duration)) = pause::wanted(body) else { return };
-                self.after = Some(object!({"reason": reason, "duration": duration.map(crate::task::duration::show)}));
+                self.after =
+                    Some(object!({"reason": reason, "duration": duration.map(crate::definition::duration::show)}));
             }
             "cluster.force-leave" => self.after = members::wanted(body).ok().map(|it| object!({"member": it.as_str()})),
             "cluster.drain" => {

@@ -11,7 +11,7 @@ use crate::api::handlers::wait::response;
 use crate::api::routes::Operation;
 use crate::api::{ApiContext, limits};
 use crate::clock;
-use crate::task::duration;
+use crate::definition::duration;
 
 /// Pause between two questions.
 const PAUSE: Duration = Duration::from_millis(100);

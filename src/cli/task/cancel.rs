@@ -99,7 +99,7 @@ fn end_of(task: &ClusterTaskBody, run: &str) -> Option<String> {
 
 /// `1m30s`, as the agent writes it.
 fn grace(text: &str) -> Duration {
-    crate::task::duration::parse(text).unwrap_or_default()
+    crate::definition::duration::parse(text).unwrap_or_default()
 }
 
 #[cfg(test)]

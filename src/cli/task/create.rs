@@ -18,7 +18,7 @@ use super::super::output::{Failure, pretty, print_stderr, print_stdout};
 use super::super::pause::Force;
 use crate::api::endpoints::CREATE_TASK;
 use crate::config::{TaskFile, task_file};
-use crate::task::spec::HIDDEN;
+use crate::definition::spec::HIDDEN;
 use crate::terraform::template::is_template;
 
 /// Flags of `task create`.

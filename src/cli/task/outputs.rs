@@ -9,7 +9,7 @@ use crate::cli::address::Address;
 use crate::cli::client::Client;
 use crate::cli::color::clean;
 use crate::cli::output::{Failure, pretty, print_stdout};
-use crate::task::spec::HIDDEN;
+use crate::definition::spec::HIDDEN;
 
 /// Flags of `task outputs`.
 #[derive(Debug, Args)]

@@ -15,8 +15,8 @@ use crate::cli::output::{Failure, pretty, print_stderr, print_stdout};
 use crate::cli::status::sync;
 use crate::cli::table::WIDTH;
 use crate::clock;
+use crate::definition::duration;
 use crate::rollout::wait::InstanceName;
-use crate::task::duration;
 
 /// The agent answers after this time at the latest, so that the command can show its progress.
 const STEP: &str = "1s";

@@ -7,8 +7,9 @@ use chrono::{DateTime, FixedOffset, Local, SecondsFormat};
 use serde::Serialize;
 
 use crate::clock;
-use crate::rollout::{Blocks, Rollout, Target, Window};
-use crate::task::duration::show;
+use crate::definition::Rollout;
+use crate::definition::duration::show;
+use crate::rollout::{Blocks, Target, Window};
 
 /// Three openings show the rhythm of a window.
 const OPENINGS: usize = 3;

@@ -11,10 +11,10 @@ use crate::api::tls::Tls;
 use crate::clock;
 use crate::cluster::settings::LeadershipMode;
 use crate::config::settings::{AtRest, HighAvailability, Settings};
+use crate::definition::cron::Upcoming;
+use crate::definition::duration::show;
+use crate::definition::spec::{Condition, Executors, RunOn, TaskSpec, Work};
 use crate::secret::has_secret_argument;
-use crate::task::cron::Upcoming;
-use crate::task::duration::show;
-use crate::task::spec::{Condition, Executors, RunOn, TaskSpec, Work};
 
 /// The summary of a valid configuration.
 #[derive(Debug, Clone, Serialize)]
@@ -178,7 +178,9 @@ impl TaskSummary {
                     }
                     _ => argv.join(" "),
                 },
-                Work::Terraform(work) => format!("module {}", crate::task::address::hide_credentials(&work.module)),
+                Work::Terraform(work) => {
+                    format!("module {}", crate::definition::address::hide_credentials(&work.module))
+                }
             },
             buffer: task
                 .buffer

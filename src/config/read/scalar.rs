@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::{Read, mismatch, only, taken};
 use crate::config::diagnostic::{Diagnostic, Problems};
 use crate::config::tree::{Kind, Value};
-use crate::task::duration::{self, DurationError};
+use crate::definition::duration::{self, DurationError};
 
 impl Read for String {
     fn read(value: &Value, path: &str, problems: &mut Problems) -> Option<Self> {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::config::diagnostic::{Diagnostic, Problems};
 use crate::config::raw::RawBuffer;
 use crate::config::read::Spanned;
-use crate::task::spec::{Buffer, Condition, GlobalDefault};
+use crate::definition::spec::{Buffer, Condition, GlobalDefault};
 
 /// CTS's buffer period.
 const BUFFER: Buffer = Buffer { min: Duration::from_secs(5), max: Duration::from_secs(20) };

@@ -7,7 +7,7 @@ use crate::config::raw::task::{RawMembers, RawSchedule, RawTask};
 use crate::config::read::{Labelled, Many, Read, Spanned, known, nearest, object};
 use crate::config::span::Span;
 use crate::config::tree::Entry;
-use crate::task::spec::{Condition, ModuleInput};
+use crate::definition::spec::{Condition, ModuleInput};
 
 const CONDITIONS: [&str; 5] = ["services", "catalog-services", "consul-kv", "schedule", "members"];
 const INPUTS: [&str; 4] = ["services", "consul-kv", "members", "outputs"];

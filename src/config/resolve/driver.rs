@@ -11,7 +11,7 @@ use crate::config::raw::{RawRoot, RawTerraformDriver};
 use crate::config::read::{Labelled, Read, Spanned, nearest};
 use crate::config::span::Span;
 use crate::config::tree::{Entry, Kind};
-use crate::task::spec::{TaskSpec, Work};
+use crate::definition::spec::{TaskSpec, Work};
 use crate::terraform::location::TASK_PLACEHOLDER;
 use crate::terraform::{Backend, RequiredProvider, Settings};
 

@@ -10,7 +10,7 @@ use crate::config::diagnostic::{Diagnostic, Problems};
 use crate::config::raw::RawRoot;
 use crate::config::raw::task::RawRunOn;
 use crate::config::read::Spanned;
-use crate::task::spec::{Executor, Executors, RunOn};
+use crate::definition::spec::{Executor, Executors, RunOn};
 
 /// Maximum number of runs that the guardian of an agent accepts.
 const CAPACITY_MAX: u16 = 64;

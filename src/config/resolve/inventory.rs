@@ -11,9 +11,9 @@ use crate::config::raw::inventory::RawInventory;
 use crate::config::raw::task::{RawServices, RawTask};
 use crate::config::read::{Read, Spanned, nearest};
 use crate::config::tree::Entry;
+use crate::definition::spec::{RunOptions, Services};
+use crate::definition::{InventoryQuery, Selector, duration};
 use crate::source::inventory::settings::{Kind, Settings};
-use crate::task::spec::{RunOptions, Services};
-use crate::task::{InventoryQuery, Selector, duration};
 
 /// The default of `every` and `timeout`.
 const DEFAULT: Duration = Duration::from_secs(30);

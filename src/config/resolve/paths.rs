@@ -9,7 +9,7 @@ use crate::config::raw::RawRoot;
 use crate::config::raw::task::RawTask;
 use crate::config::read::Spanned;
 use crate::config::span::Span;
-use crate::task::spec::{TaskSpec, Work};
+use crate::definition::spec::{TaskSpec, Work};
 use crate::terraform::directory::real_path;
 use crate::terraform::workspace::is_generated_name;
 use crate::text_file::is_for_shell;

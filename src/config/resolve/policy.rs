@@ -5,9 +5,9 @@ use std::time::Duration;
 use crate::config::diagnostic::{Diagnostic, Problems};
 use crate::config::raw::task::{RawPolicy, RawTask};
 use crate::config::read::Spanned;
-use crate::task::Query;
-use crate::task::duration::show;
-use crate::task::spec::{Condition, Guards, Park, Retry, RetryLater, Work};
+use crate::definition::Query;
+use crate::definition::duration::show;
+use crate::definition::spec::{Condition, Guards, Park, Retry, RetryLater, Work};
 
 /// Maximum number of retries. More would hide a broken task for hours.
 const RETRIES_MAX: u32 = 100;

@@ -8,8 +8,8 @@ use crate::config::diagnostic::{Diagnostic, Problems};
 use crate::config::raw::RawRoot;
 use crate::config::span::Span;
 use crate::config::tree::{Entry, Kind, Object, Value};
-use crate::task::TaskSpec;
-use crate::task::spec::Work;
+use crate::definition::TaskSpec;
+use crate::definition::spec::Work;
 use crate::terraform::template::{Lookup, is_template_variable, lookups_of};
 use crate::terraform::{Provider, Settings};
 

@@ -8,8 +8,8 @@ use crate::config::raw::task::{RawCatalogServices, RawConsulKv, RawServices};
 use crate::config::read::{Read, Spanned};
 use crate::config::span::Span;
 use crate::config::tree::Entry;
-use crate::task::consul_query::{CatalogQuery, KvQuery, RegexpQuery, ServiceQuery};
-use crate::task::spec::{NamedService, Services};
+use crate::definition::consul_query::{CatalogQuery, KvQuery, RegexpQuery, ServiceQuery};
+use crate::definition::spec::{NamedService, Services};
 
 /// The use of a query.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

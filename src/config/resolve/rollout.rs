@@ -9,10 +9,11 @@ use crate::config::raw::RawRoot;
 use crate::config::raw::task::{RawOutputs, RawTarget, RawTask, RawWindow};
 use crate::config::read::{Labelled, Many, Read as _, Spanned, nearest};
 use crate::config::tree::Entry;
+use crate::definition::Rollout;
+use crate::definition::duration::show;
+use crate::definition::spec::{ModuleInput, TaskSpec, Work};
 use crate::rollout::chain::{ChainError, Chains, has_instances};
-use crate::rollout::{Blocks, Rollout, Target, Window};
-use crate::task::duration::show;
-use crate::task::spec::{ModuleInput, TaskSpec, Work};
+use crate::rollout::{Blocks, Target, Window};
 
 /// Longest name of a block.
 const NAME_MAX: usize = 64;

@@ -10,8 +10,8 @@ use crate::config::raw::task::{RawLimits, RawRunEnv, RawTask};
 use crate::config::read::{Spanned, nearest};
 use crate::config::span::Span;
 use crate::config::tree::{Kind, Value};
-use crate::task::duration::show;
-use crate::task::spec::{Approval, Drift, Inherit, Limits, Review, RunAs, RunEnv, RunOptions, Work};
+use crate::definition::duration::show;
+use crate::definition::spec::{Approval, Drift, Inherit, Limits, Review, RunAs, RunEnv, RunOptions, Work};
 use crate::terraform::template::is_template_variable;
 
 /// Minimum memory limit. With less, programs cannot start.

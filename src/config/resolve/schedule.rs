@@ -9,8 +9,8 @@ use crate::config::raw::task::RawSchedule;
 use crate::config::read::{Read as _, Spanned, nearest};
 use crate::config::span::Span;
 use crate::config::tree::Entry;
-use crate::task::cron::{Cron, CronError, Zone, doubts, with_second_first};
-use crate::task::spec::Condition;
+use crate::definition::cron::{Cron, CronError, Zone, doubts, with_second_first};
+use crate::definition::spec::Condition;
 
 /// `default_zone`: the `timezone` of the top level.
 pub(super) fn schedule(entry: &Entry, default_zone: Option<&str>, problems: &mut Problems) -> Condition {

@@ -8,8 +8,8 @@ use crate::config::raw::consul::RawService;
 use crate::config::raw::task::RawTask;
 use crate::config::read::Spanned;
 use crate::config::span::Span;
-use crate::task::consul_query::ServiceQuery;
-use crate::task::spec::{Condition, ModuleInput, NamedService, Services};
+use crate::definition::consul_query::ServiceQuery;
+use crate::definition::spec::{Condition, ModuleInput, NamedService, Services};
 
 /// Checks the `service` blocks: each needs a name and a unique id.
 pub(super) fn blocks(raw: &RawRoot, problems: &mut Problems) {

@@ -10,7 +10,7 @@ use crate::config::raw::RawRoot;
 use crate::config::raw::task::RawTask;
 use crate::config::read::Spanned;
 use crate::config::span::Span;
-use crate::task::spec::{Condition, GlobalDefault, Inherited, ModuleInput, RunOptions, TaskSpec, Work};
+use crate::definition::spec::{Condition, GlobalDefault, Inherited, ModuleInput, RunOptions, TaskSpec, Work};
 use crate::terraform::template::looks_like_template;
 
 /// Longest task name: it names a directory and a Terraform workspace.

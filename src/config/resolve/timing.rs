@@ -10,7 +10,7 @@ use crate::config::diagnostic::{Diagnostic, Problems};
 use crate::config::raw::cluster::{RawGossip, RawTiming};
 use crate::config::read::Spanned;
 use crate::config::span::Span;
-use crate::task::duration::show;
+use crate::definition::duration::show;
 
 /// Minimum round trip. A shorter one cannot be distinguished from a pause of an ordinary operating system.
 const RTT_MIN: Duration = Duration::from_millis(10);

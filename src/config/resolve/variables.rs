@@ -36,7 +36,7 @@ pub(super) fn variables(
             template(text).map_err(|(why, help)| {
                 Diagnostic::error(format!("variable `{name}`: {why}")).at(&raw.span, "a template").help(help)
             })
-        } else if text == crate::task::spec::HIDDEN {
+        } else if text == crate::definition::spec::HIDDEN {
             Err(Diagnostic::error(format!(
                 "variable `{name}` has the text that the API shows in the place of a secret"
             ))

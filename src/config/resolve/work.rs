@@ -6,7 +6,7 @@ use crate::config::raw::task::RawTask;
 use crate::config::read::{Spanned, nearest};
 use crate::config::span::Span;
 use crate::config::tree::{Kind, Value};
-use crate::task::spec::{TerraformWork, Work};
+use crate::definition::spec::{TerraformWork, Work};
 use crate::terraform;
 
 /// Resolves the work of a task. It must have exactly one of `module` and `command`.
@@ -111,7 +111,7 @@ fn module(module: &Spanned<String>, world: &ConfigContext<'_>, problems: &mut Pr
     if text.is_empty() {
         problems.add(Diagnostic::error("module for the task is required").at(&module.span, "an empty text"));
     }
-    if text.contains(crate::task::spec::HIDDEN) {
+    if text.contains(crate::definition::spec::HIDDEN) {
         let diagnostic = Diagnostic::error("`module` lacks its credentials, which the API does not show");
         problems.add(diagnostic.at(&module.span, "a copy of a shown address").help("write the whole address"));
     }

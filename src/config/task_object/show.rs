@@ -4,10 +4,10 @@ use serde_json::{Map, Value, json};
 
 use crate::config::object_context::ObjectContext;
 use crate::config::resolve::default_times;
-use crate::task::address::hide_credentials;
-use crate::task::consul_query::KvQuery;
-use crate::task::duration;
-use crate::task::spec::{Approval, Condition, HIDDEN, ModuleInput, Retry, RetryLater, Services, TaskSpec, Work};
+use crate::definition::address::hide_credentials;
+use crate::definition::consul_query::KvQuery;
+use crate::definition::duration;
+use crate::definition::spec::{Approval, Condition, HIDDEN, ModuleInput, Retry, RetryLater, Services, TaskSpec, Work};
 use crate::terraform::template::is_template_variable;
 
 /// The object of a task, without the keys that confine its runs. Additions to CTS appear only if they are set.

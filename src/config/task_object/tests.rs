@@ -3,7 +3,7 @@ use std::path::Path;
 use serde_json::json;
 
 use super::*;
-use crate::task::spec::{ModuleInput, Services, Work};
+use crate::definition::spec::{ModuleInput, Services, Work};
 use crate::terraform;
 
 fn context() -> ObjectContext {

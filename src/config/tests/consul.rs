@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use super::*;
-use crate::task::Query;
-use crate::task::consul_query::KvQuery;
-use crate::task::spec::{Condition, Guards, ModuleInput, Park, Services, Work};
+use crate::definition::Query;
+use crate::definition::consul_query::KvQuery;
+use crate::definition::spec::{Condition, Guards, ModuleInput, Park, Services, Work};
 
 fn with(text: &str, env: &[(&str, &str)]) -> Settings {
     let env = env.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{bad, good};
 use crate::config::check::Check;
-use crate::task::spec::{Executors, RunOn};
+use crate::definition::spec::{Executors, RunOn};
 
 fn shared(top: &str, task: &str) -> String {
     format!(

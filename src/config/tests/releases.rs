@@ -10,12 +10,12 @@ use quorate_proto::hex;
 
 use super::{good, task};
 use crate::config::Settings;
+use crate::definition::consul_query::ConsulQuery;
+use crate::definition::spec::Work;
+use crate::definition::{Data, Instance, Query, TaskSpec};
 use crate::records::tasks::StoredTasks;
 use crate::roster::{self, Machine, OwnFiles, Roster};
-use crate::task::Instance;
-use crate::task::consul_query::ConsulQuery;
-use crate::task::spec::Work;
-use crate::task::{self, Data, MemberInput, Query, TaskSpec};
+use crate::task::{self, MemberInput};
 use crate::terraform::binary::Kind;
 use crate::terraform::fingerprint::fingerprint;
 use crate::terraform::version::Version;

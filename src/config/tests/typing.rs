@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::*;
-use crate::task::spec::{Condition, Services};
+use crate::definition::spec::{Condition, Services};
 
 fn at(name: &str, text: &str) -> Result<Settings, Report> {
     load_text(name, text, &Overrides::default(), &BTreeMap::new(), "host", Path::new("/srv"))

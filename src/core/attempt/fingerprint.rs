@@ -2,7 +2,8 @@
 
 use blake3::Hasher;
 
-use crate::task::{Fingerprint, MODULE_HASH, Start};
+use crate::definition::{Fingerprint, MODULE_HASH};
+use crate::task::Start;
 
 fn add(hasher: &mut Hasher, bytes: &[u8]) {
     hasher.update(&(bytes.len() as u64).to_le_bytes()).update(bytes);

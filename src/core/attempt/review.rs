@@ -1,10 +1,11 @@
 //! Which plan an attempt applies, and whether a plan waits for a person.
 
 use super::SavedPlan;
+use crate::definition::Fingerprint;
 use crate::plan::{Strictness, TerraformPlan};
 use crate::records::plans::{OUTDATED, Record};
 use crate::revision::Deploying;
-use crate::task::{Fingerprint, Outcome, Start};
+use crate::task::{Outcome, Start};
 
 /// Whether an attempt stops at its plan before it applies.
 pub fn is_reviewed(start: &Start, deploying: Option<Deploying>) -> bool {

@@ -4,8 +4,9 @@
 
 use std::collections::VecDeque;
 
+use crate::definition::Fingerprint;
 use crate::revision::{Deploying, RevisionId};
-use crate::task::{Fingerprint, RunId, RunKind, Start, TaskName};
+use crate::task::{RunId, RunKind, Start, TaskName};
 
 /// Limit of the bytes of all plans together. The oldest go first.
 pub const SAVED_BYTES_MAX: usize = 64 << 20;

@@ -21,7 +21,7 @@ pub use self::report::{Ability, AbilityReport, BlockedTasks};
 use crate::cluster::member::MemberState;
 use crate::cluster::settings::LeadershipMode;
 use crate::cluster::{Feature, View};
-use crate::task::spec::Executors;
+use crate::definition::spec::Executors;
 
 /// How long one voter must be able while another one is not. Agents notice the beginning and the end of an outage that
 /// concerns all of them at different times, which are closer together than this.

@@ -13,9 +13,10 @@ use super::state::State;
 use super::turns::Queued;
 use super::{Answer, CallId, ChangeError, DeployOutcome, Deployment, Output, TrialResult, deployments};
 use crate::access::Caller;
+use crate::definition::TaskSpec;
 use crate::records::{ACCEPTED, RUN_REQUEST, RunRequest};
 use crate::roster::Submission;
-use crate::task::{Outcome, RunId, RunKind, TaskError, TaskName, TaskSpec};
+use crate::task::{Outcome, RunId, RunKind, TaskError, TaskName};
 
 /// An inspection is repeated at most so often, if members refuse it or are lost.
 const REPEATS_MAX: u8 = 8;

@@ -10,9 +10,10 @@ use super::state::State;
 use super::{Answer, ChangeError, Plan, Request, RunMode, definitions, deployments, manual};
 use crate::access::Caller;
 use crate::cluster::Feature;
+use crate::definition::TaskSpec;
 use crate::roster::Source;
 use crate::rules::Rule;
-use crate::task::{RunKind, TaskError, TaskName, TaskSpec};
+use crate::task::{RunKind, TaskError, TaskName};
 
 /// Takes the first step of a request, as the leader. After an error nothing has changed.
 pub(super) fn serve(request: Request, cx: &mut Context<'_>) -> Result<Progress, ChangeError> {

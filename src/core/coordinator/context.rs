@@ -11,11 +11,12 @@ use super::runs::Runs;
 use super::state::State;
 use super::{CancelledReport, ChangeError, InputsView, Output, Tenure, definitions, plans};
 use crate::access::Caller;
+use crate::definition::TaskSpec;
 use crate::records::plans::{Decision, PlanView};
 use crate::records::{self, APPROVAL, CANCELLATION, Cancellation, DRAINED, Owner, RUN_REQUEST, TASK};
 use crate::roster::Submission;
 use crate::rules::Rule;
-use crate::task::{RunId, Seen, TaskError, TaskName, TaskSpec, Trigger};
+use crate::task::{RunId, Seen, TaskError, TaskName, Trigger};
 
 /// Limit of tasks that the API lets grow the store. Each has up to 20 registers besides its logs and its state.
 const TASKS_MAX: usize = 20_000;

@@ -23,6 +23,7 @@ use super::{ChangeError, Mode, plans, renames};
 use crate::cluster::member::MemberState;
 use crate::cluster::settings::LeadershipMode;
 use crate::cluster::{Feature, View};
+use crate::definition::TaskSpec;
 use crate::hold::{self, Reason};
 use crate::records::REPORTERS;
 use crate::records::tasks::{self, PartialTask};
@@ -30,7 +31,7 @@ use crate::revision::{Cause, Origin};
 use crate::rollout::Blocks;
 use crate::roster::{Agents, Change, Difference, Leader, ModuleCopies, Report, Reporters, Task};
 use crate::rules::Rule;
-use crate::task::{TaskName, TaskSpec};
+use crate::task::TaskName;
 
 /// What a leader knows about the files of the agents, and about the form in which tasks are stored.
 #[derive(Debug, Default)]

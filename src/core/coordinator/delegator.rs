@@ -15,10 +15,10 @@ use super::state::State;
 use super::{CallId, Output};
 use crate::cluster::Lease;
 use crate::cluster::member::MemberState;
+use crate::definition::spec::Executor;
 use crate::delegation::calls::{Call, ExecutorProcess, Reply, RunEnd, RunQuery, WireOutcome};
 use crate::delegation::{self, Assignment, Delegations};
 use crate::journal;
-use crate::task::spec::Executor;
 use crate::task::{AdoptedRun, Leeway, RunId, RunKind, Start, TaskName, Trigger};
 
 /// Interval of the check for runs that are certainly over, and for silent members.

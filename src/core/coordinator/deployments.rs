@@ -17,12 +17,13 @@ use super::state::State;
 use super::{Answer, ChangeError, Plan, definitions};
 use crate::access::Caller;
 use crate::cluster::Feature;
+use crate::definition::TaskSpec;
 use crate::hold::{Change, Reason};
 use crate::plan::{Strictness, TerraformPlan};
 use crate::revision::{Cause, Deploying, Digest, RevisionId, ShownPlan};
 use crate::roster::{Source, Submission, TaskRevision};
 use crate::rules::Rule;
-use crate::task::{ObstacleKind, RunId, RunKind, Start, TaskError, TaskName, TaskSpec, Tasks};
+use crate::task::{ObstacleKind, RunId, RunKind, Start, TaskError, TaskName, Tasks};
 
 /// The most revisions that wait for their confirmation.
 const PLANNED_MAX: usize = 32;

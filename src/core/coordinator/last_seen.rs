@@ -8,8 +8,9 @@ use std::path::PathBuf;
 
 use quorate_proto::message::Entry;
 
+use crate::definition::{Query, TaskSpec};
 use crate::records::SEEN;
-use crate::task::{Query, Seen, Start, TaskName, TaskSpec};
+use crate::task::{Seen, Start, TaskName};
 
 /// Limit of the bytes of all names that are stored for one task.
 const BYTES_MAX: usize = 1024 * 1024;
@@ -113,8 +114,8 @@ impl LastSeen {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::task::consul_query::KvQuery;
-    use crate::task::spec::{ModuleInput, Work};
+    use crate::definition::consul_query::KvQuery;
+    use crate::definition::spec::{ModuleInput, Work};
 
     #[test]
     fn a_query_is_new_unless_its_task_may_have_made_something_for_it() {

@@ -13,6 +13,8 @@ use super::{DeployOptions, Deployment, Recap, TaskEvent};
 use crate::access::{Caller, ScopedRoles};
 use crate::cluster::view::MemberChange;
 use crate::cluster::{Lease, Now};
+use crate::definition::spec::Executor;
+use crate::definition::{Query, TaskSpec};
 use crate::delegation::DelegationTiming;
 use crate::delegation::calls::Reply;
 use crate::hold;
@@ -25,8 +27,7 @@ use crate::roster::{Difference, Machine, ModuleCopies, RosterError, Source};
 use crate::rules::Rules;
 use crate::task::manual::{ManualResult, ManualRun};
 use crate::task::obstacle::Waiver;
-use crate::task::spec::Executor;
-use crate::task::{self, Obstacle, Outcome, Query, RunId, Seen, Start, TaskError, TaskName, TaskSpec};
+use crate::task::{self, Obstacle, Outcome, RunId, Seen, Start, TaskError, TaskName};
 
 /// The time of an input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

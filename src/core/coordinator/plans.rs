@@ -12,12 +12,13 @@ use tracing::info;
 use super::ChangeError;
 use super::state::State;
 use crate::cluster::Feature;
+use crate::definition::TaskSpec;
+use crate::definition::review::{Approval, Review};
 use crate::records::PLAN_BASIS;
 use crate::records::plans::{self, Basis, PlanView, Record};
 use crate::rules::Rule;
 use crate::task::report::RunResult;
-use crate::task::review::{Approval, Review};
-use crate::task::{Inputs, Outcome, RunId, RunKind, Start, TaskName, TaskSpec, Trigger};
+use crate::task::{Inputs, Outcome, RunId, RunKind, Start, TaskName, Trigger};
 
 /// The plan that a run must apply.
 #[derive(Debug, Clone)]

@@ -24,6 +24,7 @@ use super::successes::Heard;
 use super::{Output, definitions, renames};
 use crate::cluster::leadership::{PastLeaders, Released};
 use crate::cluster::member::MemberState;
+use crate::definition::spec::Executor;
 use crate::delegation::calls::ExecutorProcess;
 use crate::delegation::{self, Inherited};
 use crate::hold::Hold;
@@ -35,7 +36,6 @@ use crate::rollout::Progress;
 use crate::roster::ModuleCopies;
 use crate::rules::Rule;
 use crate::task::report::{RunEvent, RunResult};
-use crate::task::spec::Executor;
 use crate::task::{self, Accepted, RunId, SavedHistory, TaskName, Trigger};
 use crate::workspace::Workspace;
 

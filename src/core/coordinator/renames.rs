@@ -12,14 +12,15 @@ use super::Output;
 use super::context::{Context, forget};
 use super::definitions;
 use super::state::State;
+use crate::definition::TaskSpec;
+use crate::definition::spec::{Condition, Services};
 use crate::hold::{Change, Hold, Reason, dismiss_command};
 use crate::records::{FormerTask, RENAME, Rename};
 use crate::revision::Cause;
 use crate::roster::{Task, TaskRevision, plain_variables};
 use crate::rules::{Rule, Rules};
 use crate::task::report::RunResult;
-use crate::task::spec::{Condition, Services};
-use crate::task::{ObstacleKind, SavedHistory, TaskName, TaskSpec, Trigger};
+use crate::task::{ObstacleKind, SavedHistory, TaskName, Trigger};
 
 const READING: &str = "the leader reads the state of a removed task with the same module";
 
@@ -244,10 +245,10 @@ fn hold(task: &TaskName, from: &[FormerTask], state: &State) -> Hold {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::definition::consul_query::ServiceQuery;
+    use crate::definition::spec::{NamedService, TerraformWork, Work};
     use crate::revision::{Digest, Package, Packed};
     use crate::roster::Providers;
-    use crate::task::consul_query::ServiceQuery;
-    use crate::task::spec::{NamedService, TerraformWork, Work};
 
     fn revision(name: &str, module: &str, contents: &str, tenant: &str) -> TaskRevision {
         let variables = BTreeMap::from([("tenant".to_owned(), tenant.to_owned())]);

@@ -13,13 +13,14 @@ use super::definitions::{self, leader};
 use super::runs::Attempt;
 use super::state::State;
 use super::{callers, deployments};
+use crate::definition::TaskSpec;
 use crate::delegation::calls::Reply;
 use crate::records::REVISION_CONTENT;
 use crate::revision::{Deploying, ModuleSnapshot, Order, RevisionId};
 use crate::roster::{Leader, ModuleCopy, RevisionOutcome, Roster, Standing, TaskId, TaskRevision, ToRead, UntilReload};
 use crate::rules::Rule;
 use crate::task::report::{RunEvent, RunResult};
-use crate::task::{Outcome, RunId, RunKind, Start, TaskName, TaskSpec, Trigger};
+use crate::task::{Outcome, RunId, RunKind, Start, TaskName, Trigger};
 
 /// A candidate gets so many retries at most, because the current revision does not serve meanwhile.
 const CANDIDATE_RETRIES: u32 = 2;

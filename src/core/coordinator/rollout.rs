@@ -7,13 +7,14 @@ use quorate_proto::message::VALUE_MAX;
 
 use super::state::State;
 use super::{Answer, ChangeError, Output, Request, RunMode};
+use crate::definition::TaskSpec;
 use crate::journal::Journal;
 use crate::records::PROGRESS;
 use crate::rollout::chain::{ChainError, Chains};
 use crate::rollout::wait::Question;
 use crate::rollout::{Order, Outputs, Progress, Targets};
 use crate::rules::Rule;
-use crate::task::{ObstacleKind, RunKind, TaskName, TaskSpec};
+use crate::task::{ObstacleKind, RunKind, TaskName};
 
 /// A new leader has read the registers. Each run without an end holds its targets until `recovery` closes it.
 pub(super) fn take_over(mut stored: BTreeMap<TaskName, Progress>, journal: &Journal, epoch: Epoch, state: &mut State) {

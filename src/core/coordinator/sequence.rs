@@ -8,8 +8,9 @@ use tracing::info;
 use super::recorder::Held;
 use super::state::State;
 use super::{ChangeError, Mode, Output, Plan};
+use crate::definition::TaskSpec;
 use crate::rollout::chain::Chains;
-use crate::task::{Outcome, RunId, RunKind, TaskName, TaskSpec};
+use crate::task::{Outcome, RunId, RunKind, TaskName};
 
 /// The progress of `-once` or `-inspect` through the tasks.
 #[derive(Debug, Default)]

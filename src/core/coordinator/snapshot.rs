@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use quorate_proto::MemberId;
 
+use crate::definition::TaskSpec;
 use crate::records::Pause;
 use crate::records::plans::PlanView;
 use crate::roster::{Differs, LastChanges, TasksByName};
-use crate::task::{Assigner, RunId, TaskName, TaskReport, TaskSpec};
+use crate::task::{Assigner, RunId, TaskName, TaskReport};
 
 /// The tasks after some decision, all of whose writes are committed.
 #[derive(Debug, Clone, Default)]

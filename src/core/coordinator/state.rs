@@ -14,6 +14,8 @@ use super::successes::Successes;
 use super::{Answer, CallId, ChangeError, ExecutorView, Mode, Output, Settings, Snapshot, Time};
 use crate::cluster::view::MemberChange;
 use crate::cluster::{Feature, View};
+use crate::definition::spec::Work;
+use crate::definition::{Query, TaskSpec};
 use crate::hold::{Change, Hold, Reason};
 use crate::journal::JournalEntry;
 use crate::records::plans::PlanView;
@@ -21,8 +23,7 @@ use crate::records::{self, HOLDS, Owner, history};
 use crate::roster::{Differs, OwnFiles, Roster};
 use crate::rules::Rule;
 use crate::task::report::RunEvent;
-use crate::task::spec::Work;
-use crate::task::{Assigner, ObstacleKind, Query, RunId, RunKind, TaskName, TaskSpec, Tasks};
+use crate::task::{Assigner, ObstacleKind, RunId, RunKind, TaskName, Tasks};
 
 /// The data that all machines of the coordinator read and change.
 #[derive(Debug)]

@@ -20,8 +20,8 @@ use crate::cluster::settings::LeadershipMode;
 use crate::cluster::tolerance::Tolerance;
 use crate::cluster::view::MemberView;
 use crate::cluster::{Lease, Now};
+use crate::definition::spec::Executors;
 use crate::records::{STEPPED_DOWN, SteppedDown, UNABLE};
-use crate::task::spec::Executors;
 
 /// How long a stopping agent waits until its successor leads.
 pub const SUCCESSOR_WAIT: Duration = Duration::from_secs(2);

@@ -7,11 +7,12 @@ use super::Mode;
 use super::state::State;
 use crate::cluster::Feature;
 use crate::cluster::settings::LeadershipMode;
+use crate::definition::TaskSpec;
 use crate::hold::{Change, Hold, Reason};
 use crate::records::{HOLDS, WORKSPACE};
 use crate::rules::Rule;
 use crate::task::report::RunResult;
-use crate::task::{ObstacleKind, RunKind, SavedHistory, TaskName, TaskSpec, Trigger};
+use crate::task::{ObstacleKind, RunKind, SavedHistory, TaskName, Trigger};
 use crate::workspace::Workspace;
 use crate::workspace::usage::Claim;
 

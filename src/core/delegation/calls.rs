@@ -6,9 +6,10 @@ use quorate_proto::bincode_derive::{Decode, Encode};
 use quorate_proto::{BootNonce, Epoch, MemberId};
 
 use super::Attempt;
+use crate::definition::Fingerprint;
 use crate::revision::RevisionId;
 use crate::task::resource_changes::ResourceChanges;
-use crate::task::{Fingerprint, Outcome, RunId, TaskName};
+use crate::task::{Outcome, RunId, TaskName};
 
 /// The process that sends the request.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]

@@ -11,10 +11,11 @@ use serde::{Deserialize, Serialize};
 
 use super::{APPLIED, HISTORY, INPUT_HASHES, OLDER_EVENTS, Register, SYNC, Undecodable, Values, joined, json, legacy};
 use crate::cluster::{ClusterVersion, Feature};
+use crate::definition::Fingerprint;
 use crate::extensible::{UnknownFields, is_default};
 use crate::task::drift::DriftState;
 use crate::task::report::{EVENTS_MAX, RunEvent};
-use crate::task::{Fingerprint, LastSuccess, SavedHistory, TaskName};
+use crate::task::{LastSuccess, SavedHistory, TaskName};
 
 /// The registers that [`read`] needs.
 pub const REGISTERS: &[Register] = &joined::<{ 4 + legacy::history::REGISTERS.len() }>(

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::definition::{Data, Query};
 use crate::revision::RevisionId;
 use crate::rollout::OutputsByTask;
-use crate::task::{Data, Inputs, Query, RunId};
+use crate::task::{Inputs, RunId};
 
 /// The last successful apply of a module. Another agent plans with it, to tell a real removal from a module that differs there. Each successful
 /// apply replaces the whole record.

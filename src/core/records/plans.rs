@@ -1,6 +1,6 @@
 //! The stored form of plans that wait for a person.
 //!
-//! A reviewed run ([`crate::task::spec::Review`]) that stops at its plan stores it in `plan/<task>`: Terraform's file,
+//! A reviewed run ([`crate::definition::spec::Review`]) that stops at its plan stores it in `plan/<task>`: Terraform's file,
 //! its text, and a summary of the changes. `approval/<task>` has the decision and who made it. The next run applies an
 //! approved plan; then its registers are deleted. A new plan replaces the old one, whatever was decided about that.
 
@@ -13,12 +13,13 @@ use serde::{Deserialize, Serialize};
 use tracing::warn;
 
 use super::{APPROVAL, PLAN, PLAN_BASIS, Values};
+use crate::definition::Fingerprint;
+use crate::definition::review::Review;
 use crate::parts::{Manifest, PartSet};
 use crate::plan::TerraformPlan;
 use crate::task::resource_changes::ResourceChange;
 pub use crate::task::resource_changes::Summary;
-use crate::task::review::Review;
-use crate::task::{Fingerprint, Obstacle, ObstacleKind, RunId, TaskName};
+use crate::task::{Obstacle, ObstacleKind, RunId, TaskName};
 
 /// A run gets this as [`Record::fingerprint`] of an approved plan whose [`Basis`] has changed. It fits no inputs.
 pub const OUTDATED: Fingerprint = [0; 32];

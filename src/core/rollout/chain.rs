@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use crate::task::{Query, TaskName, TaskSpec};
+use crate::definition::{Query, TaskSpec};
+use crate::ids::TaskName;
 
 /// Why tasks cannot be defined in this way. Nothing has changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -157,7 +158,7 @@ pub fn has_instances(task: &TaskSpec) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::task::spec::{ModuleInput, Work};
+    use crate::definition::spec::{ModuleInput, Work};
 
     #[test]
     fn a_refusal_has_the_names() {

@@ -13,8 +13,8 @@ use base64::engine::general_purpose::STANDARD;
 use flate2::bufread::DeflateDecoder;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::definition::Instance;
 use crate::parts;
-use crate::task::Instance;
 
 /// The average number of instances in a chunk.
 const CHUNK_LENGTH: u64 = 128;

@@ -24,9 +24,10 @@ use self::place::{Place, places};
 use super::Outputs;
 use super::instances::{IdSet, InstanceId, Instances};
 use super::progress::{self, Attempt, Basis, Effect, Entry, Progress};
+use crate::definition::{Answer, Data, Instance, Query, TaskSpec};
 use crate::extensible::UnknownFields;
+use crate::ids::{RunId, TaskName};
 use crate::rules::Rules;
-use crate::task::{Answer, Data, Instance, Query, RunId, TaskName, TaskSpec};
 
 /// The newest answer to each query.
 type Answers = BTreeMap<Query, Answer>;

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::task::TaskName;
-use crate::task::spec::HIDDEN;
+use crate::definition::spec::HIDDEN;
+use crate::ids::TaskName;
 
 /// Limit of the outputs of one task as JSON, in bytes. They are stored with each run, and sent to each later one.
 pub const OUTPUTS_MAX: usize = 1 << 20;

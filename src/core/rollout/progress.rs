@@ -15,8 +15,9 @@ use serde::{Deserialize, Serialize};
 
 use super::Outputs;
 use super::instances::{IdSet, InstanceId, Instances, difference};
+use crate::definition::{Instance, Query};
 use crate::extensible::{UnknownFields, is_default};
-use crate::task::{Instance, Query, RunId, TaskName};
+use crate::ids::{RunId, TaskName};
 
 /// Instances by the query that has listed them.
 pub(super) type Listed = Vec<(Query, Instances)>;

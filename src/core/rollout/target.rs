@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::task::{RunId, TaskName};
+use crate::ids::{RunId, TaskName};
 
 /// Only so many tasks at the head of a queue follow each change of their target. The others just wait for their turn.
 const QUEUE_HEAD: usize = 16;

@@ -22,7 +22,8 @@ use self::instance::{Departures, Identified};
 pub use self::selection::select;
 use super::chain::has_instances;
 use crate::access::ScopedRoles;
-use crate::task::{Data, Instance, Presence, Query, TaskName, TaskSpec};
+use crate::definition::{Data, Instance, Presence, Query, TaskSpec};
+use crate::ids::TaskName;
 
 /// A wait is forgotten when its caller has not asked for so long.
 const IDLE_MAX: Duration = Duration::from_secs(30);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use chrono::{DateTime, FixedOffset, TimeDelta, Utc};
 
-use crate::task::Cron;
+use crate::definition::Cron;
 
 /// The search for an opening ends after so many windows, because `never_in` may cover all of them.
 const STEPS_MAX: usize = 2_000;
@@ -97,7 +97,8 @@ impl Hours<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rollout::{Blocks, Rollout};
+    use crate::definition::Rollout;
+    use crate::rollout::Blocks;
 
     #[test]
     fn a_window_has_its_start_and_lacks_its_end() {

@@ -5,8 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::{Files, Report, Roster, Task, plain_variables};
+use crate::definition::TaskSpec;
 use crate::revision::{Digest, Package};
-use crate::task::{TaskName, TaskSpec};
+use crate::task::TaskName;
 
 /// How a task of an agent's configuration differs from the files that last counted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

@@ -8,9 +8,10 @@ use super::{
     Agents, Files, Leader, ModuleCopies, ModuleCopy, Offers, Origin, Report, Roster, Secrets, Standing, Task,
     TaskRevision, ToRead, UntilReload,
 };
+use crate::definition::TaskSpec;
 use crate::revision::{Cause, Digest};
 use crate::rules::Rule;
-use crate::task::{TaskName, TaskSpec};
+use crate::task::TaskName;
 
 impl Roster {
     /// Lists the local modules of all tasks, for the driver to read.

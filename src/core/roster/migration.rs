@@ -1,8 +1,9 @@
 //! Completes the revision of a task that an earlier release has stored only in part, with what the task last ran with.
 
 use super::{Leader, Offers, Record, Roster, Standing, TaskRevision, plain_variables};
+use crate::definition::TaskSpec;
 use crate::revision::{Content, ModuleSnapshot};
-use crate::task::{TaskName, TaskSpec};
+use crate::task::TaskName;
 
 impl Roster {
     /// Gives a revision without a module the module and the variables that its last run has left on its agent.

@@ -9,8 +9,9 @@ use std::sync::Arc;
 
 use super::Task;
 use super::supplied::module_directory;
+use crate::definition::TaskSpec;
 use crate::revision::{Digest, Package, Packed};
-use crate::task::{TaskName, TaskSpec};
+use crate::task::TaskName;
 
 /// The hashes of a task's block and variable files, as this agent has loaded them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -7,8 +7,9 @@ use super::module_copy::{LoadedConfig, ModuleCopies, ModuleCopy, ToRead};
 use super::supplied::{Machine, module_directory, portable};
 use super::task_revision::PROVIDERS_PART;
 use super::{Files, Origin, SettingDigests, Task};
+use crate::definition::TaskSpec;
 use crate::revision::Digest;
-use crate::task::{TaskName, TaskSpec};
+use crate::task::TaskName;
 
 /// The loaded configuration and the local modules of this agent. Cheap to clone.
 #[derive(Debug, Clone, Default)]

@@ -8,9 +8,9 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::{Offers, RevisionOutcome, Secrets};
+use crate::definition::TaskSpec;
+use crate::definition::spec::{Condition, Work};
 use crate::extensible::{UnknownFields, is_default};
-use crate::task::TaskSpec;
-use crate::task::spec::{Condition, Work};
 
 /// Names one definition of a task: 16 bytes of a hash, as hexadecimal text.
 pub type Hash = String;

@@ -9,9 +9,10 @@ use super::{
     Changed, Files, Leader, ModuleCopy, Origin, Record, Rejection, Roster, RosterError, Secrets, Standing, Task,
     TaskId, TaskRevision, ToRead, hash,
 };
+use crate::definition::{Fingerprint, TaskSpec};
 use crate::revision::{Cause, Digest, Packed};
 use crate::rules::Rule;
-use crate::task::{Fingerprint, TaskName, TaskSpec};
+use crate::task::TaskName;
 
 /// The most bytes of a stored revision. The rest of a register is for what its first run adds.
 const REVISION_SIZE_MAX: usize = VALUE_MAX - (1 << 20);
@@ -149,7 +150,7 @@ impl Roster {
     pub(super) fn add(&mut self, mut revision: TaskRevision, leader: &Leader) {
         self.stamp(&mut revision, leader);
         if !serde_json::to_vec(&revision).is_ok_and(|bytes| bytes.len() <= REVISION_SIZE_MAX) {
-            if let crate::task::spec::Work::Terraform(work) = &mut revision.spec.work {
+            if let crate::definition::spec::Work::Terraform(work) = &mut revision.spec.work {
                 work.variables.clear();
             }
             let why = format!("its variables have more than {} MiB, the limit of a revision", REVISION_SIZE_MAX >> 20);

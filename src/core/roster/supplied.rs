@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
+use crate::definition::TaskSpec;
+use crate::definition::spec::Work;
 use crate::extensible::is_default;
 use crate::revision::{Content, Definition, ModuleSnapshot};
-use crate::task::TaskSpec;
-use crate::task::spec::Work;
 
 /// The settings of an agent that complete the definitions of its tasks.
 #[derive(Debug, Clone, Default)]

@@ -8,10 +8,10 @@ use serde_json::Value;
 
 use super::offers::Files;
 use super::supplied::{Providers, Secrets, plain_variables, portable, set_source};
+use crate::definition::TaskSpec;
+use crate::definition::spec::Condition;
 use crate::extensible::{UnknownFields, is_default};
 use crate::revision::{Cause, Content, Digest, Layer, Listing, ModuleSnapshot, Origin, Packed, RevisionId};
-use crate::task::TaskSpec;
-use crate::task::spec::Condition;
 
 /// The key of the settings of the providers among [`Files::parts`]. No package has it.
 pub(super) const PROVIDERS_PART: &str = "/providers";

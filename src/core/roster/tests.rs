@@ -4,10 +4,10 @@ mod rollback;
 mod variants;
 
 use super::*;
+use crate::definition::spec::{Condition, TerraformWork, Work};
 use crate::records::Values;
 use crate::records::tasks::{self, StoredTasks};
 use crate::revision::{Content, Digest, ModuleSnapshot};
-use crate::task::spec::{Condition, TerraformWork, Work};
 
 fn command(name: &str, argument: &str) -> TaskSpec {
     TaskSpec::new(name, Work::Command { argv: vec!["/bin/render".to_owned(), argument.to_owned()] })

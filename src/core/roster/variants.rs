@@ -7,10 +7,10 @@
 use serde::{Deserialize, Serialize};
 
 use super::supplied::{portable, portable_command};
+use crate::definition::TaskSpec;
+use crate::definition::spec::{RunEnv, Work};
 use crate::extensible::is_default;
 use crate::revision::Digest;
-use crate::task::TaskSpec;
-use crate::task::spec::{RunEnv, Work};
 
 /// A setting that can have variants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

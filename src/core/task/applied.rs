@@ -11,7 +11,8 @@ use chrono::{DateTime, Local};
 use serde::{Deserialize, Serialize};
 
 use super::sync::Timestamp;
-use super::{Data, Fingerprint, InputHashes, Instance, RunId};
+use super::{InputHashes, RunId};
+use crate::definition::{Data, Fingerprint, Instance, Presence};
 use crate::revision::RevisionId;
 
 /// The instances of at most so many attempts are kept. After more, the task may have any instance.
@@ -171,17 +172,6 @@ impl AttemptsSince {
             _ => *self = Self::Unknown { first: *first },
         }
     }
-}
-
-/// Whether the device of a task has an instance.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Presence {
-    /// The last success and every attempt since had it.
-    Present,
-    /// None of them had it.
-    Absent,
-    /// Only some had it, or the instances of one are not known.
-    Unknown,
 }
 
 /// The last success of a task and all its attempts since, also the one under way.

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use quorate_proto::MemberId;
 
-use super::run_on::{Executor, RunOn};
+use crate::definition::run_on::{Executor, RunOn};
 use crate::task::{RunId, TaskName};
 
 /// How long a task waits for the member that ran it last while that one is full.

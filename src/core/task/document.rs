@@ -8,9 +8,9 @@ use serde::{Serialize, Serializer};
 use serde_json::{Map, Value};
 
 use super::output::Inputs;
-use super::run_data::Subject;
-use super::spec::Services;
-use super::{Data, Instance, Query};
+use crate::definition::run_data::Subject;
+use crate::definition::spec::Services;
+use crate::definition::{Data, Instance, Query};
 
 /// A JSON object, with its fields in order.
 #[derive(Debug)]
@@ -113,8 +113,8 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::task::consul_query::ServiceQuery;
-    use crate::task::spec::NamedService;
+    use crate::definition::consul_query::ServiceQuery;
+    use crate::definition::spec::NamedService;
 
     #[test]
     fn services_have_each_key_once_and_all_fields_but_the_revision() {

@@ -1,7 +1,6 @@
 //! Drift checks: whether the real resources are still as the module created them.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use chrono::{DateTime, Local, SubsecRound};
 use serde::{Deserialize, Serialize};
@@ -9,16 +8,6 @@ use serde::{Deserialize, Serialize};
 use super::resource_changes::ResourceChanges;
 use crate::extensible;
 use crate::task::RunId;
-
-/// The drift settings of a task.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Drift {
-    /// Interval after a run or the last check.
-    pub every: Duration,
-    /// Whether a run follows that corrects a difference. Otherwise it is only reported.
-    #[serde(default)]
-    pub corrects: bool,
-}
 
 /// The result of the last check, also for the next leader.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

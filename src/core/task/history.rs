@@ -8,11 +8,11 @@ use chrono::{DateTime, Local};
 use super::RunId;
 use super::applied::{AttemptsSince, Basis, Desired, LastSuccess};
 use super::drift::DriftState;
-use super::fingerprint::Fingerprint;
 use super::input_changes::InputHashes;
 use super::output::Trigger;
 use super::report::{ERROR_MAX, EVENTS_MAX, EVENTS_SHOWN, RunEvent, RunResult, Status};
 use super::sync::SyncState;
+use crate::definition::fingerprint::Fingerprint;
 use crate::extensible::UnknownFields;
 
 /// The stored history of one task, which the next leader restores ([`super::Tasks::restore`]). `records::history` knows

@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::output::Inputs;
-use super::spec::{TaskSpec, Work};
-use super::{Data, Instance};
+use crate::definition::spec::{TaskSpec, Work};
+use crate::definition::{Data, Instance};
 use crate::extensible::is_default;
 
 /// How many names are listed for one run. People read no more, and the stored list stays small.
@@ -380,10 +380,10 @@ fn instances(of: Option<&Data>) -> BTreeMap<(&str, String), &Instance> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::Query;
-    use super::super::consul_query::{CatalogQuery, KvQuery, ServiceQuery};
     use super::super::tests::command;
     use super::*;
+    use crate::definition::Query;
+    use crate::definition::consul_query::{CatalogQuery, KvQuery, ServiceQuery};
 
     fn instance(service: &str, id: &str, port: u16) -> Instance {
         Instance { name: service.to_owned(), id: id.to_owned(), address: "::1".to_owned(), port, ..Instance::default() }

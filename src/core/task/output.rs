@@ -9,13 +9,13 @@ use quorate_proto::{Epoch, MemberId};
 use serde_json::Value;
 
 use super::document::{Document, Field};
-use super::fingerprint::Fingerprint;
 use super::manual::ManualRun;
 use super::report::{RunEvent, RunResult};
-use super::run_data::{Subject, parts};
-use super::spec::TaskSpec;
 use super::sync::Behind;
-use super::{Data, Query};
+use crate::definition::fingerprint::Fingerprint;
+use crate::definition::run_data::{Subject, parts};
+use crate::definition::spec::TaskSpec;
+use crate::definition::{Data, Query};
 use crate::rollout::{Outputs, OutputsByTask};
 use crate::rules::{Rule, Rules};
 use crate::task::{RunId, RunKind, TaskName};
@@ -357,9 +357,9 @@ pub enum Level {
 
 #[cfg(test)]
 mod tests {
-    use super::super::spec::ModuleInput;
     use super::super::tests::command;
     use super::*;
+    use crate::definition::spec::ModuleInput;
 
     #[test]
     fn the_document_names_members_only_when_they_are_an_input() {

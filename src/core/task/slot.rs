@@ -25,17 +25,17 @@ pub(super) use self::schedule::CLOCK_STEP_MAX;
 use self::schedule::Schedule;
 use super::applied::RevisionKey;
 use super::assigner::NoExecutor;
-use super::cron::Cron;
 use super::drift::DriftState;
-use super::fingerprint::Fingerprint;
 use super::history::{History, failure_text};
 use super::manual::ManualRun;
 use super::obstacle::Waiver;
 use super::output::{Trigger, TriggerTimes};
 use super::report::RunResult;
-use super::retry_later;
-use super::spec::{Buffer, TaskSpec};
 use super::sync::Behind;
+use crate::definition::cron::Cron;
+use crate::definition::fingerprint::Fingerprint;
+use crate::definition::retry_later;
+use crate::definition::spec::{Buffer, TaskSpec};
 use crate::task::{Accepted, Obstacle, ObstacleKind, RunId, RunKind, TaskName};
 
 /// A time on both clocks: the monotonic one for timers, the wall clock for people.
@@ -200,7 +200,7 @@ pub(super) struct LastRun {
 
 impl Slot {
     /// The queries of its next run. A trial run may have another definition than the task.
-    pub(super) fn next_queries(&self) -> std::borrow::Cow<'_, [super::Query]> {
+    pub(super) fn next_queries(&self) -> std::borrow::Cow<'_, [crate::definition::Query]> {
         self.trial.as_ref().map_or(self.inputs.queries.as_slice().into(), |trial| trial.spec.queries().into())
     }
 
@@ -407,7 +407,7 @@ impl Slot {
     /// The obstacles that stop a run of this kind, and that no open request has waived.
     pub(super) fn stopped_by(&self, run: RunKind) -> impl Iterator<Item = &Obstacle> {
         // A run that can only make a plan needs no window, so that people can approve by day what is applied at night.
-        let needs_approval = self.definition.spec.run.review.approval == super::spec::Approval::Always;
+        let needs_approval = self.definition.spec.run.review.approval == crate::definition::spec::Approval::Always;
         let only_plans = run == RunKind::Apply && needs_approval && !self.is_approved;
         let passes = move |kind| self.waives(kind) || kind == ObstacleKind::Window && only_plans;
         self.obstacles.iter().filter(move |it| it.kind.stops(run) && !passes(it.kind))

@@ -55,11 +55,11 @@ pub use self::lease::Unfinished;
 use self::outbox::Outbox;
 pub use self::requests::Cancelling;
 use self::slots::{SlotId, Slots};
-pub(crate) use self::sources::Answer;
 use self::sources::Sources;
 use super::slot::Moment;
-use super::{Assigner, Obstacle, ObstacleKind, Output, RunId, TaskName, TaskSpec};
+use super::{Assigner, Obstacle, ObstacleKind, Output, RunId, TaskName};
 use crate::cluster::ClusterVersion;
+use crate::definition::TaskSpec;
 use crate::rollout::{Blocks, Targets};
 use crate::rules::Rules;
 

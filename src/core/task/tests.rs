@@ -27,8 +27,9 @@ use chrono::{DateTime, Local, TimeDelta};
 use quorate_proto::Epoch;
 
 use super::report::{Activity, RunEvent};
-use super::spec::*;
 use super::*;
+use crate::definition::spec::*;
+use crate::definition::*;
 use crate::hold::Holds;
 
 /// A task that runs when a new leader begins, and on request.

@@ -120,7 +120,7 @@ fn sources() -> (Sources, (watch::Sender<Arc<TasksSnapshot>>, watch::Sender<Heal
     let tasks = TasksSnapshot {
         leading: true,
         tasks: [Arc::new(report())].into(),
-        sources: [(crate::task::SourceId::Consul, SourceReport::default())].into(),
+        sources: [(crate::definition::SourceId::Consul, SourceReport::default())].into(),
         pause: Some(Arc::new(Pause::new("a".to_owned(), "b".to_owned(), plan.made.to_utc(), Some(plan.made.to_utc())))),
         plans: BTreeMap::from([("web".into(), Arc::new(plan))]),
         executors: vec![ExecutorView {

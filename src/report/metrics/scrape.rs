@@ -187,7 +187,7 @@ fn sources(to: &mut DescriptorEncoder<'_>, snapshot: &TasksSnapshot) -> Result<(
     });
     let help = "Queries to each source: all watched ones, those without a first answer, those that fail now";
     labelled(to, "source_queries", help, all)?;
-    let Some(consul) = snapshot.sources.get(&crate::task::SourceId::Consul) else { return Ok(()) };
+    let Some(consul) = snapshot.sources.get(&crate::definition::SourceId::Consul) else { return Ok(()) };
     let help = "Queries to Consul: all watched ones, those without a first answer, those that fail now";
     labelled(to, "consul_queries", help, counts(consul).map(|(state, count)| ([state], count)))
 }

@@ -7,9 +7,9 @@ use aws_lc_rs::hmac;
 use reqwest::StatusCode;
 
 use super::{Format, Notice, Undelivered};
+use crate::definition::spec::HIDDEN;
 use crate::http_client;
 use crate::secret::SecretString;
-use crate::task::spec::HIDDEN;
 use crate::tls::{self, Authorities};
 
 /// Header with the signature: `sha256=` and, in hex, HMAC-SHA256 of the time of [`TIME`], a dot, and the body.

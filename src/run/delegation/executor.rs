@@ -11,13 +11,13 @@ use tracing::{debug, info, warn};
 use super::leases::{DelegatedLeases, ExecutorRun, lock};
 use super::start::StartRecord;
 use crate::clock;
+use crate::definition::spec;
 use crate::delegation::calls::{Call, Reply, RunEnd, RunQuery, WireOutcome};
 use crate::delegation::{Answer, RunDecision, Taken};
 use crate::guardian::RunKey;
 use crate::roster::{module_directory, place_module, supply_variants};
 use crate::run::revisions::Copies;
 use crate::run::runner::{RunOutcome, Runner};
-use crate::task::spec;
 use crate::task::{RunId, RunKind, Start};
 
 /// Timeout for the leader to accept the end of a run. The report is repeated.

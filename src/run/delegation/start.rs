@@ -9,9 +9,10 @@ use quorate_proto::Epoch;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::definition::spec::{TaskSpec, Work};
+use crate::definition::{Data, Fingerprint, Query};
 use crate::rollout::OutputsByTask;
-use crate::task::spec::{TaskSpec, Work};
-use crate::task::{Data, Fingerprint, Inputs, Leeway, Query, RunId, RunKind, Start, Trigger};
+use crate::task::{Inputs, Leeway, RunId, RunKind, Start, Trigger};
 use crate::terraform;
 use crate::workspace::Workspace;
 

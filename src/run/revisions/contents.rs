@@ -8,6 +8,7 @@ use tracing::debug;
 
 use super::copies::Copies;
 use crate::cluster::member::MemberState;
+use crate::definition::TaskSpec;
 use crate::delegation::calls::{Call, Reply};
 use crate::peer::at_rest::Unreadable;
 use crate::peer::replica::Replica;
@@ -15,7 +16,6 @@ use crate::records::REVISION_CONTENT;
 use crate::revision::{Content, Layer, ModuleSnapshot};
 use crate::roster::TaskRevision;
 use crate::run::delegation::Transport;
-use crate::task::TaskSpec;
 
 /// Timeout for a member to send what a task last ran with.
 const LAST_USED_TIMEOUT: Duration = Duration::from_secs(8);

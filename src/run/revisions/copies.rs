@@ -11,10 +11,10 @@ use tracing::warn;
 use crate::clock;
 use crate::cluster::View;
 use crate::coordinator::own_process;
+use crate::definition::spec::{TaskSpec, Work};
 use crate::delegation::calls::{Call, Reply};
 use crate::revision::{Cause, Content, Digest, ModuleSnapshot, Origin, Package, Packed};
 use crate::roster::{ModuleCopies, ModuleCopy, Providers, Roster, ToRead, plain_variables};
-use crate::task::spec::{TaskSpec, Work};
 use crate::terraform::revision::{Installation, PackageDigests, Program, Sources};
 use crate::terraform::{self, fingerprint};
 

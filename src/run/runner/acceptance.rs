@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use super::Runner;
 use super::machine::{self, MachineCheck};
+use crate::definition::TaskSpec;
 use crate::source::vault::{self, Access};
-use crate::task::{Start, TaskSpec};
+use crate::task::Start;
 use crate::terraform::template::{self, COMPUTED_PATH, Lookup};
 
 /// The time for the check. It is shorter than the leader's wait for the answer.

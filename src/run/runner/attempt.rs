@@ -18,9 +18,10 @@ use super::stopped::Stopped;
 use super::working_dir::WorkingDir;
 use super::{RunOutcome, Runner};
 use crate::coordinator::{Plan, TrialResult};
+use crate::definition::Fingerprint;
+use crate::definition::spec::Work;
 use crate::guardian::Spawn;
-use crate::task::spec::Work;
-use crate::task::{Fingerprint, Outcome, RunKind, Start};
+use crate::task::{Outcome, RunKind, Start};
 use crate::{attempt, clock};
 
 /// See the module.

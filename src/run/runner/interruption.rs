@@ -12,7 +12,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::stopped::Stopped;
 use crate::clock;
-use crate::task::{RunId, duration};
+use crate::definition::duration;
+use crate::task::RunId;
 
 /// The interruptions of all current runs.
 #[derive(Debug, Default)]

@@ -16,10 +16,10 @@ use tokio::sync::{Mutex, mpsc};
 use super::output_tail::OutputTail;
 use super::secrets::{Environment, RunSecrets};
 use crate::clock;
+use crate::definition::{TaskSpec, duration};
 use crate::guardian::{Cause, Exit, Guardian, GuardianError, GuardianEvent, RunKey, Spawn, Stream};
 use crate::source::inventory::settings::TOKEN_VARIABLE;
 use crate::source::inventory::{self, BYTES_MAX, Failure, Host, Lister, PollEnvironment, Printed, Settings};
-use crate::task::{TaskSpec, duration};
 
 /// What fetches the instances of an inventory with these settings. `exe`: the agent's own program.
 pub(crate) fn lister(settings: &Settings, environment: Environment, exe: PathBuf) -> Arc<dyn Lister> {

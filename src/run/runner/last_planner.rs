@@ -5,8 +5,8 @@
 
 use super::run_context::RunContext;
 use super::stopped::{Stopped, blocking};
+use crate::definition::review::Approval;
 use crate::task::RunId;
-use crate::task::review::Approval;
 use crate::terraform::directory::Directory;
 
 const FILE: &str = ".last-plan";

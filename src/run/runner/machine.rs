@@ -9,8 +9,8 @@ use rustix::fs::Access;
 
 use super::Runner;
 use super::run_user::RunUser;
+use crate::definition::spec::{TaskSpec, Work};
 use crate::store;
-use crate::task::spec::{TaskSpec, Work};
 use crate::terraform::directory::DirectoryError;
 use crate::terraform::template;
 

@@ -68,7 +68,7 @@ impl Manual<'_> {
         let json = command.prints_json().then(|| mask.hide_documents(&stdout)).flatten();
         let mut printed =
             Printed { stdout: json.unwrap_or_else(|| shown(&stdout)), stderr: shown(&ended.stderr), exit_code };
-        if command.name() == "state pull" && printed.stdout.contains(crate::task::spec::HIDDEN) {
+        if command.name() == "state pull" && printed.stdout.contains(crate::definition::spec::HIDDEN) {
             printed.stderr += "Warning: secrets are hidden in this state, so it is no backup. Do not push it.\n";
         }
         if command.name() == "force-unlock" && workspace.state.backend.kind == "pg" {

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use aho_corasick::{AhoCorasick, AhoCorasickKind, Input, MatchKind};
 use serde_json::Value;
 
-use crate::task::spec::HIDDEN;
+use crate::definition::spec::HIDDEN;
 
 /// Shorter values are not hidden, because they appear in too many words by chance.
 pub(super) const LENGTH_MIN: usize = 4;

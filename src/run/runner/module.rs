@@ -16,7 +16,7 @@ use super::terraform_tools::TerraformTools;
 use super::unsaved_state::StateGuard;
 use super::working_dir::WorkingDir;
 use crate::coordinator::TrialResult;
-use crate::task::spec::TerraformWork;
+use crate::definition::spec::TerraformWork;
 use crate::task::{Outcome, RunKind};
 use crate::terraform::revision::Program;
 use crate::terraform::{self, Chosen, initialised, workspace};

@@ -6,7 +6,7 @@ use tracing::{debug, warn};
 use super::secrets::{Environment, unfilled};
 use super::state_access::StateAccess;
 use super::terraform_tools::TerraformTools;
-use crate::task::spec::{TaskSpec, Work};
+use crate::definition::spec::{TaskSpec, Work};
 use crate::terraform::{location, workspace};
 
 /// Writes the directories, one after the other. Errors are only logged. The task can still be enabled, and its run then

@@ -12,10 +12,10 @@ use super::mask::Mask;
 use super::output_tail::OutputTail;
 use super::stopped::Stopped;
 use crate::cluster::{Lease, Now, Success};
+use crate::definition::spec::Limits;
 use crate::guardian::{Cause, Exit, Guardian, GuardianError, GuardianEvent, Refusal, RunKey, Spawn, Stream};
 use crate::run::traces::Span;
 use crate::task::RunId;
-use crate::task::spec::Limits;
 
 /// The part of a failed program's output that its event contains, in bytes.
 const ERROR_TAIL: usize = 2 * 1024;

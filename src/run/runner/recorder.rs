@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use super::mask::Mask;
 use super::processes::OutputKind;
+use crate::definition::address::hide_credentials;
 use crate::guardian::Stream;
 use crate::run::logs::Live;
-use crate::task::address::hide_credentials;
 use crate::terraform::events;
 
 /// Limit of a line with an event. Longer lines contain the output of a provisioner, and are written as they are.

@@ -8,6 +8,7 @@ use tracing::{debug, warn};
 use super::data_sources::DataSources;
 use super::standby::{Prepared, PreparedTasks};
 use super::stopped::{Stopped, blocking};
+use crate::definition::spec::TaskSpec;
 use crate::delegation::calls::{Call, Reply};
 use crate::peer::replica::Replica;
 use crate::records::REVISION_CONTENT;
@@ -15,7 +16,6 @@ use crate::revision::{Content, Definition, Deploying, Digest, ModuleSnapshot, Or
 use crate::roster::plain_variables;
 use crate::run::delegation::DelegatedLeases;
 use crate::run::revisions::Copies;
-use crate::task::spec::TaskSpec;
 use crate::task::{RunId, Start};
 use crate::terraform::revision::{InstallError, Installation, Placement, Program, Providers, Writing};
 use crate::terraform::{self, RequiredProvider};

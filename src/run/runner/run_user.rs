@@ -12,8 +12,8 @@ use std::path::Path;
 use nix::unistd::{self, Gid, Group, Uid};
 use rustix::fs::{Mode, OFlags};
 
+use crate::definition::spec::RunAs;
 use crate::guardian::User;
-use crate::task::spec::RunAs;
 
 /// Limit of entries in a task's directory and below it. A directory with more entries does not belong to a task.
 const ENTRIES_MAX: usize = 1_000_000;

@@ -13,12 +13,12 @@ use super::mask::Mask;
 use super::revision::RunRevision;
 use super::run_user::RunUser;
 use super::stopped::Stopped;
+use crate::definition::spec::{Inherit, Limits, RunEnv, TaskSpec, TerraformWork, Work};
 use crate::guardian::{Bounds, Launch, run_env};
 use crate::run::{RunLeases, RunValues, Secrets};
 use crate::secret::{credentials_of, is_secret_name};
 use crate::source::vault::Lease;
 use crate::task::Start;
-use crate::task::spec::{Inherit, Limits, RunEnv, TaskSpec, TerraformWork, Work};
 use crate::terraform::template::RunTexts;
 use crate::terraform::{self, literal};
 

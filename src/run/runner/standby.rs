@@ -18,13 +18,13 @@ use tracing::{debug, info, warn};
 use self::preparation::{Preparation, PrepareError};
 use super::Runner;
 use crate::coordinator::BlockedTasks;
+use crate::definition::address::hide_credentials;
+use crate::definition::spec::{Executor, TaskSpec};
 use crate::report::health::{Findings, StandbyReport};
 use crate::revision::{Definition, ModuleSnapshot};
 use crate::roster::{self, TaskRevision};
 use crate::run::revisions::Contents;
 use crate::task::TaskName;
-use crate::task::address::hide_credentials;
-use crate::task::spec::{Executor, TaskSpec};
 use crate::terraform::revision::{ProviderStore, Providers, remove_all};
 
 /// The interval at which new revisions are looked for.

@@ -1,7 +1,7 @@
 //! Tests the spans of runs without a collector.
 
 use super::*;
-use crate::task::spec::{TaskSpec, Work};
+use crate::definition::spec::{TaskSpec, Work};
 use crate::task::{Inputs, TriggerTimes};
 
 /// Traces whose spans stay in the queue.

@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 
 use super::node_dump::NodeDump;
 use super::request::Endpoint;
-use crate::task::Instance;
+use crate::definition::Instance;
 
 /// The data of one answer.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -14,8 +14,8 @@ use regex::Regex;
 use super::answer::Content;
 use super::error::ConsulError;
 use super::request::{Endpoint, Scope};
-use crate::task::Data;
-use crate::task::consul_query::{CatalogQuery, ConsulQuery, RegexpQuery};
+use crate::definition::Data;
+use crate::definition::consul_query::{CatalogQuery, ConsulQuery, RegexpQuery};
 
 /// Up to this many services are cheaper to read than the node dump.
 const DUMP_ABOVE: usize = 32;

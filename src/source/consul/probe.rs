@@ -12,8 +12,9 @@ use super::client::Client;
 use super::error::ConsulError;
 use super::request::{Endpoint, Scope};
 use super::{plan, rights};
-use crate::task::consul_query::ConsulQuery;
-use crate::task::{Query, Seen};
+use crate::definition::Query;
+use crate::definition::consul_query::ConsulQuery;
+use crate::task::Seen;
 
 /// The time for an answer.
 const TIMEOUT: Duration = Duration::from_secs(5);

@@ -9,7 +9,7 @@ use serde::Deserialize;
 use super::client::Client;
 use super::error::ConsulError;
 use super::request::Endpoint;
-use crate::task::consul_query::KvQuery;
+use crate::definition::consul_query::KvQuery;
 
 /// The state of a key.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::task::consul_query::{KvQuery, RegexpQuery, ServiceQuery};
+use crate::definition::consul_query::{KvQuery, RegexpQuery, ServiceQuery};
 
 /// A blocking query: Consul answers when something has changed after `index`, or after `wait`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

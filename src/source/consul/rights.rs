@@ -18,9 +18,10 @@ use super::client::Client;
 use super::error::ConsulError;
 use super::plan::{self, Compiled};
 use super::request::Endpoint;
+use crate::definition::consul_query::{CatalogQuery, ConsulQuery, RegexpQuery};
+use crate::definition::{Data, Query};
 use crate::source::Resources;
-use crate::task::consul_query::{CatalogQuery, ConsulQuery, RegexpQuery};
-use crate::task::{Data, Query, Seen};
+use crate::task::Seen;
 
 /// What an answer is compared with.
 #[derive(Debug, Clone, Default)]
@@ -214,7 +215,7 @@ async fn sees_nodes(client: &Client, query: &ConsulQuery) -> Result<bool, Consul
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::task::Instance;
+    use crate::definition::Instance;
 
     #[test]
     fn only_rights_that_the_new_answer_does_not_prove_are_asked_for() {

@@ -8,10 +8,11 @@ use tokio::sync::{Mutex, mpsc};
 
 use super::probe::Probe;
 use super::{Client, ConsulError, Settings, Watcher};
+use crate::definition::consul_query::ConsulQuery;
+use crate::definition::{Fault, Query};
 use crate::secret::without_credentials;
 use crate::source::{Health, ProbeFailure, Resources, Source, Update};
-use crate::task::consul_query::ConsulQuery;
-use crate::task::{Fault, Query, Seen};
+use crate::task::Seen;
 
 /// The Consul of an agent.
 #[derive(Debug)]

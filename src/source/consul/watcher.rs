@@ -16,9 +16,10 @@ use super::probe::ping;
 use super::request::Endpoint;
 use super::rights::{self, Clearance};
 use super::watches::{Output, Watches};
+use crate::definition::Data;
+use crate::definition::consul_query::{ConsulQuery, KvQuery};
 use crate::source::Resources;
-use crate::task::consul_query::{ConsulQuery, KvQuery};
-use crate::task::{Data, Seen};
+use crate::task::Seen;
 
 /// The time for the answer to a ping. A connection attempt from the time of an outage may hang for much longer.
 const PING_TIMEOUT: Duration = Duration::from_secs(2);

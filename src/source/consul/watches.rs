@@ -39,9 +39,10 @@ use super::plan::{self, Compiled, Kind};
 use super::query_schedule::{Class, Failures, QuerySchedule, Slot};
 use super::request::{Blocking, Endpoint, Scope};
 use super::rights::{Before, Inquiry};
+use crate::definition::Data;
+use crate::definition::consul_query::ConsulQuery;
 use crate::source::UNSTABLE_WINDOW;
-use crate::task::consul_query::ConsulQuery;
-use crate::task::{Data, Seen};
+use crate::task::Seen;
 
 /// The shortest time between two requests to one endpoint. Up to a fifth is added at random.
 const INTERVAL_MIN: Duration = Duration::from_millis(100);

@@ -138,7 +138,7 @@ impl Client {
     fn hide(&self, text: &str) -> String {
         let credentials = self.headers.values().filter(|value| value.is_sensitive());
         let tokens = credentials.filter_map(|value| value.to_str().ok()?.split_whitespace().last());
-        tokens.fold(self.environment.hide(text), |text, token| text.replace(token, crate::task::spec::HIDDEN))
+        tokens.fold(self.environment.hide(text), |text, token| text.replace(token, crate::definition::spec::HIDDEN))
     }
 }
 

@@ -15,8 +15,8 @@ use super::client::{Client, Connection, nullable};
 use super::lister::{Answer, Failure, Host, LeftOut, Listed, Lister, PASSING, blocking, within};
 use super::output::scalar;
 use super::settings::{self, TOKEN_VARIABLE};
+use crate::definition::Instance;
 use crate::secret::without_credentials;
-use crate::task::Instance;
 
 /// The list at one URL.
 pub(super) struct HttpSd {

@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use tokio_util::sync::DropGuard;
 
-use crate::task::{Fault, Instance, duration};
+use crate::definition::{Fault, Instance, duration};
 
 /// How many bytes a failure quotes of a program or a server.
 pub(super) const QUOTE_MAX: usize = 512;

@@ -8,7 +8,7 @@ use serde::de::{Deserialize, Deserializer, Error as _, MapAccess, SeqAccess, Vis
 use serde_json::{Map, Value};
 
 use super::lister::{Answer, CRITICAL, INSTANCES_MAX, PASSING};
-use crate::task::Instance;
+use crate::definition::Instance;
 use crate::text_file::{self, ReadError};
 
 const STATUSES: [&str; 4] = [PASSING, "warning", CRITICAL, "maintenance"];

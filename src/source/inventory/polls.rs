@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use super::lister::{Answer, Failure, PASSING};
 use super::settings::{Kind, Settings};
+use crate::definition::{Data, Fault, Instance, InventoryQuery, Selector, duration};
 use crate::source::{SETTLE, SETTLE_UNSTABLE, UNSTABLE_WINDOW, regexp};
-use crate::task::{Data, Fault, Instance, InventoryQuery, Selector, duration};
 
 /// The longest wait after a failure.
 const RETRY_MAX: Duration = Duration::from_secs(30);

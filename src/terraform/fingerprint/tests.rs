@@ -7,8 +7,8 @@ use super::super::Provider;
 use super::super::binary::Kind;
 use super::super::version::Version;
 use super::*;
+use crate::definition::spec::{ModuleInput, Work};
 use crate::task::MemberInput;
-use crate::task::spec::{ModuleInput, Work};
 
 #[test]
 fn the_fingerprint_is_stable_and_ignores_files_of_terraform() {

@@ -8,9 +8,9 @@ use super::super::inputs::extra;
 use super::super::{Backend, Provider, Settings};
 use super::names::CheckedTask;
 use super::taken_outputs;
+use crate::definition::run_data::Subject;
+use crate::definition::spec::{TaskSpec, TerraformWork};
 use crate::rollout::OutputsByTask;
-use crate::task::run_data::Subject;
-use crate::task::spec::{TaskSpec, TerraformWork};
 
 /// The argument of a provider that is only for the agent.
 const NOT_FOR_THE_PROVIDER: &str = "auto_commit";

@@ -10,7 +10,7 @@ use super::super::inputs::agents_own;
 use super::super::literal::Constant;
 use super::super::{Backend, Provider, Settings, directory, literal};
 use super::WorkspaceError;
-use crate::task::spec::{TaskSpec, TerraformWork};
+use crate::definition::spec::{TaskSpec, TerraformWork};
 
 /// Arguments that a module block has of its own: no variable can be passed under such a name.
 const MODULE_ARGUMENTS: [&str; 8] =

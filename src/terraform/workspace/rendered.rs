@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use super::super::hcl::{Body, Expr};
 use super::super::inputs::Inputs;
 use super::WorkspaceError;
-use crate::task::run_data::{Subject, parts};
-use crate::task::spec::{Services, TaskSpec};
-use crate::task::{Attribute, Data, Instance, Query};
+use crate::definition::run_data::{Subject, parts};
+use crate::definition::spec::{Services, TaskSpec};
+use crate::definition::{Attribute, Data, Instance, Query};
 
 /// All rendered parts, a blank line between them. `services` is always there, and last when no part renders it.
 pub(super) fn body(task: &TaskSpec, inputs: &Inputs) -> Result<Body, WorkspaceError> {

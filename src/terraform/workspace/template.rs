@@ -3,9 +3,9 @@
 //! Operators can read the queries to Consul there. No program reads this file.
 
 use super::rendered::by_name;
-use crate::task::consul_query::{CatalogQuery, KvQuery};
-use crate::task::run_data::{Part, Subject, parts};
-use crate::task::spec::{Services, TaskSpec};
+use crate::definition::consul_query::{CatalogQuery, KvQuery};
+use crate::definition::run_data::{Part, Subject, parts};
+use crate::definition::spec::{Services, TaskSpec};
 
 /// The parts of `terraform.tfvars`, each with its query in place of its data.
 pub(super) fn text(task: &TaskSpec) -> String {
@@ -113,9 +113,9 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::task::consul_query::ServiceQuery;
-    use crate::task::run_data::Part;
-    use crate::task::spec::NamedService;
+    use crate::definition::consul_query::ServiceQuery;
+    use crate::definition::run_data::Part;
+    use crate::definition::spec::NamedService;
 
     #[test]
     fn services_have_a_call_each_with_the_options_that_are_set() {

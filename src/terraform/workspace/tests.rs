@@ -9,8 +9,8 @@ use super::super::settings::RequiredProvider;
 use super::super::version::Version;
 use super::super::{Backend, Provider};
 use super::*;
+use crate::definition::spec::{Condition, ModuleInput, Work};
 use crate::task::MemberInput;
-use crate::task::spec::{Condition, ModuleInput, Work};
 use crate::terraform::testing::literal;
 
 const HEADER: &str = "\

@@ -7,9 +7,9 @@ use super::super::hcl::{Body, Expr, Type};
 use super::super::inputs::{extra, members_type, services_type};
 use super::names::CheckedTask;
 use super::tfvars::provider_value;
+use crate::definition::run_data::Subject;
+use crate::definition::spec::TaskSpec;
 use crate::rollout::OutputsByTask;
-use crate::task::run_data::Subject;
-use crate::task::spec::TaskSpec;
 
 /// Declares the variables that the agent fills in, then those for the providers' values.
 pub(super) fn rendered(task: &TaskSpec, parts: &CheckedTask<'_>, outputs: &OutputsByTask, binary: &Binary) -> Body {

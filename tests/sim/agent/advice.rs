@@ -6,11 +6,11 @@
 use std::time::Duration;
 
 use quorate_core::coordinator::{Answer, ChangeError, Request, RunMode};
+use quorate_core::definition::spec::Approval;
+use quorate_core::definition::{Cron, TaskSpec};
 use quorate_core::hold::{Change, Hold, Reason};
 use quorate_core::rollout::Window;
 use quorate_core::rules::Rules;
-use quorate_core::task::spec::Approval;
-use quorate_core::task::{Cron, TaskSpec};
 
 use super::scenario::{self, GUARDED, MIN_INSTANCES, MS, REVIEWED, SECOND, Scenario};
 use super::world::World;

@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use chrono::{DateTime, TimeDelta, Utc};
 use quorate_core::coordinator::{RunReport, Stored};
+use quorate_core::definition::{Data, Query, TaskSpec};
 use quorate_core::records::Values;
-use quorate_core::task::{Data, Outcome, Query, RunId, Seen, Start, TaskName, TaskSpec};
+use quorate_core::task::{Outcome, RunId, Seen, Start, TaskName};
 use quorate_proto::MemberId;
 
 use super::faults::{CLOCK_ERROR_MAX, Fault};

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use quorate_core::access::Caller;
 use quorate_core::coordinator::{Answer as Served, ChangeError, Request, RunMode};
-use quorate_core::task::{RunKind, Start, TaskSpec};
+use quorate_core::definition::TaskSpec;
+use quorate_core::task::{RunKind, Start};
 use quorate_proto::MemberId;
 
 use super::scenario::{self, MANUAL, MS, OF_API};

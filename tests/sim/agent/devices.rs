@@ -11,11 +11,12 @@ use std::time::Duration;
 
 use quorate_core::access::ScopedRoles;
 use quorate_core::coordinator::{Answer, Request, RunMode};
+use quorate_core::definition::spec::{Condition, ModuleInput};
+use quorate_core::definition::{Cron, Data, Instance, TaskSpec};
 use quorate_core::delegation::calls::Call;
 use quorate_core::rollout::wait::{Goal, InstanceName, Question};
 use quorate_core::rollout::{Blocks, Outputs, Target, Window};
-use quorate_core::task::spec::{Condition, ModuleInput};
-use quorate_core::task::{Cron, Data, Instance, Outcome, RunId, Start, TaskSpec};
+use quorate_core::task::{Outcome, RunId, Start};
 
 use super::checks::Broken;
 use super::scenario::{MS, RETRY_LATER, command, module, on_services, services_query};

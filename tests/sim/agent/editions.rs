@@ -6,9 +6,9 @@
 use std::time::Duration;
 
 use quorate_core::coordinator::{Answer, DeployOptions, Request};
+use quorate_core::definition::TaskSpec;
+use quorate_core::definition::spec::ModuleInput;
 use quorate_core::roster::Source;
-use quorate_core::task::TaskSpec;
-use quorate_core::task::spec::ModuleInput;
 
 use super::scenario::{EDITED, EVEN_SECONDS, MS, command, key, module, on_consul, on_schedule};
 use super::world::World;

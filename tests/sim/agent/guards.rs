@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 
 use quorate_core::coordinator::{Answer, ChangeError, Request, RunMode};
-use quorate_core::task::spec::Work;
-use quorate_core::task::{Data, Instance, Outcome, RunId, Start, Trigger};
+use quorate_core::definition::spec::Work;
+use quorate_core::definition::{Data, Instance};
+use quorate_core::task::{Outcome, RunId, Start, Trigger};
 
 use super::checks::Broken;
 use super::scenario::{CALM_FROM, GUARDED, MIN_INSTANCES, MS, SECOND, services_query};

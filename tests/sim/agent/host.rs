@@ -14,11 +14,12 @@ use quorate_core::commit::{CommitQueue, Finished, Freshness, ProposeError};
 use quorate_core::coordinator::{
     self, Answer, CallId, ChangeError, Coordinator, Load, Mode, Output, Snapshot, Stored, Time,
 };
+use quorate_core::definition::Data;
+use quorate_core::definition::spec::Executor as Capacity;
 use quorate_core::delegation::DelegationTiming;
 use quorate_core::delegation::calls::{Call, Reply};
 use quorate_core::records::Values;
-use quorate_core::task::spec::Executor as Capacity;
-use quorate_core::task::{self, Data, RunId};
+use quorate_core::task::{self, RunId};
 use quorate_proto::identity::{AgentRole, Versions};
 use quorate_proto::message::{Entry, INLINE_MAX, Put, Value};
 use quorate_proto::seal::{KIND_CONTROL, KIND_RENEWAL, PLAIN_MAX};
@@ -526,7 +527,10 @@ impl World {
                 let faults = is_down.then(|| (scenario::query(), "Consul does not answer".to_owned()));
                 world.with_coordinator(life, |it, time| {
                     it.handle_faults(
-                        faults.into_iter().map(|(query, why)| (query, quorate_core::task::Fault::new(why))).collect(),
+                        faults
+                            .into_iter()
+                            .map(|(query, why)| (query, quorate_core::definition::Fault::new(why)))
+                            .collect(),
                         time,
                     );
                 });

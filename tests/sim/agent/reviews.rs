@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_core::attempt::{self, Verdict};
 use quorate_core::coordinator::{Answer, ChangeError, Request};
+use quorate_core::definition::spec::Review;
 use quorate_core::delegation::calls::{Call, Reply};
 use quorate_core::records::{PLAN, plans};
-use quorate_core::task::spec::Review;
 use quorate_core::task::{Outcome, RunId, RunKind, Start, Trigger};
 
 use super::checks::{Broken, consul_value};
@@ -22,7 +22,7 @@ pub(super) struct Reviews {
     /// The serial and the value of each plan.
     plans: BTreeMap<RunId, (u64, u64)>,
     /// The definition for which each was made.
-    specs: BTreeMap<RunId, std::sync::Arc<quorate_core::task::TaskSpec>>,
+    specs: BTreeMap<RunId, std::sync::Arc<quorate_core::definition::TaskSpec>>,
     /// Their records.
     records: BTreeMap<RunId, plans::Record>,
     /// The review that each plan has passed.

@@ -12,11 +12,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_core::coordinator::{Answer, ChangeError, DeployOptions, Deployment, Request};
+use quorate_core::definition::TaskSpec;
+use quorate_core::definition::spec::{ModuleInput, Work};
 use quorate_core::revision::{Cause, Digest};
 use quorate_core::roster::{Difference, Source, TaskRevision, plain_variables};
 use quorate_core::task::manual::{ManualRun, TerraformCommand};
-use quorate_core::task::spec::{ModuleInput, Work};
-use quorate_core::task::{RunKind, Start, TaskSpec};
+use quorate_core::task::{RunKind, Start};
 
 use super::checks::Broken;
 use super::files::{is_valid, pack};

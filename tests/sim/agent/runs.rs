@@ -7,9 +7,10 @@ use quorate_core::attempt::{self, fingerprint};
 use quorate_core::cluster::settings::Profile;
 use quorate_core::cluster::{DeathNotice, Lease};
 use quorate_core::coordinator::{Plan, TrialResult};
+use quorate_core::definition::Fingerprint;
+use quorate_core::definition::spec::Work;
 use quorate_core::delegation::calls::{Call, ExecutorProcess, Reply, RunEnd};
-use quorate_core::task::spec::Work;
-use quorate_core::task::{Fingerprint, Outcome, RunId, RunKind, Start};
+use quorate_core::task::{Outcome, RunId, RunKind, Start};
 use quorate_proto::Epoch;
 
 use super::backends::EXTERNAL;

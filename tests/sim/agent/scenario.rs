@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_core::task::consul_query::{KvQuery, ServiceQuery};
-use quorate_core::task::spec::{
+use quorate_core::definition::consul_query::{KvQuery, ServiceQuery};
+use quorate_core::definition::spec::{
     Approval, Buffer, Condition, Drift, Guards, NamedService, Park, Retry, RetryLater, Services, TerraformWork, Work,
 };
-use quorate_core::task::{Query, TaskSpec};
+use quorate_core::definition::{Query, TaskSpec};
 
 use super::backends::EXTERNAL;
 use super::editions;

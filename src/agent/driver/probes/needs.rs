@@ -6,14 +6,15 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 use crate::agent::driver::files::stored_tasks;
+use crate::definition::consul_query::KvQuery;
+use crate::definition::spec::Executor;
+use crate::definition::{Query, TaskSpec};
 use crate::peer::replica::Replica;
 use crate::report::health::{Dependency, Finding, Findings};
 use crate::roster::Roster;
 use crate::run::runner::Runner;
 use crate::source::vault::Access;
-use crate::task::consul_query::KvQuery;
-use crate::task::spec::Executor;
-use crate::task::{Query, TaskName, TaskSpec};
+use crate::task::TaskName;
 use crate::terraform::template::{self, COMPUTED_PATH, Lookup};
 
 /// What all enabled tasks need.

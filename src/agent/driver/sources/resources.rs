@@ -10,10 +10,11 @@ use futures_util::future::BoxFuture;
 
 use crate::agent::driver::states_read;
 use crate::coordinator::NewQueries;
+use crate::definition::Query;
 use crate::run::runner::Runner;
 use crate::source::Resources;
 use crate::source::consul::{self, ConsulError};
-use crate::task::{Query, TaskName};
+use crate::task::TaskName;
 use crate::terraform::{backend, last_backend};
 
 pub(super) struct EarlierStates {

@@ -13,8 +13,8 @@ use crate::cli::exit::Exit;
 use crate::cli::output::{Failure, print_stderr};
 use crate::cli::task::dialogue::Flags;
 use crate::config::TaskFile;
+use crate::definition::TaskSpec;
 use crate::roster::module_directory;
-use crate::task::TaskSpec;
 use crate::terraform::revision::ModuleToSend;
 
 /// The most files that are listed for one task.

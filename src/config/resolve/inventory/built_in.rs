@@ -4,10 +4,10 @@ use crate::config::diagnostic::{Diagnostic, Problems};
 use crate::config::raw::inventory::{RawHttpSd, RawInventory, RawKubernetes, RawNomad, RawTls};
 use crate::config::read::Spanned;
 use crate::config::resolve::{ConfigContext, choice, given};
+use crate::definition::spec::{Inherit, RunEnv};
 use crate::secret::SecretString;
 use crate::source::inventory::parse_address;
 use crate::source::inventory::settings::{HttpSd, Kubernetes, Nomad, TOKEN_VARIABLE, Tls};
-use crate::task::spec::{Inherit, RunEnv};
 
 /// Completes the `run_env` of a built-in inventory: it sees the variables of the agent, and the token of its block.
 pub(super) fn environment(raw: &RawInventory, mut env: RunEnv) -> RunEnv {

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_proto::MemberId;
 use serde::{Deserialize, Serialize};
 
+use crate::definition::spec::Executors;
 use crate::task::TaskName;
-use crate::task::spec::Executors;
 
 /// The result of the checks that an agent must pass to lead.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,11 +4,12 @@
 
 use super::{BatchMember, DeployOutcome};
 use crate::coordinator::state::State;
+use crate::definition::TaskSpec;
+use crate::definition::spec::ModuleInput;
 use crate::revision::Cause;
 use crate::roster::{Secrets, Submission, TaskRevision};
+use crate::task::TaskName;
 use crate::task::report::RunEvent;
-use crate::task::spec::ModuleInput;
-use crate::task::{TaskName, TaskSpec};
 
 /// Sets `outputs = true`, so that a later task can be planned before it exists. A task that stores its outputs without
 /// this key stays as it is.

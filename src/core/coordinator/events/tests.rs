@@ -1,10 +1,11 @@
 use std::time::Duration;
 
 use super::*;
+use crate::definition::TaskSpec;
+use crate::definition::spec::Work;
 use crate::hold::Reason;
 use crate::records::plans;
-use crate::task::spec::Work;
-use crate::task::{self, TaskSpec};
+use crate::task::{self};
 
 const GOOD: RunResult = RunResult::Success;
 const BAD: RunResult = RunResult::Failure;

@@ -7,13 +7,14 @@ use std::sync::Arc;
 use quorate_proto::message::Entry;
 use serde::{Deserialize, Serialize};
 
+use crate::definition::TaskSpec;
+use crate::definition::spec::{Condition, TerraformWork, Work};
 use crate::records::{Owner, REVISION_CONTENT, Record, Register, TASK, Undecodable, Values};
 use crate::revision::{Digest, Layer, ModuleSnapshot, RevisionId};
 use crate::roster::{
     self, Differs, Files, Offers, Origin, OwnFiles, Secrets, Task, TaskId, TaskRevision, plain_variables,
 };
-use crate::task::spec::{Condition, TerraformWork, Work};
-use crate::task::{TaskName, TaskSpec};
+use crate::task::TaskName;
 
 /// The module, providers and variables that the runs of a task use. Their content has the name of the task as its key.
 const MODULE: Record<ModuleSnapshot> = Record::json("revision/", 6).owned_by(Owner::Task);

@@ -12,10 +12,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Answers, Link};
+use crate::definition::{Answer, Data, Instance, Query};
+use crate::ids::TaskName;
 use crate::rollout::instances::{IdSet, InstanceId, Instances, difference};
 use crate::rollout::progress::{Basis, Entry, Listed, entries, ids};
 use crate::rules::{Rule, Rules};
-use crate::task::{Answer, Data, Instance, Query, TaskName};
 
 /// Two different queries report a new instance at different times. If an earlier task has not seen an instance so long
 /// after a later task, it does not watch it.

@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use crate::definition::{Query, TaskSpec};
+use crate::ids::TaskName;
 use crate::rollout::chain::Chains;
 use crate::rollout::instances::Instances;
 use crate::rollout::progress::{Entry, Listed};
-use crate::task::{Query, TaskName, TaskSpec};
 
 /// The place of one task in its chain.
 #[derive(Debug, Default)]

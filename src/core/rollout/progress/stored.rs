@@ -11,8 +11,8 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::{Attempt, Basis, Listed, Progress, ids};
+use crate::definition::Query;
 use crate::rollout::instances::{Chunk, InstanceId, Instances, difference};
-use crate::task::Query;
 
 /// A record with more instances than this is packed.
 const PLAIN_MAX: usize = 1_000;
@@ -107,10 +107,11 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::definition::Instance;
+    use crate::definition::consul_query::ServiceQuery;
     use crate::extensible::UnknownFields;
+    use crate::ids::RunId;
     use crate::rollout::Effect;
-    use crate::task::consul_query::ServiceQuery;
-    use crate::task::{Instance, RunId};
 
     #[test]
     fn both_forms_keep_what_is_certain_and_what_is_possible() {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::task::Query;
+use crate::definition::Query;
 
 /// The shortest time between two reads of a query. Callers that come meanwhile share the next one.
 const INTERVAL: Duration = Duration::from_millis(500);

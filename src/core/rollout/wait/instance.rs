@@ -6,7 +6,7 @@ use std::net::IpAddr;
 
 use super::{Facts, WaitError};
 use crate::access::{Role, ScopedRoles};
-use crate::task::{Instance, Query};
+use crate::definition::{Instance, Query};
 
 /// So many instances are remembered after they have left their source.
 const DEPARTURES_MAX: usize = 1_024;

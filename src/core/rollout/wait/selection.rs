@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use super::{Question, WaitError};
 use crate::access::{Role, matches};
+use crate::definition::TaskSpec;
+use crate::definition::spec::Condition;
 use crate::rollout::chain::{Chains, has_instances};
-use crate::task::TaskSpec;
-use crate::task::spec::Condition;
 
 /// Selects among the tasks that the caller may read. Earlier ones come first.
 ///

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::*;
+use crate::definition::spec::GlobalDefault;
 use crate::revision::{Package, Packed};
-use crate::task::spec::GlobalDefault;
 
 use RevisionOutcome::{Failed, NotRun, Succeeded};
 

@@ -3,11 +3,12 @@
 use chrono::{DateTime, Local, TimeDelta};
 
 use super::Slot;
+use crate::definition::retry_later;
 use crate::task::applied::Triggers;
 use crate::task::obstacle::{Wait, Waiver};
 use crate::task::report::RunResult;
 use crate::task::sync::{Behind, Timestamp, WARN_BEHIND, Warning};
-use crate::task::{Applied, Difference, Obstacle, ObstacleKind, Output, RunKind, retry_later};
+use crate::task::{Applied, Difference, Obstacle, ObstacleKind, Output, RunKind};
 
 impl Slot {
     /// The last success of the task and its attempts since.

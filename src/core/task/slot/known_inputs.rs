@@ -1,6 +1,6 @@
 //! The known inputs of a task.
 
-use crate::task::Query;
+use crate::definition::Query;
 use crate::task::input_changes::{InputChanges, InputHashes, RunInputs};
 
 /// The data that a task needs, and the inputs of its last runs.

@@ -1,9 +1,9 @@
 //! The report about a task.
 
 use super::{BufferState, Run, Slot, Step};
+use crate::definition::spec::Work;
 use crate::hold::Hold;
 use crate::task::report::{ActiveRun, Activity, Status, TaskReport};
-use crate::task::spec::Work;
 use crate::task::{Obstacle, ObstacleKind, RunKind};
 
 impl Slot {
@@ -11,7 +11,9 @@ impl Slot {
     pub(in crate::task) fn report(&self, holds: &[Hold]) -> TaskReport {
         let (source, providers) = match &self.definition.spec.work {
             Work::Command { argv } => (argv.join(" "), Vec::new()),
-            Work::Terraform(work) => (crate::task::address::hide_credentials(&work.module), work.providers.clone()),
+            Work::Terraform(work) => {
+                (crate::definition::address::hide_credentials(&work.module), work.providers.clone())
+            }
         };
         TaskReport {
             name: self.definition.spec.name.clone(),

@@ -5,7 +5,7 @@ use std::time::Duration;
 use chrono::{DateTime, Local, TimeDelta};
 
 use super::Moment;
-use crate::task::cron::Cron;
+use crate::definition::cron::Cron;
 
 /// A step back of the wall clock beyond this is a correction, not a repeated hour (as in Vixie's cron).
 pub(in crate::task) const CLOCK_STEP_MAX: TimeDelta = TimeDelta::hours(3);

@@ -8,10 +8,11 @@ use quorate_proto::MemberId;
 use super::Tasks;
 use super::ending::Ending;
 use super::slots::SlotId;
+use crate::definition::{Fingerprint, MODULE_HASH};
 use crate::revision::RevisionId;
 use crate::task::resource_changes::ResourceChanges;
 use crate::task::slot::{Approval, Moment};
-use crate::task::{ChangedKind, Fingerprint, Level, MODULE_HASH, Outcome, RunId, TaskName};
+use crate::task::{ChangedKind, Level, Outcome, RunId, TaskName};
 
 impl Tasks {
     /// Notes the executor, exit code and fingerprint of an attempt that was in the journal and has ended. Call this before

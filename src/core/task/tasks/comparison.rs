@@ -2,12 +2,13 @@
 
 use super::Tasks;
 use super::slots::SlotId;
+use crate::definition::spec::Condition;
+use crate::definition::{Query, TaskSpec};
 use crate::rules::Rule;
 use crate::task::applied::{Answers, Basis, Triggers};
 use crate::task::slot::{Moment, Slot};
-use crate::task::spec::Condition;
 use crate::task::sync::Timestamp;
-use crate::task::{Applied, Desired, Difference, Query, RevisionKey, RunId, TaskSpec};
+use crate::task::{Applied, Desired, Difference, RevisionKey, RunId};
 
 impl Tasks {
     /// The last success of a task and its attempts since.

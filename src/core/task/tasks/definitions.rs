@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 
 use super::Tasks;
 use super::slots::SlotId;
+use crate::definition::spec::Condition;
+use crate::definition::{Cron, TaskSpec};
 use crate::rules::Rule;
 use crate::task::history::History;
 use crate::task::slot::{Former, Moment, Slot};
-use crate::task::spec::Condition;
-use crate::task::{Cron, Level, ObstacleKind, Outcome, Output, TaskName, TaskSpec, Trigger};
+use crate::task::{Level, ObstacleKind, Outcome, Output, TaskName, Trigger};
 
 impl Tasks {
     /// Takes over a new configuration. A task with a known name keeps its events and its run. Its new settings apply

@@ -10,9 +10,9 @@ use rand::RngExt;
 use rand::rngs::StdRng;
 
 use super::outbox::Outbox;
+use crate::definition::spec::{Buffer, Retry};
 use crate::task::report::RunResult;
 use crate::task::slot::{Approval, Former, Moment, Run, Slot, Step};
-use crate::task::spec::{Buffer, Retry};
 use crate::task::{Assigner, Level, Outcome, Output, RunId, RunKind, Trigger};
 
 /// Pause before an interrupted run starts again under the same lease, so that the cause has time to disappear.

@@ -6,10 +6,11 @@ use chrono::{DateTime, Local};
 use quorate_proto::{Epoch, MemberId};
 
 use super::Tasks;
+use crate::definition::Fingerprint;
+use crate::definition::spec::Executor;
 use crate::task::applied::Basis;
 use crate::task::slot::{Attempt, BufferState, Moment, PendingTrigger, Run, RunRequest};
-use crate::task::spec::Executor;
-use crate::task::{Assigner, Fingerprint, Level, Outcome, RunId, TaskName, Trigger};
+use crate::task::{Assigner, Level, Outcome, RunId, TaskName, Trigger};
 
 /// A run of a former leader that goes on under this one.
 #[derive(Debug, Clone, PartialEq, Eq)]

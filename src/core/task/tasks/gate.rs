@@ -4,10 +4,11 @@ use chrono::{DateTime, Local};
 
 use super::Tasks;
 use super::slots::SlotId;
+use crate::definition::TaskSpec;
 use crate::hold::Hold;
 use crate::task::obstacle::Waiver;
 use crate::task::slot::{Moment, Slot};
-use crate::task::{NoExecutor, Obstacle, ObstacleKind, RunKind, TaskName, TaskSpec, Trigger};
+use crate::task::{NoExecutor, Obstacle, ObstacleKind, RunKind, TaskName, Trigger};
 
 impl Tasks {
     /// The obstacles of a task, in the order of their kinds. Whatever this reads must touch the slot when it changes.

@@ -4,13 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::Tasks;
-use super::sources::{Answer, buffer_for_related_answers, trigger_for_change};
+use super::sources::{buffer_for_related_answers, trigger_for_change};
+use crate::definition::fingerprint::digest;
+use crate::definition::spec::Condition;
+use crate::definition::{Answer, Data, Query, TaskSpec};
 use crate::rollout::wait::Waits;
-use crate::task::fingerprint::digest;
 use crate::task::members::MemberInput;
 use crate::task::slot::Moment;
-use crate::task::spec::Condition;
-use crate::task::{Data, Inputs, Query, TaskSpec, Trigger, members};
+use crate::task::{Inputs, Trigger, members};
 
 impl Tasks {
     /// Sets the present members, at the latest before a lease begins. If they have changed, tasks with the condition
@@ -74,7 +75,7 @@ impl Tasks {
     }
 
     /// Sets the queries that fail at the moment, and why, for people. Their last answers stay valid.
-    pub fn handle_faults(&mut self, faults: BTreeMap<Query, crate::task::Fault>) {
+    pub fn handle_faults(&mut self, faults: BTreeMap<Query, crate::definition::Fault>) {
         let before = std::mem::replace(&mut self.sources.faults, faults);
         for query in before.keys().chain(self.sources.faults.keys()) {
             for id in self.slots.users(query) {

@@ -2,10 +2,11 @@
 
 use super::slots::SlotId;
 use super::{TaskError, Tasks};
-use crate::task::fingerprint::digest;
+use crate::definition::Fingerprint;
+use crate::definition::fingerprint::digest;
 use crate::task::report::{Activity, RunEvent, RunResult};
 use crate::task::slot::{Former, Moment, Step};
-use crate::task::{Accepted, Fingerprint, Level, RunId, Trigger};
+use crate::task::{Accepted, Level, RunId, Trigger};
 
 /// A run that ends because it was cancelled.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -7,15 +7,16 @@ use chrono::{DateTime, Local};
 
 use super::Tasks;
 use super::slots::SlotId;
-use super::sources::{self, Sources};
+use super::sources::Sources;
 use crate::cluster::Feature;
+use crate::definition::spec::Condition;
+use crate::definition::{Instance, duration, hashed_name};
 use crate::rollout::{
     Blocks, Changed, Closed, Effect, HeldBack, Order, Outputs, Progress, TargetWait, Targets, WaitingSince,
 };
 use crate::task::report::RunResult;
 use crate::task::slot::{Moment, Slot};
-use crate::task::spec::Condition;
-use crate::task::{Instance, NoExecutor, Obstacle, ObstacleKind, Outcome, RunId, RunKind, TaskName, Trigger, duration};
+use crate::task::{NoExecutor, Obstacle, ObstacleKind, Outcome, RunId, RunKind, TaskName, Trigger};
 
 /// The longest time for which a task lets others go first. It bounds the harm of a run that hangs.
 const YIELD_MAX: Duration = Duration::from_mins(10);
@@ -140,7 +141,7 @@ impl Tasks {
         }
         let had = |task: &TaskName| {
             let history = &self.slots[self.slots.named(task)?].history;
-            let had = move |it: &Instance| history.applied().is_none_or(|applied| applied.contains(&sources::name(it)));
+            let had = move |it: &Instance| history.applied().is_none_or(|applied| applied.contains(&hashed_name(it)));
             history.kept().events.iter().any(|event| event.result == RunResult::Success).then_some(had)
         };
         let Sources { order, data, faults, .. } = &mut self.sources;

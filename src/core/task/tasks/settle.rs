@@ -11,14 +11,15 @@ use rand::rngs::StdRng;
 use super::slots::SlotId;
 use super::{CLOCK_CHECK_INTERVAL, Tasks};
 use crate::cluster::Feature;
+use crate::definition::Fingerprint;
+use crate::definition::fingerprint::digest;
+use crate::definition::spec::Guards;
 use crate::rules::Rule;
 use crate::task::applied::Basis;
-use crate::task::fingerprint::digest;
 use crate::task::input_changes::RunInputs;
 use crate::task::report::{RunEvent, RunResult};
 use crate::task::slot::{Attempt, CLOCK_STEP_MAX, Moment, PendingTrigger, Run, RunRequest, Slot, Step, Trial};
-use crate::task::spec::Guards;
-use crate::task::{Fingerprint, Level, ObstacleKind, Outcome, Output, RunId, RunKind, Start, Trigger};
+use crate::task::{Level, ObstacleKind, Outcome, Output, RunId, RunKind, Start, Trigger};
 
 impl Tasks {
     /// Acts on the inputs so far. Call it before [`Self::poll_output`].

@@ -10,9 +10,10 @@ use std::time::Duration;
 
 use chrono::{DateTime, Local};
 
+use crate::definition::Query;
 use crate::task::report::{RunEvent, TaskReport};
 use crate::task::slot::{Moment, Slot};
-use crate::task::{NoExecutor, Query, RunId, TaskName};
+use crate::task::{NoExecutor, RunId, TaskName};
 
 /// The place of a slot: in the order of the configuration, with removed tasks last.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

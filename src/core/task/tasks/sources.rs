@@ -7,14 +7,12 @@ use std::time::Duration;
 
 use serde_json::Value;
 
+use crate::definition::spec::{Buffer, Condition, Guards};
+use crate::definition::{Answer, Data, Fingerprint, Query, TaskSpec};
 use crate::rollout::Order;
 use crate::rollout::wait::Waits;
-use crate::task::fingerprint::digest;
 use crate::task::slot::Slot;
-use crate::task::spec::{Buffer, Condition, Guards};
-use crate::task::{
-    Accepted, Data, Fingerprint, Inputs, Instance, Obstacle, ObstacleKind, Query, TaskName, TaskSpec, Trigger,
-};
+use crate::task::{Accepted, Inputs, Obstacle, ObstacleKind, TaskName, Trigger};
 
 /// A new service appears in two answers on two connections: in that of the catalog and in that about its instances. The
 /// run that the first answer triggers should have the second one too. CTS sleeps a second before each answer of the
@@ -34,37 +32,9 @@ pub(in crate::task) struct Sources {
     /// The last answer to each query.
     pub(super) data: BTreeMap<Query, Answer>,
     /// Queries that fail at the moment, and why.
-    pub(super) faults: BTreeMap<Query, crate::task::Fault>,
+    pub(super) faults: BTreeMap<Query, crate::definition::Fault>,
     /// The instances that removed tasks have applied last, by the name of their state.
     pub(super) baselines: BTreeMap<TaskName, BTreeSet<u64>>,
-}
-
-/// The answer to a query, with the hashes that all its tasks need.
-#[derive(Debug, Clone)]
-pub(crate) struct Answer {
-    pub(crate) data: Arc<Data>,
-    /// The hashed name and the hashed contents of each instance.
-    hashes: Vec<(u64, u64)>,
-    /// A hash of what matters to a condition: not the output of health checks, and not the tags in the catalog.
-    digest: u64,
-}
-
-impl Answer {
-    /// A change mostly concerns few of many instances. So those at both ends keep their hashes from the answer `before`.
-    pub(crate) fn new(data: Arc<Data>, before: Option<&Self>) -> Self {
-        let (old, known) = before.map(|it| (it.data.instances(), it.hashes.as_slice())).unwrap_or_default();
-        let new = data.instances();
-        let head = old.iter().zip(new).take_while(|(old, new)| old == new).count();
-        let tail = old[head..].iter().rev().zip(new[head..].iter().rev()).take_while(|(old, new)| old == new).count();
-        let changed: Vec<(u64, u64)> = new[head..new.len() - tail].iter().map(|it| (name(it), it.digest())).collect();
-        let hashes = [&known[..head], changed.as_slice(), &known[known.len() - tail..]].concat();
-        let digest = match &*data {
-            Data::Services(_) => hashes.iter().map(|(_, contents)| *contents).fold(1, u64::wrapping_add),
-            Data::Catalog(names) => digest(&names.keys().collect::<Vec<_>>()),
-            Data::Kv(pairs) => digest(pairs),
-        };
-        Self { data, hashes, digest }
-    }
 }
 
 impl Sources {
@@ -234,15 +204,4 @@ pub(super) fn trigger_for_change(condition: &Condition, query: &Query, before: &
         (Condition::ConsulKv { .. }, ..) => Some(Trigger::ConsulKv),
         _ => Some(Trigger::Services),
     }
-}
-
-/// The hash is stored, so it must be the same in all versions and on all machines.
-pub(super) fn name(instance: &Instance) -> u64 {
-    let mut hasher = blake3::Hasher::new();
-    for part in [instance.name.as_bytes(), &[0], instance.key().as_bytes()] {
-        hasher.update(part);
-    }
-    let mut first = [0; 8];
-    first.copy_from_slice(&hasher.finalize().as_bytes()[..8]);
-    u64::from_le_bytes(first)
 }

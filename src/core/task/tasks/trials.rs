@@ -2,10 +2,11 @@
 
 use super::settle::run_id;
 use super::{TaskError, Tasks};
+use crate::definition::TaskSpec;
 use crate::rules::Rule;
 use crate::task::manual::ManualRun;
 use crate::task::slot::{Moment, Slot, Trial};
-use crate::task::{Outcome, RunId, RunKind, TaskSpec, Trigger};
+use crate::task::{Outcome, RunId, RunKind, Trigger};
 
 impl Tasks {
     /// Asks for a trial run with this definition. An unknown task becomes provisional, until [`Tasks::confirm`] or

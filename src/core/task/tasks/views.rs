@@ -8,11 +8,12 @@ use chrono::{DateTime, Utc};
 use super::Tasks;
 use crate::cluster::Feature;
 use crate::cluster::version::TooOld;
+use crate::definition::TaskSpec;
+use crate::definition::spec::{Condition, Guards};
 use crate::hold::Holds;
 use crate::task::report::{ActiveRun, TaskReport};
 use crate::task::slot::{Definition, Former, Slot};
-use crate::task::spec::{Condition, Guards};
-use crate::task::{Accepted, Assigner, Obstacle, RunId, RunKind, TaskSpec, Trigger};
+use crate::task::{Accepted, Assigner, Obstacle, RunId, RunKind, Trigger};
 
 impl Tasks {
     /// The reports about all tasks, in the order of the configuration. Removed tasks come last, until their process has

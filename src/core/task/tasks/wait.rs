@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use super::Tasks;
 use crate::access::{Role, ScopedRoles};
+use crate::definition::{Instance, Presence, Query};
 use crate::rollout::wait::{self, Facts, InstanceName, Location, Question, Status, WaitError, Waits};
 use crate::task::slot::{Moment, Slot};
-use crate::task::{Instance, Presence, Query};
 
 impl Tasks {
     /// Says how far the tasks have come that a caller waits for. It starts no run.

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::*;
-use crate::task::consul_query::{CatalogQuery, KvQuery, ServiceQuery};
-use crate::task::{Data, Instance, Query};
+use crate::definition::consul_query::{CatalogQuery, KvQuery, ServiceQuery};
+use crate::definition::{Data, Instance, Query};
 
 fn named(name: &str) -> NamedService {
     let query = ServiceQuery { name: name.to_owned(), ..ServiceQuery::default() };
@@ -75,9 +75,10 @@ fn a_failing_query_is_not_shown_for_another_one_of_the_same_service() {
     let (filtered, team) = (of("wrong", ""), of("", "team"));
     let mut world = World::new(vec![on("a", &filtered), on("b", &team)]);
     world.lead(1);
-    world
-        .tasks
-        .handle_faults(BTreeMap::from([(Query::from(filtered), crate::task::Fault::new("Selector is not valid"))]));
+    world.tasks.handle_faults(BTreeMap::from([(
+        Query::from(filtered),
+        crate::definition::Fault::new("Selector is not valid"),
+    )]));
     world.drain();
     let waits = |world: &World, name: &str| {
         let Activity::Waiting { why, .. } = world.report(name).activity else { panic!("{name} waits") };

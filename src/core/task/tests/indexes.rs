@@ -48,7 +48,7 @@ fn apply(world: &mut World, (input, a, b): (u8, usize, usize), epoch: u64) {
         2 => tasks.stop_starting(),
         3 => tasks.handle_members(&[member(&(b % 3).to_string())], at),
         4..=7 => tasks.handle_data(&query, &Arc::new(instances(&["x", "y", "z"][..b % 4])), at),
-        8 => tasks.handle_faults(yes.then(|| (query, crate::task::Fault::new(why()))).into_iter().collect()),
+        8 => tasks.handle_faults(yes.then(|| (query, crate::definition::Fault::new(why()))).into_iter().collect()),
         9 => tasks.forget_data(),
         10 | 11 => drop(tasks.trigger(&task, None, at)),
         12 => drop(tasks.set_enabled(&task, !b.is_multiple_of(4), at)),

@@ -7,11 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Prepared, Standby, Target, background};
+use crate::definition::spec::{TaskSpec, Work};
 use crate::revision::ModuleSnapshot;
 use crate::run::runner::revision::constrain;
 use crate::run::runner::run_user::open_passage;
 use crate::run::runner::secrets::RunSecrets;
-use crate::task::spec::{TaskSpec, Work};
 use crate::terraform::binary::BinaryError;
 use crate::terraform::directory::{Directory, DirectoryError};
 use crate::terraform::revision::{

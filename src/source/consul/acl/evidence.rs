@@ -13,11 +13,11 @@ use serde_json::Value;
 
 use super::rules::Rules;
 use super::{Missing, Right, is_refusal};
+use crate::definition::consul_query::KvQuery;
 use crate::source::consul::client::{Client, READ_TIMEOUT};
 use crate::source::consul::error::ConsulError;
 use crate::source::consul::plan;
 use crate::source::consul::request::{Endpoint, Scope};
-use crate::task::consul_query::KvQuery;
 
 /// `global-management` and `builtin/global-read-only`.
 const READ_EVERYTHING: [&str; 2] = ["00000000-0000-0000-0000-000000000001", "00000000-0000-0000-0000-000000000002"];

@@ -11,13 +11,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{BACKOFF, ConfirmationPeriod, Output, Watches};
+use crate::definition::Data;
+use crate::definition::consul_query::ConsulQuery;
 use crate::source::SETTLE;
 use crate::source::consul::error::ConsulError;
 use crate::source::consul::plan;
 use crate::source::consul::request::Endpoint;
 use crate::source::consul::rights::{self, Clearance, Inquiry};
-use crate::task::Data;
-use crate::task::consul_query::ConsulQuery;
 
 /// Inquiries at a time. Each has its own connection.
 const INQUIRIES_MAX: usize = 2;

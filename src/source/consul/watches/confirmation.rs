@@ -10,6 +10,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::Watches;
+use crate::definition::Data;
+use crate::definition::consul_query::ConsulQuery;
 use crate::source::consul::acl::Right;
 use crate::source::consul::answer::Content;
 use crate::source::consul::client::Reply;
@@ -17,8 +19,6 @@ use crate::source::consul::plan::{self, Kind};
 use crate::source::consul::request::Endpoint;
 use crate::source::consul::rights::Before;
 use crate::source::{SETTLE, SETTLE_UNSTABLE, UNSTABLE_WINDOW};
-use crate::task::Data;
-use crate::task::consul_query::ConsulQuery;
 
 /// How long a shrunken regexp waits for its other services. Every watch asks again within this time.
 const GATHER: Duration = Duration::from_millis(150);

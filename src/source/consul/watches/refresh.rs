@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::{ConfirmationPeriod, Output, Watches};
-use crate::task::consul_query::ConsulQuery;
+use crate::definition::consul_query::ConsulQuery;
 
 /// One request.
 #[derive(Debug, Clone, Copy)]

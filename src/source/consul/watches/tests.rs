@@ -1,7 +1,7 @@
 use super::*;
+use crate::definition::Instance;
+use crate::definition::consul_query::{KvQuery, RegexpQuery, ServiceQuery};
 use crate::source::consul::rights::Clearance;
-use crate::task::Instance;
-use crate::task::consul_query::{KvQuery, RegexpQuery, ServiceQuery};
 
 mod clearance;
 mod confirmation;

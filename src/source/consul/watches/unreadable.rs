@@ -8,13 +8,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{BACKOFF_MAX, Watches};
+use crate::definition::Data;
+use crate::definition::consul_query::ConsulQuery;
 use crate::source::consul::acl::Right;
 use crate::source::consul::answer::Content;
 use crate::source::consul::client::Reply;
 use crate::source::consul::error::ConsulError;
 use crate::source::consul::request::Endpoint;
-use crate::task::Data;
-use crate::task::consul_query::ConsulQuery;
 
 impl Watches {
     /// Whether the error is due to the name of a service, and no query loses anything without that service.

@@ -6,10 +6,10 @@ use std::time::Duration;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
+use crate::definition::Instance;
 use crate::source::inventory::client::nullable;
 use crate::source::inventory::lister::{Answer, Failure, LeftOut, status};
 use crate::source::inventory::settings::Kubernetes;
-use crate::task::Instance;
 
 /// The label by which a slice names its service.
 pub(super) const SERVICE_LABEL: &str = "kubernetes.io/service-name";

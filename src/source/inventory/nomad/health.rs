@@ -9,8 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::api::{Allocation, Catalog, Check, ClientStatus, Registration};
+use crate::definition::Instance;
 use crate::source::inventory::lister::{Answer, Failure, LeftOut, status};
-use crate::task::Instance;
 
 /// A client is not asked for this long after a timeout, because each such request keeps a connection of the server.
 const SILENT_PAUSE: Duration = Duration::from_secs(10);

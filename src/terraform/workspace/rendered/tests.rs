@@ -4,8 +4,8 @@ use proptest::prelude::*;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::task::consul_query::{CatalogQuery, KvQuery, RegexpQuery, ServiceQuery};
-use crate::task::spec::{Condition, ModuleInput, NamedService, TerraformWork, Work};
+use crate::definition::consul_query::{CatalogQuery, KvQuery, RegexpQuery, ServiceQuery};
+use crate::definition::spec::{Condition, ModuleInput, NamedService, TerraformWork, Work};
 
 #[test]
 fn services_are_rendered_as_cts_does() {

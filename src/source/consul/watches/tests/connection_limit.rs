@@ -1,5 +1,5 @@
 use super::*;
-use crate::task::consul_query::CatalogQuery;
+use crate::definition::consul_query::CatalogQuery;
 
 /// Nine services and these queries. All have an answer, and wait for changes.
 fn nine_and(more: &[ConsulQuery]) -> Bench {

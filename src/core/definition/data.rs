@@ -80,7 +80,7 @@ pub struct Instance {
 
 impl Instance {
     /// A hash of what runs get of it.
-    pub(super) fn digest(&self) -> u64 {
+    pub(crate) fn digest(&self) -> u64 {
         super::fingerprint::digest(&self.attributes(&BTreeMap::new()).map(|(_, value)| value))
     }
 
@@ -132,4 +132,15 @@ pub enum Attribute<'a> {
     List(&'a [String]),
     /// `map(string)`.
     Map(&'a BTreeMap<String, String>),
+}
+
+/// Whether the device of a task has an instance.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Presence {
+    /// The last success and every attempt since had it.
+    Present,
+    /// None of them had it.
+    Absent,
+    /// Only some had it, or the instances of one are not known.
+    Unknown,
 }

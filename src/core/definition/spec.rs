@@ -14,7 +14,8 @@ pub use super::retry_later::RetryLater;
 pub use super::review::{Approval, Review};
 pub use super::run_on::{Executor, Executors, RunOn};
 pub use super::run_options::{HIDDEN, Inherit, Limits, RunAs, RunEnv, RunOptions};
-use crate::task::{InventoryQuery, Query, SourceId, TaskName};
+use crate::definition::{InventoryQuery, Query, SourceId};
+use crate::ids::TaskName;
 
 /// A task: when to run what.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

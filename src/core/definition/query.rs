@@ -147,7 +147,7 @@ impl fmt::Display for Selector {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::task::consul_query::KvQuery;
+    use crate::definition::consul_query::KvQuery;
 
     #[test]
     fn a_query_to_consul_has_the_form_of_the_releases() {

@@ -10,7 +10,7 @@ use super::inherited::Inherited;
 use super::retry_later::RetryLater;
 use super::review::Review;
 use super::run_on::RunOn;
-use crate::rollout::Rollout;
+use crate::definition::Rollout;
 
 /// Shown to people in place of a secret.
 pub const HIDDEN: &str = "(sensitive value)";
@@ -55,7 +55,7 @@ pub struct RunOptions {
     /// When it runs again after a failed run.
     #[serde(skip_serializing_if = "RetryLater::is_default")]
     pub retry_later: RetryLater,
-    /// For how long it may be behind before a notice says so; `None`: [`WARN_BEHIND`](super::sync::WARN_BEHIND).
+    /// For how long it may be behind before a notice says so; `None`: [`WARN_BEHIND`](crate::task::sync::WARN_BEHIND).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub warn_behind: Option<std::time::Duration>,
     /// The global defaults that its block leaves in force. Known only for a task of this agent's configuration.

@@ -4,7 +4,7 @@ use chrono::{DateTime, SecondsFormat, TimeZone};
 use serde::{Deserialize, Serialize};
 
 use super::{Cron, doubts};
-use crate::task::spec::{Condition, TaskSpec};
+use crate::definition::spec::{Condition, TaskSpec};
 
 /// Three times show the step of a schedule.
 const TIMES: usize = 3;

@@ -7,7 +7,7 @@ pub type Fingerprint = [u8; 32];
 pub const MODULE_HASH: usize = 8;
 
 /// A short hash that is the same on all agents.
-pub(super) fn digest(of: &impl serde::Serialize) -> u64 {
+pub(crate) fn digest(of: &impl serde::Serialize) -> u64 {
     let hash = blake3::hash(&serde_json::to_vec(of).unwrap_or_default());
     u64::from_le_bytes(*hash.as_bytes().first_chunk().expect("a hash has 32 bytes"))
 }

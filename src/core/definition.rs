@@ -1,0 +1,27 @@
+//! What a task is, and the shapes of the data that it gets. `rollout` and the scheduler in `task` both build on this.
+
+pub mod address;
+mod answer;
+pub mod consul_query;
+pub mod cron;
+mod data;
+mod drift;
+pub mod duration;
+pub(crate) mod fingerprint;
+mod inherited;
+mod query;
+pub(crate) mod retry_later;
+pub mod review;
+mod rollout;
+pub mod run_data;
+pub mod run_on;
+mod run_options;
+pub mod spec;
+
+pub(crate) use answer::{Answer, hashed_name};
+pub use cron::{Cron, CronError};
+pub use data::{Attribute, Data, Instance, Presence};
+pub use fingerprint::{Fingerprint, MODULE_HASH};
+pub use query::{Fault, InventoryQuery, Query, Selector, SourceId};
+pub use rollout::Rollout;
+pub use spec::TaskSpec;
