@@ -47,6 +47,8 @@ class Trial:
     def __init__(self, site: Site, old: Path, new: Path) -> None:
         self.site, self.old, self.new = site, old, new
         self.old_version = cluster_version(old)
+        #: A release with the newest cluster version holds nothing back, and never becomes too old.
+        self.is_behind = self.old_version < cluster_version(new)
         self.is_first = self.old_version == 1
         #: Text at the top level of all files, and of those whose program knows it.
         self.files = ""
@@ -82,7 +84,8 @@ class Trial:
         self.replace(a3, self.new)
         self.replace(a2, self.new)
         found = version(self.lead(a2))
-        require((found["version"], found["held_by"]) == (self.old_version, ["a1"]), f"a1 holds the version: {found}")
+        holders = ["a1"] if self.is_behind else []
+        require((found["version"], found["held_by"]) == (self.old_version, holders), f"the version stays: {found}")
         return a2
 
     def finish_upgrade(self) -> Agent:
@@ -92,7 +95,7 @@ class Trial:
 
     def approval(self) -> None:
         """No plan is applied without its approval, and no definition loses its options."""
-        a1, a2, a3 = self.site.agents
+        a1, a2, _ = self.site.agents
         self.new_files = module_task("planned", 'approval = "always"')
         write_module(self.site, ("planned", "made"))
         self.mix()
@@ -111,6 +114,16 @@ class Trial:
         self.files = module_task("planned") if self.is_first else ""
         self.start(a1, self.old)
         self.files = ""
+        if self.is_behind:
+            self.pass_over_the_release()
+        else:
+            until("the release to have the plan", lambda: self.lead(a1).request("GET", "/v1/tasks/planned/plan").ok)
+        state = self.site.leader().request("GET", "/v1/cluster/state/planned").body
+        require(b"terraform_data" not in state, "nothing is applied")
+
+    def pass_over_the_release(self) -> None:
+        """Neither a death nor a hand-over lets a1 lead."""
+        a1, a2, a3 = self.site.agents
         until("a1 to be known as too old", lambda: version(a3)["too_old"] == ["a1"])
         require("too old" in a3.command("status").stdout, "status says why")
         a2.stop(signal.SIGKILL)
@@ -119,8 +132,6 @@ class Trial:
         for _ in range(2):
             self.site.leader().expect("POST", "/v1/cluster/step-down")
             require(self.site.leader() is not a1, "no hand-over reaches a1")
-        state = self.site.leader().request("GET", "/v1/cluster/state/planned").body
-        require(b"terraform_data" not in state, "nothing is applied")
 
     def delegation(self) -> None:
         """Runs stay with the leader while an agent could not wait for them, and an older agent gets none."""
@@ -138,6 +149,9 @@ class Trial:
         self.finish_upgrade()
         require([executor(leader, it) for it in ("on-a3", "on-a1")] == ["a3", "a1"], "members execute runs")
         self.replace(a1, self.old)
+        if not self.is_behind:
+            require(executor(self.lead(a1), "on-a3") == "a3", "the release gives runs to newer members")
+            return
         until("a1 to be known as too old", lambda: version(leader)["too_old"] == ["a1"])
         leader.expect("POST", "/v1/tasks/on-a1/run")
         require(executor(leader, "on-a3") == "a3", "other members go on")

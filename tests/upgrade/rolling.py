@@ -103,7 +103,7 @@ class Trial:
         self.hold = ""
         for agent in (a3, a2, a1):
             self.replace(agent, new)
-        until("the cluster version to rise", lambda: cluster_version(site.leader()) > before)
+        until("the newest cluster version", lambda: cluster_version(site.leader()) == cluster_version(a1, "newest"))
         self.check("all new", site.leader())
         self.check("the leader is killed", self.kill(site.leader()))
         self.clients.done.set()
@@ -181,8 +181,8 @@ class Trial:
         return problems
 
 
-def cluster_version(agent: Agent) -> int:
-    return int(agent.get("/v1/cluster")["details"]["cluster_version"]["version"])
+def cluster_version(agent: Agent, which: str = "version") -> int:
+    return int(agent.get("/v1/cluster")["details"]["cluster_version"][which])
 
 
 if __name__ == "__main__":
