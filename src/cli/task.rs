@@ -269,9 +269,20 @@ fn render_one(
     }
     text.push_str(&holds(std::slice::from_ref(task), color));
     text.extend(task.rollout.as_ref().map(|it| chain::render(&it.chain, now, color)));
+    text.push('\n');
+    text.push_str(&render_runs(task, changes, now, color));
+    text
+}
+
+/// The last runs of a task, each with its causes and its error.
+fn render_runs(
+    task: &ClusterTaskBody,
+    changes: &BTreeMap<String, Vec<String>>,
+    now: DateTime<FixedOffset>,
+    color: Color,
+) -> String {
     if task.events.is_empty() {
-        text.push_str("\nIt has not run yet.\n");
-        return text;
+        return "It has not run yet.\n".to_owned();
     }
     let mut runs = Table::new(&["RUN", "ENDED", "TOOK", "TRIGGER", "EPOCH", "OUTCOME"]);
     let waits = task.plan.as_ref().filter(|plan| plan.decision.is_none()).map(|plan| &plan.id);
@@ -317,9 +328,7 @@ fn render_one(
             runs.note(style, error, ERROR_LINES);
         }
     }
-    text.push('\n');
-    text.push_str(&runs.render(color));
-    text
+    runs.render(color)
 }
 
 /// Where members execute runs: which member runs the task or ran it last, and why it waits.

@@ -12,7 +12,7 @@ fn an_argument_that_looks_like_a_secret_is_not_printed() {
     let sandbox = Sandbox::new();
     for (option, is_secret) in [("--password", true), ("--pool", false)] {
         let command = format!("command = [\"echo\", \"{option}\", \"hunter2\"]");
-        sandbox.file("a.hcl", &MODULE.replace("module = \"./module\"", &command));
+        sandbox.file("a.hcl", MODULE.replace("module = \"./module\"", &command));
         for flags in [&[][..], &["-json"]] {
             let out = sandbox.command(&["config", "check", "-config-file", "a.hcl"]).args(flags).output().unwrap();
             let text = String::from_utf8(out.stdout).unwrap();

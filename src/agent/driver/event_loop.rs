@@ -361,7 +361,7 @@ impl EventLoop {
                 requests::show_plan(self.coordinator.snapshot(), &self.peer.replica, task, reply);
             }
             Message::ReadModule(revision, reply) => {
-                requests::read_module(self.execution.revisions.contents.clone(), revision, reply)
+                requests::read_module(self.execution.revisions.contents.clone(), revision, reply);
             }
             Message::LastKnown(reply) => {
                 let roster = (!self.settings.is_witness).then(|| self.coordinator.roster().clone());

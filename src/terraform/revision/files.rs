@@ -87,7 +87,7 @@ pub(super) struct Files {
     pub(super) all: Vec<File>,
     pub(super) uses: Uses,
     /// The compared files that appeared during a run. A person may have added them, but probably the run has.
-    pub(super) run_files: BTreeSet<String>,
+    pub(super) written_in_runs: BTreeSet<String>,
 }
 
 impl Files {
@@ -107,7 +107,7 @@ impl Files {
             let version = (counts && entry.kind != Kind::Directory).then(|| (hash(tree, &entry), mode));
             File { entry, role, version }
         };
-        Self { all: entries.into_iter().zip(roles).map(file).collect(), uses, run_files: BTreeSet::new() }
+        Self { all: entries.into_iter().zip(roles).map(file).collect(), uses, written_in_runs: BTreeSet::new() }
     }
 
     /// The files that are compared.
@@ -119,15 +119,15 @@ impl Files {
         digest(self.versions())
     }
 
-    /// The hash that it would have without its [`Self::run_files`]. `None`: it has none.
+    /// The hash that it would have without its [`Self::written_in_runs`]. `None`: it has none.
     pub(super) fn digest_without_run_files(&self) -> Option<Digest> {
-        let others = self.versions().filter(|(entry, _)| !self.run_files.contains(&*entry.name()));
-        (!self.run_files.is_empty()).then(|| digest(others))
+        let others = self.versions().filter(|(entry, _)| !self.written_in_runs.contains(&*entry.name()));
+        (!self.written_in_runs.is_empty()).then(|| digest(others))
     }
 
     /// Computes [`PackageDigests::code`].
     pub(super) fn code_digest(&self) -> Digest {
-        let is_code = |path: &str| !self.run_files.contains(path) && !self.uses.is_unread_document(path);
+        let is_code = |path: &str| !self.written_in_runs.contains(path) && !self.uses.is_unread_document(path);
         digest(self.versions().filter(|(entry, _)| is_code(&entry.name())))
     }
 

@@ -82,7 +82,7 @@ impl Outputs {
         };
         let versions = files.versions().map(|(entry, version)| (entry.name().into_owned(), version));
         self.appeared = versions.filter(|(path, now)| is_run_file(path, now)).collect();
-        files.run_files = self.appeared.keys().cloned().collect();
+        files.written_in_runs = self.appeared.keys().cloned().collect();
         if self.runs == 0 {
             self.before = None;
         }

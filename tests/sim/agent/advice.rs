@@ -130,7 +130,7 @@ impl World {
                 self.answer_watches();
             }
             Trouble::Disabled => {
-                self.send_request(leader, Request::SetEnabled { by, task, enabled: false, run: RunMode::Later })
+                self.send_request(leader, Request::SetEnabled { by, task, enabled: false, run: RunMode::Later });
             }
             Trouble::Held => {
                 let hold = Hold::new(GUARDED, Reason::UnsavedState, "not saved".to_owned());

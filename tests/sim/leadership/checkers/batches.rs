@@ -1,6 +1,6 @@
 //! I16: a leader that becomes active has all writes of a batch or none. A later write of a key counts as that key's write.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 
 use quorate_core::cluster::Feature;
 use quorate_core::cluster::leadership::registers::{Registers, VERSION_KEY};
@@ -20,13 +20,18 @@ pub(crate) fn second_write(number: u64) -> Put {
 pub(super) struct Batches {
     keys: BTreeMap<Stamp, Vec<String>>,
     /// The batch of each write. Values are unique; of the deletions of a key, this has the newest.
-    origins: HashMap<Put, Stamp>,
+    origins: BTreeMap<Vec<u8>, Stamp>,
+}
+
+/// A write in a form that has an order.
+fn encoded(put: &Put) -> Vec<u8> {
+    quorate_proto::codec::encode(put).expect("a write can be encoded")
 }
 
 impl Batches {
     fn origin(&self, registers: &Registers, key: &str) -> Option<Stamp> {
         let value = registers.get(key).and_then(|(_, value)| value.clone());
-        self.origins.get(&Put { key: key.to_owned(), value }).copied()
+        self.origins.get(&encoded(&Put { key: key.to_owned(), value })).copied()
     }
 
     fn check_whole(&self, registers: &Registers) -> Result<(), Broken> {
@@ -52,7 +57,7 @@ impl Checker for Batches {
             Fact::Batch { stamp, puts } => {
                 self.keys.insert(*stamp, puts.iter().map(|put| put.key.clone()).collect());
                 for put in *puts {
-                    let origin = self.origins.entry(put.clone()).or_default();
+                    let origin = self.origins.entry(encoded(put)).or_default();
                     *origin = (*origin).max(*stamp);
                 }
                 Ok(())
