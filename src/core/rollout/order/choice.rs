@@ -342,7 +342,10 @@ fn keep_the_last<'a>(
     let mut emptied: BTreeSet<&String> = waiting.iter().map(|it| &it.instance.name).collect();
     let mut staying = BTreeSet::new();
     for entry in chosen.iter().chain(kept.values()) {
-        emptied.remove(&entry.instance.name);
+        // A filter can list instances that take no traffic.
+        if !matches!(entry.instance.status.as_str(), "critical" | "maintenance") {
+            emptied.remove(&entry.instance.name);
+        }
         staying.insert(entry.id);
     }
     let has_too_few = staying.len() < link.place.min_instances.max(1);

@@ -53,6 +53,20 @@ fn each_service_keeps_its_last_instances_until_their_successors_come() {
 }
 
 #[test]
+fn a_failing_instance_does_not_replace_the_last_healthy_one() {
+    for status in ["critical", "maintenance"] {
+        let mut world = chain(&["fw", "lb"]);
+        world.register("a:1 blue:1");
+        world.apply_all();
+        let mut next = listed("a:1 green:1").instances().to_vec();
+        status.clone_into(&mut next[0].status);
+        world.data(&service("web"), Data::Services(next.into()));
+        assert_eq!(world.end("lb", Outcome::Success), "lb a:1 blue:1");
+        assert_eq!(world.apply_all().last().unwrap(), "lb a:1 green:1");
+    }
+}
+
+#[test]
 fn remove_within_counts_for_each_instance_and_keeps_the_firewall_behind_the_balancer() {
     let mut tasks = linked(&["fw", "lb", "dns"]);
     tasks[1].run.rollout.remove_within = Some(Duration::from_secs(5));
