@@ -95,6 +95,9 @@ fn describe(stage: Stage, goal: &Goal) -> &'static str {
         (Stage::Applying, Goal::Applied) => "it has not applied its changes yet",
         (Stage::Applying, Goal::Added(_)) => "it has not added the instance yet",
         (Stage::Applying, Goal::Removed(_)) => "it may still have the instance",
+        (Stage::Untriggered, _) => {
+            "the instances of its module_input wait for its next run; `quorate task run` starts one"
+        }
         (Stage::Done, _) => "done",
     }
 }

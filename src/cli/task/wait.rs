@@ -122,7 +122,9 @@ fn success(args: &WaitArgs, body: &WaitBody) -> String {
     match (args.added.first(), args.removed.first()) {
         (Some(name), _) => format!("Instance '{name}' is added: {tasks}"),
         (_, Some(name)) if body.seen == Some(true) => format!("Instance '{name}' is removed: {tasks}"),
-        (_, Some(name)) => format!("Instance '{name}' was never seen, so check its name. No task has it: {tasks}"),
+        (_, Some(name)) => {
+            format!("Instance '{name}' was never seen, so check its name. None of these tasks has it: {tasks}")
+        }
         (None, None) => format!("Applied: {tasks}"),
     }
 }

@@ -98,6 +98,8 @@ pub struct Facts<'a> {
     pub queries: Vec<&'a Query>,
     /// It has applied all that its sources have, and owes no run.
     pub is_current: bool,
+    /// It owes no run, but may lack instances of a `module_input`.
+    pub lacks_trigger: bool,
     /// When its last success got its inputs. `None`: not under this leader.
     pub inputs_taken_at: Option<Duration>,
     /// The time of the oldest change that the order held back from that success.
@@ -121,6 +123,8 @@ pub enum Stage {
     StillListed,
     /// It must apply the change.
     Applying,
+    /// It must apply a change that triggers no run.
+    Untriggered,
     /// It watches nothing, and must run after the tasks before it.
     Following,
     /// Nothing is left to wait for.
@@ -304,7 +308,8 @@ impl Wait {
             Goal::Removed(_) if !task.listed.is_empty() => return Some(Stage::StillListed),
             Goal::Removed(_) => task.presence == Presence::Absent,
         };
-        Some(if is_done { Stage::Done } else { Stage::Applying })
+        let open = if task.lacks_trigger { Stage::Untriggered } else { Stage::Applying };
+        Some(if is_done { Stage::Done } else { open })
     }
 
     /// Whether a task has applied the answers that were the first fresh ones, or newer ones.

@@ -47,10 +47,12 @@ impl Tasks {
         // The instances of a `module_input` put no task behind, so they are compared here.
         let has_inputs = queries.iter().all(|query| watched.contains(query))
             || applied.inputs_taken_at().is_some() && sorted(applied.instances()) == sorted(present.clone());
+        let is_in_sync = applied.difference().is_none() && order.held_back(slot.name()).is_empty();
         let mut facts = Facts {
             spec: &slot.definition.spec,
             queries: queries.clone(),
-            is_current: applied.difference().is_none() && order.held_back(slot.name()).is_empty() && has_inputs,
+            is_current: is_in_sync && has_inputs,
+            lacks_trigger: is_in_sync && !has_inputs,
             inputs_taken_at: applied.inputs_taken_at(),
             held_back_since: order.held_back_since(slot.name()),
             listed: Vec::new(),

@@ -7,7 +7,7 @@ use super::*;
 use crate::definition::consul_query::{CatalogQuery, KvQuery, ServiceQuery};
 use crate::definition::{Data, Instance, Query};
 
-fn named(name: &str) -> NamedService {
+pub(super) fn named(name: &str) -> NamedService {
     let query = ServiceQuery { name: name.to_owned(), ..ServiceQuery::default() };
     NamedService { query, meta: BTreeMap::new() }
 }

@@ -3,7 +3,7 @@
 mod order;
 mod wait;
 
-use super::data::{on_services, service};
+use super::data::{named, on_services, service};
 use super::*;
 use crate::rollout::{Blocks, Order, Outputs, Target, Targets, Window};
 use crate::rules::Rules;

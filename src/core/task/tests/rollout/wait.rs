@@ -80,6 +80,20 @@ fn a_failed_apply_may_have_added_an_instance_and_a_task_of_another_service_does_
 }
 
 #[test]
+fn a_wait_says_that_a_module_input_triggers_no_run() {
+    let inputs = vec![ModuleInput::Services(Services::Names(vec![named("web")]))];
+    let mut world = site(vec![TaskSpec { inputs, ..command("fed") }], 0);
+    world.register("a:1");
+    world.apply_all();
+    world.register("a:1 b:1");
+    let added = question(Goal::Added(name("b")), &["fed"]);
+    assert_eq!(world.open(&added), ["fed Untriggered"]);
+    world.request("fed").unwrap();
+    world.apply_all();
+    assert_eq!(world.open(&added), [""; 0]);
+}
+
+#[test]
 fn a_wait_needs_a_task() {
     let mut world = site(vec![command("backup")], 0);
     for (question, error) in [
