@@ -67,6 +67,7 @@ const FILES: &[File] = &[
     file!("state.js", SCRIPT),
     file!("task.js", SCRIPT),
     file!("tasks.js", SCRIPT),
+    file!("durations.js", SCRIPT),
     file!("timeline.js", SCRIPT),
     file!("network.js", SCRIPT),
     file!("topology.js", SCRIPT),
@@ -138,7 +139,7 @@ mod tests {
     #[test]
     fn the_page_is_small_and_asks_for_nothing_from_elsewhere() {
         let bytes: usize = FILES.iter().map(|file| file.text.len()).sum();
-        assert!(bytes < 150_000, "{bytes} bytes");
+        assert!(bytes < 175_000, "{bytes} bytes");
         for File { name, text, .. } in FILES {
             // The namespace of SVG is not an address that is fetched.
             let text = text.replace("http://www.w3.org/2000/svg", "");

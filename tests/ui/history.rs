@@ -48,3 +48,20 @@ fn the_time_line_names_who_deployed_and_a_failing_revision_is_red() {
     assert_eq!(count(".timeline .bad"), 1);
     assert_ne!(count(".timeline .busy"), 0);
 }
+
+#[test]
+fn each_run_has_a_bar_that_shows_its_outcome_and_leads_to_it() {
+    let site = site(1, "");
+    open_gate(&site);
+    for (program, status) in [("true", 200), ("false", 500)] {
+        let task = json!({"task": {"name": "fw", "command": [program], "condition": {}, "policy": {"retries": 0}}});
+        let answer = site.send(0, "POST", "/v1/tasks/fw/deploy", None, Some(&task.to_string())).unwrap();
+        assert_eq!(answer.0, status, "{}", answer.1);
+    }
+    let browser = Browser::start();
+    browser.go(&page(&site, 0, "tasks/fw"));
+    browser.wait_for("runs, oldest left; the tallest took");
+    assert_eq!(browser.run("return document.querySelector('.plot rect').getAttribute('class')"), "good");
+    browser.click(".plot rect.bad");
+    assert_eq!(browser.run("return location.hash.startsWith('#/runs/')"), true);
+}

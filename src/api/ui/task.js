@@ -4,6 +4,7 @@ import { badge, brief, facts, h, hint, moment, nothing, notice, say, span, subli
 import { change, get, part } from "./api.js";
 import { confirmed, sure, tell } from "./ask.js";
 import { fetchProblems, problemList, worstOf } from "./attention.js";
+import { durationChart } from "./durations.js";
 import { CAUSES, historySection } from "./history.js";
 import { inputsView } from "./inputs.js";
 import { changeCounts, planText, resourceList, resourcesIn, summaryText, summaryView } from "./resources.js";
@@ -238,6 +239,7 @@ export function taskPage(name, context) {
         revisions.view(refusal("admin", name)),
         h("h2", {}, "Runs"),
         runs.length > 1 ? h("p", {}, h("a", { href: `#/runs?task=${part(name)}` }, "Filter these runs")) : null,
+        durationChart(runs),
         table(`Runs of ${name}`, RUN_HEADS, runs.map((run) => ({ key: run.id, cells: runCells(run) })), "It has not run, or no data of its runs is stored."),
         definition(task));
     },

@@ -1,0 +1,26 @@
+// The bar chart of the durations of a task's runs.
+
+import { h, link, moment, span } from "./dom.js";
+
+const isBad = (run) => run.outcome === "failure" || run.outcome === "timed-out";
+
+/** How long the runs took, oldest left. */
+export function durationChart(runs) {
+  const ended = runs.filter((run) => run.took_ms !== null && run.took_ms !== undefined).reverse();
+  if (ended.length < 2) return null;
+  const longest = Math.max(...ended.map((run) => run.took_ms), 1);
+  const wide = 1000 / Math.max(ended.length, 20);
+  const bars = ended.map((run, index) => {
+    const height = Math.max(3, (run.took_ms / longest) * 100);
+    const kind = run.outcome === "success" ? "good" : isBad(run) ? "bad" : "busy";
+    // A short cut for the mouse: the table below has the links.
+    const go = () => { location.hash = link("runs", run.id); };
+    return h("rect", { key: run.id, class: kind, onclick: go, x: index * wide, y: 100 - height, width: Math.max(1, wide - 2), height },
+      h("title", {}, `${moment(run.start_time)}: ${run.outcome}, ${span(run.took_ms)}`));
+  });
+  const failed = ended.filter(isBad).length;
+  const label = `Durations of the last ${ended.length} runs: up to ${span(longest)}, ${failed} failed. The table below has each.`;
+  return h("figure", {},
+    h("svg", { class: "plot", viewBox: "0 0 1000 100", preserveAspectRatio: "none", role: "img", "aria-label": label }, bars),
+    h("figcaption", { class: "hint" }, `${ended.length} runs, oldest left; the tallest took ${span(longest)}`));
+}
