@@ -63,6 +63,11 @@ pub struct Finding {
     pub deprecated: bool,
 }
 
+impl Finding {
+    /// The words between a task and the reason why it cannot run, in a message.
+    pub(crate) const CANNOT_RUN: &str = "cannot run:";
+}
+
 impl From<&Diagnostic> for Finding {
     fn from(diagnostic: &Diagnostic) -> Self {
         let place = diagnostic.place();
@@ -140,6 +145,8 @@ impl Check {
                 out = out + "\nThe configuration is good" + &odd + ".\n";
                 if !self.ok {
                     out += "An agent cannot work with it here: see `on this machine` above.\n";
+                } else if self.machine.iter().any(|finding| finding.message.contains(Finding::CANNOT_RUN)) {
+                    out += "A task cannot run here: see `on this machine` above.\n";
                 }
                 if self.terraform.as_ref().is_some_and(|program| program.needed && !program.found) {
                     out += "Its modules cannot run here: see `driver` above.\n";

@@ -14,6 +14,7 @@ use crate::agent::{StartError, check};
 use crate::api;
 use crate::api::listen::Addr;
 use crate::cluster::settings::LeadershipMode;
+use crate::config::Finding;
 use crate::config::{ADMIN_SOCKET, Settings};
 use crate::definition::spec::{TaskSpec, Work};
 use crate::report::audit::{self, LogFile};
@@ -158,7 +159,8 @@ pub(crate) fn stored_arguments(settings: &Settings) -> Vec<StartProblem> {
 
 /// The runs of a task will fail, but the agent starts.
 fn cannot_run(task: &TaskSpec, why: &str) -> StartProblem {
-    StartProblem { text: format!("task {:?} cannot run: {why}", task.name), exit: None, is_met_again: false }
+    let text = format!("task {:?} {} {why}", task.name, Finding::CANNOT_RUN);
+    StartProblem { text, exit: None, is_met_again: false }
 }
 
 /// The directories in which the programs of a task are searched.

@@ -66,6 +66,10 @@ fn a_syntax_error_in_a_module_and_a_check_that_consul_cannot_make_are_warnings()
     for warning in ["module/main.tf has a syntax error", "at line 2", "health check on localhost"] {
         assert!(said.contains(warning), "{warning}: {said}");
     }
+    let mut command = sandbox.command(&["config", "check", "-config-file", "a.hcl"]);
+    let out = command.env("PATH", sandbox.path("bin")).output().unwrap();
+    assert!(out.status.success(), "{out:?}");
+    assert!(out.stdout.ends_with(b"A task cannot run here: see `on this machine` above.\n"), "{out:?}");
 }
 
 /// The check finds everything that prevents a start, uses the same messages as the start, and changes nothing.
