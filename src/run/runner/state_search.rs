@@ -291,9 +291,11 @@ fn unless_empty(printed: Vec<u8>) -> Option<Vec<u8>> {
 
 fn shared(task: &str, other: &str) -> String {
     format!(
-        "the state at this address of backend \"http\" belongs to task {other}, and a run would destroy its resources. Give \
-         each task its own address: write {TASK_PLACEHOLDER} for its name in the backend's addresses or in TF_HTTP_ADDRESS. \
-         If {task} is {other} under a new name, run `quorate task terraform {task} -- state mv module.{other} module.{task}`"
+        "the state at this address of backend \"http\" belongs to task {other}, and a run would destroy its resources. \
+         Step 1: give each task its own address. Write {TASK_PLACEHOLDER} for its name in the backend's addresses or in \
+         TF_HTTP_ADDRESS, and restart each agent. If {task} is {other} under a new name, run `quorate task terraform {task} \
+         -- state mv module.{other} module.{task}` instead. Step 2: if the task is still held, dismiss the hold. Without \
+         step 1, `state dismiss` does not help"
     )
 }
 
