@@ -118,11 +118,11 @@ pub struct Findings {
     pub standby: Option<Arc<StandbyReport>>,
 }
 
-/// Which tasks with a module this agent could run at once, and for which tasks it lacks something.
+/// Which tasks this agent could run at once, and for which tasks it lacks something.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct StandbyReport {
-    /// The number of tasks whose current revision it has prepared.
+    /// The number of tasks whose current revision it has prepared, or that need no preparation.
     pub ready: usize,
     /// The number of those that it has not tried yet.
     pub pending: usize,

@@ -123,7 +123,8 @@ fn a_failure_moves_nothing_and_a_program_that_all_lack_fails_with_its_cause() {
         assert_eq!(now(site, 1, "false").unwrap().agent, home);
     }
     eventually("status says what is missing", || {
-        String::from_utf8_lossy(&site.command(1, &["status"]).stdout).contains("is not ready for nowhere")
+        let status = String::from_utf8_lossy(&site.command(1, &["status"]).stdout).into_owned();
+        status.contains("is not ready for nowhere") && status.contains("ready for 1 of 2 tasks")
     });
 }
 

@@ -107,7 +107,8 @@ impl Standby {
                 self.remove_leftovers().await;
                 has_leftovers = false;
             }
-            findings.send_if_modified(|findings| publish(&tasks, has_tried_all, findings));
+            let commands = self.commands();
+            findings.send_if_modified(|findings| publish(&tasks, &commands, has_tried_all, findings));
             let period = CHECK_PERIOD.max(CHECK_PERIOD_PER_TASK * u32::try_from(tasks.len()).unwrap_or(u32::MAX));
             let now = Instant::now();
             let mut due: Vec<&mut Entry> = tasks.values_mut().filter(|entry| entry.due <= now).collect();
@@ -131,11 +132,19 @@ impl Standby {
             // The first run of a task chooses its versions.
             let module = revision.module.clone().filter(|it| it.is_validated || !it.providers.is_empty())?;
             let (spec, definition) = roster::pin(&roster.spec_of(revision), &module, None);
-            let runs_here =
-                self.executor.as_ref().is_none_or(|own| spec.run.run_on.allows(&self.runner.me, &own.labels));
-            (spec.enabled && runs_here).then(|| Target { revision: revision.clone(), module, spec, definition })
+            self.may_run(&spec).then(|| Target { revision: revision.clone(), module, spec, definition })
         };
         roster.stored().values().filter_map(|task| target(task.current()?)).collect()
+    }
+
+    /// The tasks without a module that this agent may have to run.
+    fn commands(&self) -> Vec<TaskName> {
+        let specs = self.contents.copies.roster().unwrap_or_default().tasks().into_iter();
+        specs.filter(|spec| spec.module().is_none() && self.may_run(spec)).map(|spec| spec.name).collect()
+    }
+
+    fn may_run(&self, spec: &TaskSpec) -> bool {
+        spec.enabled && self.executor.as_ref().is_none_or(|own| spec.run.run_on.allows(&self.runner.me, &own.labels))
     }
 
     /// Gives `tasks` the present targets. Returns whether they have changed.
@@ -187,11 +196,16 @@ impl Standby {
 }
 
 /// Puts the results into the findings of this agent. Returns whether they have changed.
-fn publish(tasks: &BTreeMap<TaskName, Entry>, has_tried_all: bool, findings: &mut Findings) -> bool {
+fn publish(
+    tasks: &BTreeMap<TaskName, Entry>,
+    commands: &[TaskName],
+    has_tried_all: bool,
+    findings: &mut Findings,
+) -> bool {
     let failed = tasks.iter().filter(|(_, entry)| matches!(&entry.result, Some(Err(why)) if why.stops_runs()));
     let unprepared = failed.map(|(task, _)| task.clone()).collect();
     let preparation = Arc::new(BlockedTasks { unprepared, has_tried_all, ..BlockedTasks::default() });
-    let standby = Some(Arc::new(report(tasks, &findings.lacks)));
+    let standby = Some(Arc::new(report(tasks, commands, &findings.lacks)));
     let has_changed = findings.standby != standby || findings.preparation != preparation;
     findings.standby = standby;
     findings.preparation = preparation;
@@ -199,9 +213,18 @@ fn publish(tasks: &BTreeMap<TaskName, Entry>, has_tried_all: bool, findings: &mu
 }
 
 /// Counts the tasks. One for which this machine `lacks` something is not ready, whether or not it is prepared.
-fn report(tasks: &BTreeMap<TaskName, Entry>, lacks: &BTreeMap<TaskName, String>) -> StandbyReport {
+/// An agent that has nothing to prepare and lacks nothing has nothing to report.
+fn report(
+    tasks: &BTreeMap<TaskName, Entry>,
+    commands: &[TaskName],
+    lacks: &BTreeMap<TaskName, String>,
+) -> StandbyReport {
+    if tasks.is_empty() && lacks.is_empty() {
+        return StandbyReport::default();
+    }
+    let ready = commands.iter().filter(|task| !lacks.contains_key(*task)).count();
     let failed = lacks.iter().map(|(task, why)| (task.to_string(), why.clone())).collect();
-    let mut report = StandbyReport { failed, ..StandbyReport::default() };
+    let mut report = StandbyReport { ready, pending: 0, failed };
     for (task, entry) in tasks.iter().filter(|(task, _)| !lacks.contains_key(*task)) {
         match &entry.result {
             None => report.pending += 1,
