@@ -71,7 +71,8 @@ pub(crate) fn local_problems(cluster: &Cluster, now: DateTime<Utc>) -> Vec<Probl
 fn grouped(problems: Vec<ProblemBody>) -> Vec<ProblemBody> {
     let mut groups: BTreeMap<_, Vec<ProblemBody>> = BTreeMap::new();
     for problem in problems {
-        groups.entry((problem.kind.clone(), problem.severity, wording(&problem))).or_default().push(problem);
+        let ends = problem.obstacle.as_ref().map(|obstacle| obstacle.ends.clone());
+        groups.entry((problem.kind.clone(), problem.severity, wording(&problem), ends)).or_default().push(problem);
     }
     let mut groups: Vec<_> = groups.into_values().collect();
     groups.sort_by_key(|group| {

@@ -21,11 +21,11 @@ export async function fetchProblems(query, signal) {
 /** The most urgent problem of each subject of this kind, by name. */
 export const worstOf = (kind, problems) => new Map(problems.filter(({ subject }) => subject.kind === kind).map((one) => [one.subject.name, one]).reverse());
 
-/** One problem for each group, with the subjects of the others. */
+/** One problem for each group, with the subjects of the others and the times at which they go on. */
 export function grouped(problems) {
   const groups = [];
   for (const problem of problems) {
-    if (groups.length && groups.at(-1).group === problem.group) groups.at(-1).others.push(problem.subject);
+    if (groups.length && groups.at(-1).group === problem.group) groups.at(-1).others.push({ ...problem.subject, until: problem.obstacle?.until });
     else groups.push({ ...problem, others: [] });
   }
   return groups;
@@ -52,7 +52,7 @@ function item(problem, pageOf) {
     error ? h("p", { class: "quote" }, who(plain(error))) : null,
     resources ? resourceList(resources) : null,
     next.length ? h("p", { class: "buttons" }, next) : null,
-    others.length ? h("details", {}, h("summary", {}, `The same for ${others.length} more`), h("p", {}, others.map((one) => [subjectLink(one), " "]))) : null);
+    others.length ? h("details", {}, h("summary", {}, `The same for ${others.length} more`), h("p", {}, others.map((one) => [subjectLink(one), one.until ? ` (goes on at ${moment(one.until)}) ` : " "]))) : null);
 }
 
 /** `pageOf`: the task or state whose page this is. */

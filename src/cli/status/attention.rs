@@ -108,8 +108,21 @@ fn paragraph(problem: &ProblemBody, alike: &[ProblemBody], now: DateTime<FixedOf
         lines.extend(wrapped(format!("Last error: {error}"), 2));
     }
     if !alike.is_empty() {
-        let names: Vec<&String> = alike.iter().map(|other| &other.subject.name).collect();
+        let names: Vec<String> = alike.iter().map(|other| name_in_group(other, problem, now)).collect();
         lines.extend(wrapped(format!("The same for {}", listed(&names)), usize::MAX));
     }
     lines
+}
+
+/// The name of a problem's subject, with the time at which it goes on unless that is the time shown for `first`.
+fn name_in_group(problem: &ProblemBody, first: &ProblemBody, now: DateTime<FixedOffset>) -> String {
+    let goes_on = |it: &ProblemBody| {
+        let until = time::parse(it.obstacle.as_ref()?.until.as_deref()?, &now)?;
+        Some(time::moment(until, now))
+    };
+    let name = &problem.subject.name;
+    match goes_on(problem) {
+        Some(at) if goes_on(first).as_ref() != Some(&at) => format!("{name} (goes on at {at})"),
+        _ => name.clone(),
+    }
 }

@@ -312,3 +312,19 @@ fn two_hundred_different_problems_stay_on_one_screen() {
     let text = render(&cluster, &Ok(ClusterTasksBody { tasks, ..sample_tasks() }), now, NO_COLOUR);
     assert!(text.lines().count() <= 30 && text.contains("197 more to look at"), "{text}");
 }
+
+#[test]
+fn no_task_is_shown_with_the_time_of_another() {
+    let (cluster, now) = sample();
+    let until = |time: &str| {
+        let until = format!("2026-11-23T{time}Z");
+        json!({"name": "guard", "text": "equal", "ends": "at", "until": until, "chosen": false})
+    };
+    let mut tasks = vec![behind("t0", &guard("equal", "quorate task run t0"))];
+    for (name, time) in [("t1", "04:05:00"), ("t2", "04:05:00"), ("t3", "04:09:00")] {
+        tasks.push(behind(name, &until(time)));
+    }
+    let text = render(&cluster, &Ok(ClusterTasksBody { tasks, ..sample_tasks() }), now, NO_COLOUR);
+    assert!(text.contains("The same for t2, t3 (goes on at 04:09:00)\n"), "{text}");
+    assert!(text.contains("To go on, run: quorate task run t0\n"), "{text}");
+}
