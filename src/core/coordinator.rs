@@ -46,6 +46,7 @@ mod delegator;
 mod deployments;
 mod desired;
 mod events;
+mod first_init;
 mod last_apply;
 mod last_seen;
 mod leader_state;

@@ -105,6 +105,56 @@ fn a_wrong_checksum_shows_before_the_take_over() {
 }
 
 #[test]
+fn the_advised_commands_apply_a_module_that_one_agent_cannot_fetch() {
+    for (delegates, is_edit) in [(false, false), (false, true), (true, false), (true, true)] {
+        let mut site = Site::new(3, "wan", "30s", Vec::new());
+        if delegates {
+            site.shape.in_cluster.push_str("executors = \"members\"");
+        }
+        let repository = site[0].dir.join("part");
+        put(&repository.join("main.tf"), "resource \"terraform_data\" \"fetched\" {}");
+        commit(&repository);
+        let plain = "variable \"services\" {}\n";
+        let calling = format!("{plain}module \"part\" {{ source = \"git::file://{}\" }}\n", repository.display());
+        let module = site[0].dir.join("module");
+        put(&module.join("main.tf"), if is_edit { plain } else { &calling });
+        let task = format!("task {{\n name = \"net\"\n module = {}\n policy {{ retries = 0 }}\n}}\n", json!(module));
+        for agent in 0..3 {
+            let file = site[agent].dir.join("gitconfig");
+            put(&file, "[protocol]\nallow = never\n");
+            site.shape.more = format!("{COLD}{task}run_env {{\n set = {{ GIT_CONFIG_GLOBAL = {} }}\n}}\n", json!(file));
+            site.start(agent);
+        }
+        site.wait_leader(0, &[0, 1, 2]);
+        if is_edit {
+            eventually("the first revision works", || {
+                site.command(2, &["task", "run", "-wait", "net"]).status.success()
+            });
+            put(&module.join("main.tf"), &calling);
+            for agent in 0..3 {
+                site.command(agent, &["reload"]);
+            }
+        }
+        let advice = wait_for("the obstacle has advice", || {
+            Some(status(&site).to_string().split_once("`init` has failed on ")?.1.to_owned())
+        });
+        for (agent, id) in ["a1", "a2", "a3"].into_iter().enumerate() {
+            if !advice.starts_with(id) {
+                put(&site[agent].dir.join("gitconfig"), "");
+            }
+        }
+        let leader = usize::from(!delegates);
+        for command in advice.split('`').skip(1).step_by(2).take(2) {
+            let said = site.command(leader, &command.split(' ').skip(1).collect::<Vec<_>>());
+            assert!(said.status.success(), "{command}: {said:?}");
+            site.wait_leader(leader, &[0, 1, 2]);
+        }
+        eventually("the module is applied", || resources(&site, "net").to_string().contains("fetched"));
+        site.end();
+    }
+}
+
+#[test]
 fn the_first_run_from_a_copy_deletes_only_what_the_inputs_explain() {
     let mut site = Site::new(3, "wan", "30s", Vec::new());
     let module = r#"

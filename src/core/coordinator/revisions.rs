@@ -12,7 +12,7 @@ use tracing::warn;
 use super::definitions::{self, leader};
 use super::runs::Attempt;
 use super::state::State;
-use super::{callers, deployments};
+use super::{callers, deployments, first_init};
 use crate::definition::TaskSpec;
 use crate::delegation::calls::Reply;
 use crate::records::REVISION_CONTENT;
@@ -309,18 +309,18 @@ pub(super) fn note_outcomes_in_history(name: &TaskName, state: &mut State) {
 
 /// Forgets the revision of an attempt that is over. Rejects that revision if it is a candidate and this was the last
 /// failed attempt to validate it, so that the current revision serves again.
-pub(super) fn end(task: &TaskName, run: RunId, outcome: &Outcome, state: &mut State) {
+pub(super) fn end(task: &TaskName, run: RunId, agent: &MemberId, outcome: &Outcome, state: &mut State) {
     if let Some(Used { revision, owner, attempt, .. }) = state.leading.revisions.used.remove(&run)
         && matches!(outcome, Outcome::Failure(_) | Outcome::TimedOut(_))
         && owner.is_some_and(|id| state.roster.id(task) == Some(id))
         && (!state.tasks.is_open(run) || attempt >= CANDIDATE_RETRIES)
     {
-        state.roster.reject(
-            task,
-            revision.number,
-            format!("`quorate task logs -run {run} {task}` has the error"),
-            state.time.wall.timestamp(),
-        );
+        let mut why = format!("`quorate task logs -run {run} {task}` has the error");
+        if let Some(advice) = first_init::advice(&revision, agent, outcome, state) {
+            why = format!("{why}. {advice}");
+            state.tasks.set_advice(task, run, advice);
+        }
+        state.roster.reject(task, revision.number, why, state.time.wall.timestamp());
         if callers::rejected_revision(task, state) == Some(revision.number) {
             state.tasks.reopen_requests(task, state.time.moment());
         }

@@ -352,7 +352,7 @@ impl Runs {
             state.end_cancellation(&attempt.task);
         }
         revisions::note_outcome(run, &attempt, &outcome, state);
-        revisions::end(&attempt.task, run, &outcome, state);
+        revisions::end(&attempt.task, run, &attempt.agent(state), &outcome, state);
         let is_open = state.tasks.is_open(run);
         let exists = state.roster.has(&attempt.task);
         if is_entered && is_ours {

@@ -196,6 +196,8 @@ pub(super) struct LastRun {
     pub(super) interrupted: bool,
     /// The hash of the inputs of an adopted run, until this leader has compared it with its own inputs.
     pub(super) adopted_inputs: Option<Fingerprint>,
+    /// What a person can do about the failure of this run.
+    pub(super) advice: Option<(RunId, String)>,
 }
 
 impl Slot {

@@ -180,6 +180,10 @@ impl Slot {
             }
             _ => text.to_owned(),
         };
+        let text = match (&self.last_run.advice, self.history.newest()) {
+            (Some((run, advice)), Some(newest)) if newest.id == *run => format!("{text}. {advice}"),
+            _ => text,
+        };
         Some(match self.schedule.next_retry.map(|next| next.wall).into_iter().chain(self.schedule.next).min() {
             Some(next) => kind.until(next, text),
             None if kind == ObstacleKind::Failed && self.retries_after_wait() => kind.by_itself(text),

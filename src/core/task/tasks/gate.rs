@@ -8,7 +8,7 @@ use crate::definition::TaskSpec;
 use crate::hold::Hold;
 use crate::task::obstacle::Waiver;
 use crate::task::slot::{Moment, Slot};
-use crate::task::{NoExecutor, Obstacle, ObstacleKind, RunKind, TaskName, Trigger};
+use crate::task::{NoExecutor, Obstacle, ObstacleKind, RunId, RunKind, TaskName, Trigger};
 
 impl Tasks {
     /// The obstacles of a task, in the order of their kinds. Whatever this reads must touch the slot when it changes.
@@ -141,6 +141,16 @@ impl Tasks {
     /// Removes such an obstacle.
     pub fn lift_obstacle(&mut self, task: &str, kind: ObstacleKind) {
         if self.placed.get_mut(task).is_some_and(|placed| placed.remove(&kind).is_some()) {
+            self.unsettle(task);
+        }
+    }
+
+    /// Adds a sentence to the obstacle of a failed run, if that is the newest one in the task's history.
+    pub fn set_advice(&mut self, task: &str, run: RunId, advice: String) {
+        if let Some(id) = self.slots.named(task)
+            && self.slots[id].history.newest().is_some_and(|event| event.id == run)
+        {
+            self.slots[id].last_run.advice = Some((run, advice));
             self.unsettle(task);
         }
     }

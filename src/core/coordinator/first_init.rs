@@ -1,0 +1,45 @@
+//! Advice for a revision whose first `init` has failed.
+//!
+//! That `init` chooses the versions, so no other agent has tried it, and nobody knows whether the module or the machine is
+//! at fault. The work therefore stays where it is, and a person is told how to move it.
+
+use quorate_proto::MemberId;
+use quorate_proto::identity::AgentRole;
+
+use super::state::State;
+use crate::cluster::member::MemberState;
+use crate::cluster::settings::LeadershipMode;
+use crate::roster::TaskRevision;
+use crate::task::Outcome;
+
+/// How executors of all releases word the failure of `init`.
+const INIT_ERROR: &str = "error tf-init for ";
+
+/// Names the commands that let another agent try. `None`: something else has failed, or there is no other agent.
+pub(super) fn advice(revision: &TaskRevision, agent: &MemberId, outcome: &Outcome, state: &State) -> Option<String> {
+    if !revision.is_draft() || !matches!(outcome, Outcome::Failure(error) if error.contains(INIT_ERROR)) {
+        return None;
+    }
+    let task = &revision.spec.name;
+    let run_on = &revision.spec.run.run_on;
+    let is_candidate = revision.number > state.roster.entry(task).record.current;
+    let retry =
+        if is_candidate { "`quorate reload` on the leader".to_owned() } else { format!("`quorate task run {task}`") };
+    let commands = match state.tasks.assigner() {
+        Some(assigner) if assigner.has_substitute(task, run_on, agent, state.time.now.mono) => {
+            format!("`quorate drain {agent}`, then {retry}")
+        }
+        None if has_successor(state) => format!("`quorate step-down`, then {retry}"),
+        _ => return None,
+    };
+    Some(format!(
+        "`init` has failed on {agent}. If only that agent cannot fetch the module or its providers, run {commands}"
+    ))
+}
+
+/// Whether another agent could take the leadership.
+fn has_successor(state: &State) -> bool {
+    let view = &state.view;
+    let mut others = view.members.iter().filter(|it| it.id != view.observer && it.state == MemberState::Alive);
+    view.mode == LeadershipMode::Quorum && others.any(|it| it.voter && it.role == AgentRole::Agent)
+}
