@@ -133,7 +133,7 @@ pub(super) fn handle_report(
     }
     let reporters = &mut state.leading.definitions.reporters;
     let reporters_before = reporters.clone();
-    let standing = reporters.note(&report.agent, &report.instance, report.sequence.0, &leader.agents);
+    let standing = reporters.record(&report.agent, &report.instance, report.sequence.0, &leader.agents);
     if has_news {
         state.roster.note_report(report, standing, &leader);
     }

@@ -55,8 +55,9 @@ impl Reporters {
     }
 
     /// Records that an agent has reported. Returns the role in which it got the files that it has now: an agent that
-    /// was restarted while it led got them as the leader.
-    pub fn note(&mut self, agent: &str, instance: &str, generation: u64, agents: &Agents) -> Standing {
+    /// was restarted while it led got them as the leader. `instance` identifies its data directory, and `generation`
+    /// one start of its process.
+    pub fn record(&mut self, agent: &str, instance: &str, generation: u64, agents: &Agents) -> Standing {
         self.instances.retain(|known, _| agents.all.contains(known));
         self.leaders.retain(|known, _| agents.all.contains(known));
         let former_instance = self.instances.insert(agent.to_owned(), instance.to_owned());

@@ -48,7 +48,7 @@ pub(in crate::coordinator) fn take_over(mut stored: StoredTasks, copies: ModuleC
     reporters.restored = state.view.restored.0;
     let agents = agents(&state.view);
     let (instance, generation) = own_process(&state.view);
-    let standing = reporters.note(&agents.leader, &instance, generation, &agents);
+    let standing = reporters.record(&agents.leader, &instance, generation, &agents);
     let is_whole = !is_first || allows_whole(state);
     state.leading.definitions =
         Definitions { agents, reporters, is_whole, partial: stored.partial, ..Definitions::default() };
