@@ -213,7 +213,10 @@ fn a_task_is_disabled_deleted_and_run() {
     assert!(code(&out) == 0 && stdout(&out).starts_with("==> Task 'web' will run as soon as possible"), "{out:?}");
     let seen = agent.seen();
     let lines: Vec<_> = seen.iter().map(Request::line).collect();
-    assert_eq!(lines, ["PATCH /v1/tasks/a%20b", "DELETE /v1/tasks/web", "POST /v1/tasks/web/run"]);
+    assert_eq!(
+        lines,
+        ["PATCH /v1/tasks/a%20b", "DELETE /v1/tasks/web", "POST /v1/tasks/web/run", "GET /v1/cluster/tasks?task=web"]
+    );
     assert_eq!(seen[0].body, br#"{"enabled":false}"#);
 }
 
