@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use quorate::definition::spec::HIDDEN;
 use serde_json::{Value, json};
 use test_support::{Site, eventually};
 
@@ -163,6 +164,8 @@ fn an_output_that_contains_a_secret_is_usable_and_hidden_and_a_restart_keeps_the
     eventually("the plan is applied", || outcomes(&site, 0, "pools") == ["success", "planned"]);
     assert_eq!(said(&site, 0, &["task", "outputs", "pools"]), "letters = 11\n");
     assert!(!said(&site, 0, &["task", "logs", "pools"]).contains("netadmin"));
+    let listed: Value = site[0].get("/v1/cluster/state/pools/resources").unwrap().json();
+    assert_eq!(listed["resources"][0]["address"], format!(r#"module.pools.terraform_data.pool["{HIDDEN}-ui"]"#));
 }
 
 fn found(agents: usize, tasks: &str) -> Site {

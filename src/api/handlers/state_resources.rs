@@ -8,7 +8,10 @@ use super::error::{ApiError, ApiResult, json};
 use super::query::{form_pairs, number};
 use super::state;
 use crate::access::Role;
+use crate::agent::handle::{AskError, ChangeError, Request};
 use crate::api::bodies::{StateOutput, StateResource, StateResources};
+use crate::definition::spec::HIDDEN;
+use crate::rollout::Outputs;
 use crate::state::file::{Listing, Output, StateFile};
 use crate::state::{StateAnswer, StateService as _};
 
@@ -23,12 +26,13 @@ const VALUE_MAX: usize = 4096;
 static READING: Semaphore = Semaphore::const_new(1);
 
 /// What a caller wants, and may see.
-#[derive(Debug)]
 struct Wanted {
     search: String,
     limit: usize,
     /// An output may contain a secret that nobody has marked, so values need the role that may read the whole state.
     sees_values: bool,
+    /// Texts to hide in addresses.
+    secrets: Vec<String>,
 }
 
 pub(crate) async fn list(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
@@ -37,8 +41,12 @@ pub(crate) async fn list(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
     };
     let asked = state::parse(call, state::get)?;
     let task = asked.task.clone();
-    let mut wanted =
-        Wanted { search: String::new(), limit: LIMIT, sees_values: at.roles.allow_task(Role::Admin, &task) };
+    let mut wanted = Wanted {
+        search: String::new(),
+        limit: LIMIT,
+        sees_values: at.roles.allow_task(Role::Admin, &task),
+        secrets: unmarked_secrets(at, &task).await?,
+    };
     for (key, value) in form_pairs(call.query) {
         match key.as_str() {
             "search" => wanted.search = value.to_lowercase(),
@@ -61,15 +69,34 @@ pub(crate) async fn list(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
     Ok(json(StatusCode::OK, &body))
 }
 
+/// The secrets in the outputs that this task takes without Terraform's mark. Its module may have used them as keys.
+async fn unmarked_secrets(at: &AtLeader<'_>, task: &str) -> ApiResult<Vec<String>> {
+    let Some(spec) = at.tasks.specs.iter().find(|spec| spec.name == task) else { return Ok(Vec::new()) };
+    let earlier_tasks: Vec<_> = spec.takes_outputs_of().cloned().collect();
+    let mut secrets: Vec<String> = Vec::new();
+    for earlier in earlier_tasks {
+        match at.handle.ask(Request::ShowOutputs { task: earlier }).await {
+            Ok(Outputs { unmarked, .. }) => secrets.extend(unmarked.into_values().flatten()),
+            // That task has no outputs yet.
+            Err(AskError::Refused(ChangeError::Conflict(_))) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    // One secret may be a part of a longer one.
+    secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
+    Ok(secrets)
+}
+
 fn body(state: &Listing<'_>, wanted: &Wanted, request_id: String) -> StateResources {
     let (mut resources, mut matching, mut total) = (Vec::new(), 0, 0);
     for instance in state.instances() {
         total += 1;
-        if instance.address.to_lowercase().contains(&wanted.search) {
+        let address = wanted.secrets.iter().fold(instance.address, |address, secret| address.replace(secret, HIDDEN));
+        if address.to_lowercase().contains(&wanted.search) {
             matching += 1;
             if resources.len() < wanted.limit {
                 let (kind, status) = (instance.kind.to_owned(), instance.status.map(str::to_owned));
-                resources.push(StateResource { address: instance.address, kind, status });
+                resources.push(StateResource { address, kind, status });
             }
         }
     }

@@ -65,11 +65,11 @@ pub(super) fn ask_wait(question: &Question, state: &mut State) -> Answer {
     Answer::Wait(status)
 }
 
-/// The outputs of a task as people may see them.
+/// The outputs of a task as people may see them. The secrets in `unmarked` stay, so that the API can hide them in other texts.
 pub(super) fn outputs(task: &TaskSpec, state: &State) -> Result<Outputs, ChangeError> {
     let name = &task.name;
     let why = match state.tasks.outputs(name) {
-        Some(outputs) => return Ok(outputs.hidden()),
+        Some(outputs) => return Ok(Outputs { unmarked: outputs.unmarked.clone(), ..outputs.hidden() }),
         None if task.module().is_none() => "runs a command, and only a module has outputs",
         None if state.tasks.exports(name) => "has no outputs yet: its next successful run stores them",
         None => "does not store its outputs: set `outputs = true` in it",
