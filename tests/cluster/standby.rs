@@ -92,6 +92,8 @@ fn a_wrong_checksum_shows_before_the_take_over() {
     fs::remove_file(extra).unwrap();
     eventually("a2 tries again", || status(&site)["standby"]["a2"]["ready"] == 1);
     site[0].kill();
+    // a3 may lead first, because a2 was unable to work a moment ago.
+    eventually("a2 leads", || site[1].leads());
     site.wait_leader(1, &[1, 2]);
     assert!(site.command(2, &["task", "run", "-wait", "net"]).status.success());
     let log = stdout(&site.command(2, &["task", "logs", "net"]));

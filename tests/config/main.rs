@@ -124,7 +124,7 @@ fn a_bad_duration_says_how_they_look() {
    ·            ╰── expected a duration
  3 │   max = "20"
    ╰────
-  help: durations look like "300ms", "5s" or "1h2m"; units are ns, us, ms, s, m and h
+  help: durations look like "300ms", "5s" or "1h2m"; units are ns, us, ms, s, m, h, d and w
 
   × `max` has no unit: "20"
    ╭─[a.hcl:3:9]

@@ -117,6 +117,10 @@ fn the_document_has_every_path() {
         if path.ends_with("/history") || path.starts_with("/v1/inventories/") {
             return super::call(agent.addr, "PUT", path, "").status;
         }
+        // A wait outlasts the end of the loop, because another leader may answer it.
+        if path == "/v1/wait" {
+            return get(agent.addr, "/v1/wait?timeout=1s").status;
+        }
         get(agent.addr, path).status
     });
 }
