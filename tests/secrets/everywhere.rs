@@ -223,6 +223,7 @@ fn read_routes(agent: &Agent, except: &[&str]) {
     {
         let query = match path.as_str() {
             "/v1/events" => "?format=json",
+            "/v1/wait" => "?timeout=1s",
             path if path.starts_with("/v1/status/tasks") => "?include=events",
             _ => "",
         };
