@@ -107,7 +107,7 @@ impl Directory<'_> {
         }
         let mut failed: Option<&TaskName> = None;
         let mut unapplied = BTreeSet::new();
-        let mut unfinished: Vec<&str> = Vec::new();
+        let mut has_error = false;
         for (task, report) in self.tasks.iter().zip(reports).filter(|(_, report)| is_pending(report)) {
             let name = &task.spec.name;
             *report = if let Some(failed) = failed {
@@ -128,13 +128,14 @@ impl Directory<'_> {
                 _ => failed = Some(name),
             }
             if report.is_error() || report.outcome == ChangeOutcome::Skipped {
-                unfinished.push(name);
+                has_error = true;
+                unapplied.insert(name);
             }
         }
-        if unfinished.is_empty() {
+        if !has_error {
             return Ok(());
         }
-        let names = unfinished.join(", ");
+        let names = unapplied.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
         Err(Failure::new(format!(
             "these tasks are not applied: {names}\nRepeat this command to go on; it passes those that are done."
         )))
