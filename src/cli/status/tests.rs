@@ -322,7 +322,9 @@ fn no_task_is_shown_with_the_time_of_another() {
     };
     let mut tasks = vec![behind("t0", &guard("equal", "quorate task run t0"))];
     for (name, time) in [("t1", "04:05:00"), ("t2", "04:05:00"), ("t3", "04:09:00")] {
-        tasks.push(behind(name, &until(time)));
+        let mut task = behind(name, &until(time));
+        task.sync.as_mut().unwrap().overdue = true;
+        tasks.push(task);
     }
     let text = render(&cluster, &Ok(ClusterTasksBody { tasks, ..sample_tasks() }), now, NO_COLOUR);
     assert!(text.contains("The same for t2, t3 (goes on at 04:09:00)\n"), "{text}");
