@@ -569,7 +569,10 @@ impl World {
         self.trace(|| match &output {
             Output::Propose(_, entries) => {
                 let keys: Vec<_> = entries.iter().filter(|it| it.value.is_some()).map(|it| &it.key).collect();
-                format!("n{} writes {keys:?} and {} deletions", life.host + 1, entries.len() - keys.len())
+                // With the hash, two traces are equal only if they have stored the same bytes.
+                let hash = blake3::hash(format!("{entries:?}").as_bytes()).to_hex();
+                let deletions = entries.len() - keys.len();
+                format!("n{} writes {keys:?} and {deletions} deletions ({})", life.host + 1, &hash[..8])
             }
             Output::Run(start) | Output::Assign(start, _) => {
                 format!("n{} starts {} {} {:?} {:?}", life.host + 1, start.task, start.run, start.trigger, start.tick)
