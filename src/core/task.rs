@@ -26,6 +26,7 @@ mod log_bounds;
 pub mod manual;
 pub mod members;
 pub mod obstacle;
+mod outbox;
 pub mod output;
 pub mod plan_filter;
 pub mod report;
@@ -33,6 +34,8 @@ pub mod resource_changes;
 mod run_kind;
 mod seen;
 mod slot;
+mod slots;
+mod sources;
 pub mod sync;
 mod tasks;
 #[cfg(test)]

@@ -7,11 +7,11 @@ use quorate_proto::MemberId;
 
 use super::Tasks;
 use super::ending::Ending;
-use super::slots::SlotId;
 use crate::definition::{Fingerprint, MODULE_HASH};
 use crate::revision::RevisionId;
 use crate::task::resource_changes::ResourceChanges;
 use crate::task::slot::{Approval, Moment};
+use crate::task::slots::SlotId;
 use crate::task::{ChangedKind, Level, Outcome, RunId, TaskName};
 
 impl Tasks {

@@ -1,12 +1,12 @@
 //! Gathers what triggers a task, and has it compared with what the task has applied.
 
 use super::Tasks;
-use super::slots::SlotId;
 use crate::definition::spec::Condition;
 use crate::definition::{Query, TaskSpec};
 use crate::rules::Rule;
 use crate::task::applied::{Answers, Basis, Triggers};
 use crate::task::slot::{Moment, Slot};
+use crate::task::slots::SlotId;
 use crate::task::sync::Timestamp;
 use crate::task::{Applied, Desired, Difference, RevisionKey, RunId};
 

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 
 use super::Tasks;
-use super::slots::SlotId;
 use crate::definition::spec::Condition;
 use crate::definition::{Cron, TaskSpec};
 use crate::rules::Rule;
 use crate::task::history::History;
 use crate::task::slot::{Former, Moment, Slot};
+use crate::task::slots::SlotId;
 use crate::task::{Level, ObstacleKind, Outcome, Output, TaskName, Trigger};
 
 impl Tasks {

@@ -9,8 +9,8 @@ use quorate_proto::Epoch;
 use rand::RngExt;
 use rand::rngs::StdRng;
 
-use super::outbox::Outbox;
 use crate::definition::spec::{Buffer, Retry};
+use crate::task::outbox::Outbox;
 use crate::task::report::RunResult;
 use crate::task::slot::{Approval, Former, Moment, Run, Slot, Step};
 use crate::task::{Assigner, Level, Outcome, Output, RunId, RunKind, Trigger};

@@ -3,11 +3,11 @@
 use chrono::{DateTime, Local};
 
 use super::Tasks;
-use super::slots::SlotId;
 use crate::definition::TaskSpec;
 use crate::hold::Hold;
 use crate::task::obstacle::Waiver;
 use crate::task::slot::{Moment, Slot};
+use crate::task::slots::SlotId;
 use crate::task::{NoExecutor, Obstacle, ObstacleKind, RunId, RunKind, TaskName, Trigger};
 
 impl Tasks {

@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::Tasks;
-use super::sources::{buffer_for_related_answers, trigger_for_change};
 use crate::definition::fingerprint::digest;
 use crate::definition::spec::Condition;
 use crate::definition::{Answer, Data, Query, TaskSpec};
 use crate::rollout::wait::Waits;
 use crate::task::members::MemberInput;
 use crate::task::slot::Moment;
+use crate::task::sources::{buffer_for_related_answers, trigger_for_change};
 use crate::task::{Inputs, Trigger, members};
 
 impl Tasks {

@@ -1,11 +1,11 @@
 //! What people ask of a task: to enable or disable it, to run it, or to cancel its run.
 
-use super::slots::SlotId;
 use super::{TaskError, Tasks};
 use crate::definition::Fingerprint;
 use crate::definition::fingerprint::digest;
 use crate::task::report::{Activity, RunEvent, RunResult};
 use crate::task::slot::{Former, Moment, Step};
+use crate::task::slots::SlotId;
 use crate::task::{Accepted, Level, RunId, Trigger};
 
 /// A run that ends because it was cancelled.

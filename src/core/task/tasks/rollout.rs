@@ -6,8 +6,6 @@ use std::time::Duration;
 use chrono::{DateTime, Local};
 
 use super::Tasks;
-use super::slots::SlotId;
-use super::sources::Sources;
 use crate::cluster::Feature;
 use crate::definition::spec::Condition;
 use crate::definition::{Instance, duration, hashed_name};
@@ -16,6 +14,8 @@ use crate::rollout::{
 };
 use crate::task::report::RunResult;
 use crate::task::slot::{Moment, Slot};
+use crate::task::slots::SlotId;
+use crate::task::sources::Sources;
 use crate::task::{NoExecutor, Obstacle, ObstacleKind, Outcome, RunId, RunKind, TaskName, Trigger};
 
 /// The longest time for which a task lets others go first. It bounds the harm of a run that hangs.

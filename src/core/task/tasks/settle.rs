@@ -8,7 +8,6 @@ use quorate_proto::MemberId;
 use rand::Rng;
 use rand::rngs::StdRng;
 
-use super::slots::SlotId;
 use super::{CLOCK_CHECK_INTERVAL, Tasks};
 use crate::cluster::Feature;
 use crate::definition::Fingerprint;
@@ -19,6 +18,7 @@ use crate::task::applied::Basis;
 use crate::task::input_changes::RunInputs;
 use crate::task::report::{RunEvent, RunResult};
 use crate::task::slot::{Attempt, CLOCK_STEP_MAX, Moment, PendingTrigger, Run, RunRequest, Slot, Step, Trial};
+use crate::task::slots::SlotId;
 use crate::task::{Level, ObstacleKind, Outcome, Output, RunId, RunKind, Start, Trigger};
 
 impl Tasks {

@@ -21,8 +21,8 @@ const INPUTS_DELAY: Duration = Duration::from_millis(500);
 
 /// The newest inputs of all tasks.
 #[derive(Debug, Default)]
-pub(in crate::task) struct Sources {
-    pub(in crate::task) members: Option<Value>,
+pub(super) struct Sources {
+    pub(super) members: Option<Value>,
     /// A hash of the members.
     pub(super) members_digest: u64,
     /// Chooses the instances and outputs of the tasks in chains.
