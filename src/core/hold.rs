@@ -7,47 +7,13 @@
 //!
 //! Finding the reasons (`state`, the coordinator), and keeping a held task from starting (`task`).
 
-use std::collections::BTreeMap;
-
 use quorate_proto::bincode_derive::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{RunId, TaskName};
+use crate::ids::RunId;
 
 /// Limit of holds and marks of one task.
 const HOLDS_MAX: usize = 10;
-
-/// The holds and marks of all tasks. Those about a state outlive their task.
-#[derive(Debug, Default)]
-pub struct Holds(BTreeMap<TaskName, Vec<Hold>>);
-
-impl From<BTreeMap<TaskName, Vec<Hold>>> for Holds {
-    fn from(by_task: BTreeMap<TaskName, Vec<Hold>>) -> Self {
-        Self(by_task)
-    }
-}
-
-impl Holds {
-    /// The holds and marks of a task, oldest first.
-    pub fn of(&self, task: &str) -> &[Hold] {
-        self.0.get(task).map_or(&[], Vec::as_slice)
-    }
-
-    /// Why a task may not apply, and the command that releases it, for people. `None`: it is not held.
-    pub fn why_held(&self, task: &str) -> Option<String> {
-        let hold = self.of(task).iter().rfind(|hold| hold.blocks)?;
-        Some(format!("task '{task}' is held: {}", hold.line()))
-    }
-
-    /// Replaces the holds and marks of a task.
-    pub fn set(&mut self, task: &TaskName, holds: Vec<Hold>) {
-        if holds.is_empty() {
-            self.0.remove(task);
-        } else {
-            self.0.insert(task.clone(), holds);
-        }
-    }
-}
 
 /// Why a task is held or marked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Encode, Decode)]

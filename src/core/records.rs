@@ -241,6 +241,11 @@ pub fn forget(owner: Owner, task: &str) -> Vec<Entry> {
     owned.map(|register| Entry::new(register.key(task), None)).collect()
 }
 
+/// The write of a task's holds and marks. Without any, the register is deleted.
+pub fn holds(task: &str, holds: &[Hold]) -> Entry {
+    if holds.is_empty() { HOLDS.delete(task) } else { HOLDS.put(task, &holds.to_vec()) }
+}
+
 /// A kind of register.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Register {

@@ -21,6 +21,7 @@ mod assigner;
 mod document;
 pub mod drift;
 mod history;
+mod holds;
 mod input_changes;
 mod log_bounds;
 pub mod manual;

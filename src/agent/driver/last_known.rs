@@ -1,7 +1,7 @@
 //! The last known tasks: the definitions in this agent's files and the registers on its disk. Without a leader nobody
 //! confirms them, so they are shown with the time at which they were last known to be current.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use chrono::{DateTime, Utc};
@@ -15,7 +15,7 @@ use crate::records::{HOLDS, PAUSE, RUN, history, tasks};
 use crate::report::tasks_snapshot::TasksSnapshot;
 use crate::roster::Roster;
 use crate::task::report::{Activity, TaskReport};
-use crate::task::{self, SavedHistory, TaskName, Tasks};
+use crate::task::{SavedHistory, TaskName, Tasks};
 
 /// Answers without blocking the loop. `roster` is `None` on a witness. `until`: see [`last_known`].
 pub(super) fn answer(
@@ -52,11 +52,7 @@ async fn last_known(
     let since = current.unwrap_or_else(|| newest(&kept).map_or(began, |newest| newest.min(began)));
     let active_runs = active_runs(journal);
     let (specs, changed) = (roster.expected_tasks(), roster.last_changes().clone());
-    // No run starts here, so the seed is never used.
-    let mut tasks = Tasks::new(specs.clone(), task::Settings::default(), [0; 32]);
-    tasks.restore(kept, &BTreeSet::new());
-
-    let reports = tasks.reports(&holds.into());
+    let reports = Tasks::last_known_reports(specs.clone(), kept, &holds);
     let reports = reports.iter().map(|report| Arc::new(waiting(TaskReport::clone(report), &active_runs))).collect();
     let specs = specs.into_iter().map(Arc::new).collect();
     let pause = PAUSE.get(&values, "").map(Arc::new);

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use super::state::State;
 use crate::hold::{Change, Hold};
 use crate::journal::{Journal, JournalEntry};
-use crate::records::{HOLDS, RESTORE_POINT, RestorePoint};
+use crate::records::{self, RESTORE_POINT, RestorePoint};
 use crate::rules::Rule;
 use crate::task::{SavedHistory, TaskName};
 
@@ -33,7 +33,7 @@ impl AfterRestore {
                     Change::Place(hold).apply(holds, since);
                 }
             }
-            state.recorder.write([if holds.is_empty() { HOLDS.delete(&task) } else { HOLDS.put(&task, holds) }]);
+            state.recorder.write([records::holds(&task, holds)]);
         }
         state.recorder.write([RESTORE_POINT.put("", point)]);
         merged.retain(|_, holds| !holds.is_empty());

@@ -61,7 +61,7 @@ pub(super) fn serve(request: Request, cx: &mut Context<'_>) -> Result<Progress, 
             for change in &changes {
                 cx.state.change_holds(&task, change);
             }
-            Ok(Unchanged(Answer::Held(cx.state.leading.holds.why_held(&task))))
+            Ok(Unchanged(Answer::Held(cx.state.tasks.holds.why_held(&task))))
         }
         Request::AcceptHidden { by, task } => cx.accept_hidden(&task, &by).map(done),
         Request::ShowOutputs { task } => {

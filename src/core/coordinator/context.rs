@@ -102,7 +102,7 @@ impl<'a> Context<'a> {
             self.state.watch();
         }
         super::desired::note_created(&task, self.state);
-        self.state.events.note_holds(&task, &[], self.state.leading.holds.of(&task));
+        self.state.events.note_holds(&task, &[], self.state.tasks.holds.of(&task));
         self.catch_up_later(&task);
         Ok(())
     }

@@ -209,7 +209,7 @@ pub(super) fn apply_roster_changes(
     }
     let mut decided = Vec::new();
     for task in &difference.added {
-        state.events.note_holds(task, &[], state.leading.holds.of(task));
+        state.events.note_holds(task, &[], state.tasks.holds.of(task));
         runs.disown(task, state);
     }
     if !new.is_empty() {

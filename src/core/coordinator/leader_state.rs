@@ -13,7 +13,6 @@ use super::deployments::Planned;
 use super::last_seen::LastSeen;
 use super::pausing::Pausing;
 use super::revisions::Revisions;
-use crate::hold::Holds;
 use crate::journal::Journal;
 use crate::parts::PartSet;
 use crate::records::history::Written;
@@ -34,7 +33,6 @@ pub(super) struct LeaderState {
     /// The revisions that wait for their confirmation, oldest first.
     pub(super) planned: VecDeque<Planned>,
     pub(super) pause: Pausing,
-    pub(super) holds: Holds,
     pub(super) last_seen: LastSeen,
 }
 

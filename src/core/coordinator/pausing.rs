@@ -151,7 +151,7 @@ impl Pausing {
 
     fn set(pause: Option<Pause>, state: &mut State) {
         (state.leading.pause.current, state.is_outdated) = (pause.map(Arc::new), true);
-        state.tasks.set_pause(state.leading.pause.current.as_deref().map(Pause::obstacle));
+        state.tasks.holds.set_pause(state.leading.pause.current.as_deref().map(Pause::obstacle));
         Self::schedule(true, state);
     }
 }

@@ -153,7 +153,7 @@ impl Recovery {
         super::workspaces::take_over(stored.workspaces, &mut holds, state);
         if reads_holds {
             for (task, holds) in holds {
-                state.set_holds(&task, holds);
+                state.tasks.handle_holds(&task, &holds, at);
             }
         }
         // Before the first task is written, because a cluster with one is not new.

@@ -124,7 +124,7 @@ pub(super) fn read_states(state: &mut State) {
         state.emit(Output::ReadStates(epoch, tasks));
     }
     for task in &blocked {
-        state.tasks.place_obstacle(task, ObstacleKind::RenameCheck.by_itself(READING));
+        state.tasks.holds.place(task, ObstacleKind::RenameCheck.by_itself(READING));
     }
 }
 
@@ -165,8 +165,7 @@ pub(super) fn decide(read: &StatesRead, may_run: impl Fn(&TaskName) -> bool, sta
             may_run(&it.name) || stored(&it.name).unwrap_or(it.has_applied) || is_elsewhere && it.has_applied
         };
         rename.from.retain(|former| !state.roster.has(&former.name) && has_resources(former));
-        let is_dismissed =
-            rename.is_held && !state.leading.holds.of(&task).iter().any(|it| it.reason == Reason::Renamed);
+        let is_dismissed = rename.is_held && !state.tasks.holds.of(&task).iter().any(|it| it.reason == Reason::Renamed);
         if is_dismissed || !rename.is_held && stored(&task) == Some(true) {
             rename.from.clear();
         }
@@ -185,7 +184,7 @@ pub(super) fn note_state_gone(former: &TaskName, to: Option<&TaskName>, cx: &mut
     definitions::apply_roster_changes(None, cx.runs, cx.recovery, cx.state);
     let state = &mut *cx.state;
     if let Some(to) = to {
-        let lost = state.leading.holds.of(former).iter().filter(|hold| hold.reason == Reason::LostApply);
+        let lost = state.tasks.holds.of(former).iter().filter(|hold| hold.reason == Reason::LostApply);
         for hold in lost.map(|hold| Hold { command: dismiss_command(to), ..hold.clone() }).collect::<Vec<_>>() {
             state.change_holds(to, &Change::Place(hold));
         }
@@ -215,7 +214,7 @@ fn settle(task: &TaskName, mut rename: Rename, state: &mut State) {
         state.change_holds(task, &Change::Place(hold(task, &rename.from, state)));
         state.leading.entry(task).rename = Some(rename);
     }
-    state.tasks.lift_obstacle(task, ObstacleKind::RenameCheck);
+    state.tasks.holds.lift(task, ObstacleKind::RenameCheck);
 }
 
 fn hold(task: &TaskName, from: &[FormerTask], state: &State) -> Hold {

@@ -19,7 +19,7 @@ use crate::definition::{Query, TaskSpec};
 use crate::hold::{Change, Hold, Reason};
 use crate::journal::JournalEntry;
 use crate::records::plans::PlanView;
-use crate::records::{self, HOLDS, Owner, history};
+use crate::records::{self, Owner, history};
 use crate::roster::{Differs, OwnFiles, Roster};
 use crate::rules::Rule;
 use crate::task::report::RunEvent;
@@ -201,7 +201,7 @@ impl State {
             Some(_) => self.shown.specs.iter().chain(self.tasks.being_removed()).cloned().collect(),
         };
         Arc::new(Snapshot {
-            tasks: self.tasks.reports(&self.leading.holds),
+            tasks: self.tasks.reports(),
             specs,
             trials: self.tasks.trials().collect(),
             changed: self.roster.last_changes().clone(),
@@ -281,8 +281,7 @@ impl State {
     /// A task is about to be removed. Its baseline stays with its state, and the holds that are not about that state end.
     pub(super) fn begin_removal(&mut self, task: &TaskName) {
         super::baselines::keep(task, self);
-        let ending: Vec<Hold> =
-            self.leading.holds.of(task).iter().filter(|it| !it.reason.is_behind()).cloned().collect();
+        let ending: Vec<Hold> = self.tasks.holds.of(task).iter().filter(|it| !it.reason.is_behind()).cloned().collect();
         self.events.note_holds(task, &ending, &[]);
     }
 
@@ -292,12 +291,13 @@ impl State {
         self.take_plan(task);
         self.leading.last_seen.forget(task);
         let is_undecodable = self.leading.remove(task).undecodable.is_some();
-        self.tasks.lift_obstacle(task, ObstacleKind::Unreadable);
+        self.tasks.holds.lift(task, ObstacleKind::Unreadable);
         let is_unknown = is_undecodable && self.tasks.baseline(task).is_none();
         self.recorder.write(is_unknown.then(|| records::BASELINE.delete(task)));
-        if is_undecodable || !self.leading.holds.of(task).is_empty() {
-            let kept = self.leading.holds.of(task).iter().filter(|hold| hold.reason.is_behind()).cloned().collect();
-            self.record_holds(task, kept);
+        if is_undecodable || !self.tasks.holds.of(task).is_empty() {
+            let kept: Vec<Hold> =
+                self.tasks.holds.of(task).iter().filter(|hold| hold.reason.is_behind()).cloned().collect();
+            self.record_holds(task, &kept);
         }
         self.recorder.write(
             (is_undecodable && !self.leading.workspaces.contains_key(task)).then(|| records::WORKSPACE.delete(task)),
@@ -332,11 +332,11 @@ impl State {
 
     /// Tells the gate what the plan of a task waits for.
     pub(super) fn show_plan(&mut self, task: &TaskName) {
-        self.tasks.lift_obstacle(task, ObstacleKind::Approval);
-        self.tasks.lift_obstacle(task, ObstacleKind::Rejected);
+        self.tasks.holds.lift(task, ObstacleKind::Approval);
+        self.tasks.holds.lift(task, ObstacleKind::Rejected);
         let basis = self.leading.get(task).and_then(|it| it.plan_basis.as_ref());
         if let Some(obstacle) = self.leading.plan(task).and_then(|plan| plan.obstacle(task, basis)) {
-            self.tasks.place_obstacle(task, obstacle);
+            self.tasks.holds.place(task, obstacle);
         }
     }
 
@@ -355,7 +355,7 @@ impl State {
         if let Change::Place(hold @ Hold { reason: Reason::LostApply, .. }) = &mut change {
             hold.blocks |= self.roster.task(task).is_some_and(|spec| spec.run.holds_lost_apply);
         }
-        let mut holds = self.leading.holds.of(task).to_vec();
+        let mut holds = self.tasks.holds.of(task).to_vec();
         if change == Change::Dismiss && holds.iter().any(|hold| hold.reason == Reason::StateNotFound) {
             super::workspaces::handle_dismissal(task, self);
         }
@@ -373,7 +373,7 @@ impl State {
         } else {
             info!(task = task.as_str(), left = holds.len(), "a hold or mark of the task is released");
         }
-        self.record_holds(task, holds);
+        self.record_holds(task, &holds);
     }
 
     /// Nobody saw the end of an apply, and no guardian says that it had time to save its state. For a state that the
@@ -385,18 +385,12 @@ impl State {
         }
     }
 
-    fn record_holds(&mut self, task: &TaskName, holds: Vec<Hold>) {
-        self.recorder.write([if holds.is_empty() { HOLDS.delete(task) } else { HOLDS.put(task, &holds) }]);
+    fn record_holds(&mut self, task: &TaskName, holds: &[Hold]) {
+        self.recorder.write([records::holds(task, holds)]);
         if self.roster.has(task) {
-            self.events.note_holds(task, self.leading.holds.of(task), &holds);
+            self.events.note_holds(task, self.tasks.holds.of(task), holds);
         }
-        self.set_holds(task, holds);
-    }
-
-    /// Replaces the holds of a task in memory, and tells the scheduler.
-    pub(super) fn set_holds(&mut self, task: &TaskName, holds: Vec<Hold>) {
-        self.tasks.handle_holds(task, &holds, self.time.moment());
-        self.leading.holds.set(task, holds);
+        self.tasks.handle_holds(task, holds, self.time.moment());
     }
 
     // Checks.
@@ -420,7 +414,7 @@ impl State {
         for (task, key) in self.leading.undecodable() {
             let obstacle =
                 ObstacleKind::Unreadable.by_person(format!("quorate task delete {task}"), undecodable(task, key));
-            self.tasks.place_obstacle(task, obstacle);
+            self.tasks.holds.place(task, obstacle);
         }
     }
 

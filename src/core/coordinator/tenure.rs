@@ -234,7 +234,7 @@ impl Tenure {
             (leading.postponed, leading.is_postponed) = (postponed, true);
             return state.emit(Output::Cluster(ClusterCommand::ActiveRuns(true)));
         }
-        state.tasks.stop_starting();
+        state.tasks.holds.begin_hand_over();
         leading.hand_over.get_or_insert(HandOver::Runs(Some(now + runs.longest_grace_here())));
         if self.stopping.is_some() {
             leading.stop_runs(STOPS, state);

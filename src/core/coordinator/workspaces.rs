@@ -9,7 +9,7 @@ use crate::cluster::Feature;
 use crate::cluster::settings::LeadershipMode;
 use crate::definition::TaskSpec;
 use crate::hold::{Change, Hold, Reason};
-use crate::records::{HOLDS, WORKSPACE};
+use crate::records::{self, WORKSPACE};
 use crate::rules::Rule;
 use crate::task::report::RunResult;
 use crate::task::{ObstacleKind, RunKind, SavedHistory, TaskName, Trigger};
@@ -25,7 +25,7 @@ pub(super) fn take_over(
     state.leading.workspaces = stored.into_iter().map(|(task, workspace)| (task, workspace.into())).collect();
     holds.retain(|task, holds| {
         if Change::Release(Reason::StateNotFound).apply(holds, 0) {
-            state.recorder.write([if holds.is_empty() { HOLDS.delete(task) } else { HOLDS.put(task, holds) }]);
+            state.recorder.write([records::holds(task, holds)]);
         }
         !holds.is_empty()
     });
@@ -84,8 +84,8 @@ fn owner_of<'a>(claim: &Claim, state: &'a State) -> Option<&'a TaskName> {
 
 fn keep(task: &TaskName, workspace: Workspace, state: &mut State) {
     match &workspace.usage.blocked_by {
-        Some(lock) => state.tasks.place_obstacle(task, ObstacleKind::StateLocked.by_person(&lock.command, &lock.text)),
-        None => state.tasks.lift_obstacle(task, ObstacleKind::StateLocked),
+        Some(lock) => state.tasks.holds.place(task, ObstacleKind::StateLocked.by_person(&lock.command, &lock.text)),
+        None => state.tasks.holds.lift(task, ObstacleKind::StateLocked),
     }
     // Without a record, the events of an existing task would say that it has a state.
     if state.roster.has(task) || workspace != Workspace::default() {

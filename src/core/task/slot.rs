@@ -275,6 +275,14 @@ impl Slot {
         }
     }
 
+    /// Triggers the task if its last run has failed or was interrupted, and no other run is on its way.
+    pub(super) fn repeat_failed_run(&mut self, at: Moment) {
+        let has_failed = self.history.newest().is_some_and(|event| event.is_failure() || event.is_interrupted());
+        if has_failed && self.own_run().is_none() && self.definition.is_wanted() && self.pending.is_none() {
+            self.ask(Trigger::Request, None, at);
+        }
+    }
+
     /// Whether somebody waits for its next or present run. Such a run starts even if nothing has changed, and parking
     /// does not prevent it.
     pub(super) fn is_requested(&self) -> bool {

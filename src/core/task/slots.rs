@@ -45,6 +45,8 @@ pub(super) struct Slots {
     by_query: BTreeMap<Query, BTreeSet<SlotId>>,
     indexes: Indexes,
     touched: BTreeSet<SlotId>,
+    /// A change cannot wait for the next timer.
+    needs_review: bool,
     /// Without provisional tasks.
     reports: BTreeMap<SlotId, Arc<TaskReport>>,
     /// The slots whose report may have changed.
@@ -165,6 +167,34 @@ impl Slots {
     pub(super) fn touch_all(&mut self) {
         self.touched = self.all.keys().copied().collect();
         self.outdated.clone_from(&self.touched);
+    }
+
+    /// Asks for a review of the touched slots at the end of this input.
+    pub(super) fn request_review(&mut self) {
+        self.needs_review = true;
+    }
+
+    /// Touches the slot of this name, if there is one, and asks for a review.
+    pub(crate) fn request_review_of(&mut self, task: &str) {
+        if let Some(id) = self.named(task) {
+            self.touch(id);
+            self.request_review();
+        }
+    }
+
+    /// Touches all slots, and asks for a review.
+    pub(super) fn request_review_of_all(&mut self) {
+        self.touch_all();
+        self.request_review();
+    }
+
+    pub(super) fn needs_review(&self) -> bool {
+        self.needs_review
+    }
+
+    /// Returns whether a review was asked for, and clears that request.
+    pub(super) fn take_review_request(&mut self) -> bool {
+        std::mem::take(&mut self.needs_review)
     }
 
     /// Touches the slots with a timer or a tick up to this time.

@@ -40,7 +40,6 @@ mod turns;
 mod views;
 mod wait;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_proto::Epoch;
@@ -50,11 +49,12 @@ use rand::rngs::StdRng;
 pub use self::executors::AdoptedRun;
 pub use self::lease::Unfinished;
 pub use self::requests::Cancelling;
+use super::holds::Holds;
 use super::outbox::Outbox;
 use super::slot::Moment;
 use super::slots::{SlotId, Slots};
 use super::sources::Sources;
-use super::{Assigner, Obstacle, ObstacleKind, Output, RunId, TaskName};
+use super::{Assigner, Output, RunId, TaskName};
 use crate::cluster::ClusterVersion;
 use crate::definition::TaskSpec;
 use crate::rollout::{Blocks, Targets};
@@ -107,15 +107,8 @@ pub struct Tasks {
     rng: StdRng,
     slots: Slots,
     lease: Option<Epoch>,
-    stopping: bool,
-    /// The tasks that start nothing more, because only the next leader can run them.
-    left_to_successor: BTreeSet<TaskName>,
     only_trials: bool,
-    /// An input has changed something since [`Self::settle`].
-    is_unsettled: bool,
-    pause: Option<Obstacle>,
-    /// The obstacles that the coordinator has found.
-    placed: BTreeMap<TaskName, BTreeMap<ObstacleKind, Obstacle>>,
+    pub(crate) holds: Holds,
     version: ClusterVersion,
     pub(super) sources: Sources,
     blocks: Blocks,
@@ -138,13 +131,8 @@ impl Tasks {
             rng: StdRng::from_seed(seed),
             slots: Slots::default(),
             lease: None,
-            stopping: false,
-            left_to_successor: BTreeSet::new(),
             only_trials: false,
-            is_unsettled: false,
-
-            pause: None,
-            placed: BTreeMap::new(),
+            holds: Holds::default(),
             version: ClusterVersion::default(),
 
             sources: Sources::default(),
@@ -164,7 +152,7 @@ impl Tasks {
         if self.version != *version {
             self.version = version.clone();
             self.slots.touch_all();
-            self.is_unsettled = true;
+            self.slots.request_review();
         }
     }
 

@@ -30,7 +30,6 @@ use super::report::{Activity, RunEvent};
 use super::*;
 use crate::definition::spec::*;
 use crate::definition::*;
-use crate::hold::Holds;
 
 /// A task that runs when a new leader begins, and on request.
 pub(super) fn command(name: &str) -> TaskSpec {

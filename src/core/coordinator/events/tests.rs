@@ -40,7 +40,7 @@ fn found(events: &[RunEvent]) -> (Tasks, Snapshot) {
     let spec = TaskSpec::new("web", Work::Command { argv: vec!["true".to_owned()] });
     let mut tasks = Tasks::new(vec![spec], task::Settings::default(), [0; 32]);
     tasks.restore([("web".into(), history(events))].into(), &[].into());
-    let snapshot = Snapshot { tasks: tasks.reports(&crate::hold::Holds::default()), ..Snapshot::default() };
+    let snapshot = Snapshot { tasks: tasks.reports(), ..Snapshot::default() };
     (tasks, snapshot)
 }
 

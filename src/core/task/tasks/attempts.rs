@@ -87,12 +87,12 @@ impl Tasks {
             // A removed task keeps no events, but a request may wait for the end of its run.
             self.outbox.report_served(&mut self.slots.remove(id));
         }
-        self.is_unsettled = true;
+        self.slots.request_review();
     }
 
     /// Borrows what the decision about the end of this attempt needs.
     pub(super) fn ending(&mut self, id: SlotId, run: RunId, at: Moment) -> Ending<'_> {
-        let is_held = self.is_held(self.slots[id].name());
+        let is_held = self.holds.blocking(self.slots[id].name()).is_some();
         let Self { slots, lease, assigner, rng, outbox, .. } = self;
         Ending { slot: &mut slots[id], is_held, run, at, lease: *lease, assigner: assigner.as_ref(), rng, outbox }
     }

@@ -20,7 +20,7 @@ impl Tasks {
     pub fn set_revision(&mut self, task: &str, key: RevisionKey) {
         if let Some(id) = self.slots.named_if(task, |slot| slot.definition.revision != Some(key)) {
             self.slots[id].definition.revision = Some(key);
-            self.is_unsettled = true;
+            self.slots.request_review();
         }
     }
 

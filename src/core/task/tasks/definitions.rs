@@ -9,7 +9,7 @@ use crate::rules::Rule;
 use crate::task::history::History;
 use crate::task::slot::{Former, Moment, Slot};
 use crate::task::slots::SlotId;
-use crate::task::{Level, ObstacleKind, Outcome, Output, TaskName, Trigger};
+use crate::task::{Level, Outcome, Output, TaskName, Trigger};
 
 impl Tasks {
     /// Takes over a new configuration. A task with a known name keeps its events and its run. Its new settings apply
@@ -37,7 +37,7 @@ impl Tasks {
         if self.rules.keep(Rule::ScheduleFromNow) {
             self.pass_time(at);
         }
-        self.is_unsettled = true;
+        self.slots.request_review();
     }
 
     /// Defines these tasks in this order, and removes all others except provisional ones.
@@ -112,11 +112,7 @@ impl Tasks {
 
     /// Refuses the requests for a removed task. Its slot stays at the end while it has a process.
     fn retire(&mut self, mut slot: Slot) {
-        // A hold belongs to the state, which the next task with this name gets.
-        let held = self.placed.remove(slot.name()).and_then(|mut placed| placed.remove(&ObstacleKind::Held));
-        if let Some(held) = held {
-            self.place_obstacle(slot.name(), held);
-        }
+        self.holds.forget_placed(slot.name());
         self.sources.order.undefine();
         self.targets.leave_queue(slot.name());
         slot.requests.refuse("the task is gone");
@@ -172,7 +168,7 @@ impl Tasks {
                 slot.ask(Trigger::Reload, None, at);
             }
         }
-        self.is_unsettled = true;
+        self.slots.request_review();
     }
 
     /// Sets the number and the time of a task's revision, if there is an earlier one to go back to.

@@ -64,7 +64,9 @@ impl Tasks {
     /// Sets the list of other members that execute runs.
     pub fn handle_executors(&mut self, here: BTreeMap<MemberId, Executor>) {
         let Some(assigner) = &mut self.assigner else { return };
-        self.is_unsettled |= assigner.handle_members(here);
+        if assigner.handle_members(here) {
+            self.slots.request_review();
+        }
     }
 
     /// A member refuses a run of this task; the reason is for people. Other members are asked, and this one again
@@ -72,20 +74,22 @@ impl Tasks {
     pub fn handle_refusal(&mut self, task: &str, member: &MemberId, why: String, at: Moment) {
         let Some(assigner) = &mut self.assigner else { return };
         assigner.refused(task, member, why, at.mono);
-        self.is_unsettled = true;
+        self.slots.request_review();
     }
 
     /// Sets the tasks for which each of these members lacks something. Their runs go to other members where possible.
     pub fn handle_unfit_executors(&mut self, unfit: BTreeMap<MemberId, BTreeSet<TaskName>>) {
         let Some(assigner) = &mut self.assigner else { return };
-        self.is_unsettled |= assigner.set_unfit(unfit);
+        if assigner.set_unfit(unfit) {
+            self.slots.request_review();
+        }
     }
 
     /// Sets whether a member is drained, and so gets no new runs. Runs under way come to their end.
     pub fn drain(&mut self, id: &MemberId, drained: bool) {
         let Some(assigner) = &mut self.assigner else { return };
         assigner.drain(id, drained);
-        self.is_unsettled = true;
+        self.slots.request_review();
     }
 
     /// Gives the capacity of a run that is over back to its member.
@@ -134,7 +138,7 @@ impl Tasks {
             assigner.assign(&task, run, executor);
         }
         self.slots.reindex(id);
-        self.is_unsettled = true;
+        self.slots.request_review();
         true
     }
 }

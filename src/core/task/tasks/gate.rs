@@ -8,12 +8,12 @@ use crate::hold::Hold;
 use crate::task::obstacle::Waiver;
 use crate::task::slot::{Moment, Slot};
 use crate::task::slots::SlotId;
-use crate::task::{NoExecutor, Obstacle, ObstacleKind, RunId, RunKind, TaskName, Trigger};
+use crate::task::{NoExecutor, Obstacle, ObstacleKind, RunId, RunKind, Trigger};
 
 impl Tasks {
     /// The obstacles of a task, in the order of their kinds. Whatever this reads must touch the slot when it changes.
     fn find_obstacles(&self, slot: &Slot, at: Moment) -> Vec<Obstacle> {
-        use ObstacleKind::{ClusterVersion, Disabled, HandOver, Parked};
+        use ObstacleKind::{ClusterVersion, Disabled, Parked};
         if slot.definition.removed {
             return Vec::new();
         }
@@ -23,7 +23,6 @@ impl Tasks {
             (!slot.definition.enabled)
                 .then(|| Disabled.by_person(format!("quorate task enable {task}"), "the task is disabled")),
             self.check_version(spec).err().map(|why| ClusterVersion.by_itself(why.to_string())),
-            self.pause.clone(),
             slot.former_run.as_ref().map(|wait| wait.obstacle.clone()),
             self.sources.lacks(slot),
             self.sources.guarded(slot),
@@ -31,13 +30,14 @@ impl Tasks {
                 Parked
                     .until(until.wall, format!("the task is parked: its last {} runs failed", slot.history.failures()))
             }),
-            (self.stopping || self.left_to_successor.contains(task))
-                .then(|| HandOver.by_itself("the task waits for the next leader")),
             self.sources.failing(slot),
         ];
-        let placed = self.placed.get(task).into_iter().flat_map(|placed| placed.values().cloned());
-        let mut all: Vec<Obstacle> =
-            found.into_iter().flatten().chain(self.rollout_obstacles(slot, at)).chain(placed).collect();
+        let mut all: Vec<Obstacle> = found
+            .into_iter()
+            .flatten()
+            .chain(self.rollout_obstacles(slot, at))
+            .chain(self.holds.obstacles(task))
+            .collect();
         all.sort_by_key(|obstacle| obstacle.kind);
         all
     }
@@ -90,36 +90,18 @@ impl Tasks {
         slot.shown_obstacles().iter().any(|it| it.command() == Some(&command) && slot.needs_decision(it))
     }
 
-    /// Stops or releases a task whose holds and marks are these now. A released task keeps its triggers, and runs again if
-    /// its last run had failed.
+    /// Sets the stored holds and marks of a task. A released task keeps its triggers, and runs again if its last run had failed.
     pub fn handle_holds(&mut self, task: &str, holds: &[Hold], at: Moment) {
-        let was_held = self.is_held(task);
-        if let Some(hold) = holds.iter().rfind(|hold| hold.blocks) {
-            let text = format!("the task is held ({}): {}", hold.reason.as_str(), hold.text);
-            self.place_obstacle(&task.into(), ObstacleKind::Held.by_person(&hold.command, text));
-        } else {
-            self.lift_obstacle(task, ObstacleKind::Held);
-        }
-        let is_released = was_held && !self.is_held(task);
-        self.is_unsettled = true;
+        let is_released = self.holds.set(task, holds);
+        self.slots.request_review();
         let Some(id) = self.slots.named(task) else { return };
         let slot = &mut self.slots[id];
-        let has_failed = slot.history.newest().is_some_and(|event| event.is_failure() || event.is_interrupted());
         if let Some(run) = &mut slot.run {
             run.is_marked = holds.iter().any(|hold| hold.run == Some(run.id));
         }
-        if is_released
-            && has_failed
-            && slot.own_run().is_none()
-            && slot.definition.is_wanted()
-            && slot.pending.is_none()
-        {
-            slot.ask(Trigger::Request, None, at);
+        if is_released {
+            slot.repeat_failed_run(at);
         }
-    }
-
-    pub(super) fn is_held(&self, task: &str) -> bool {
-        self.placed.get(task).is_some_and(|placed| placed.contains_key(&ObstacleKind::Held))
     }
 
     /// The lasting obstacle for which the next run of this task waits.
@@ -132,36 +114,14 @@ impl Tasks {
         self.slots[self.slots.named(task)?].unplaced.as_ref().filter(|why| why.is_for_good())
     }
 
-    /// Gives a task an obstacle that the coordinator has found. It replaces one of its kind, and ends with the lease or the task.
-    pub fn place_obstacle(&mut self, task: &TaskName, obstacle: Obstacle) {
-        self.placed.entry(task.clone()).or_default().insert(obstacle.kind, obstacle);
-        self.unsettle(task);
-    }
-
-    /// Removes such an obstacle.
-    pub fn lift_obstacle(&mut self, task: &str, kind: ObstacleKind) {
-        if self.placed.get_mut(task).is_some_and(|placed| placed.remove(&kind).is_some()) {
-            self.unsettle(task);
-        }
-    }
-
     /// Adds a sentence to the obstacle of a failed run, if that is the newest one in the task's history.
     pub fn set_advice(&mut self, task: &str, run: RunId, advice: String) {
         if let Some(id) = self.slots.named(task)
             && self.slots[id].history.newest().is_some_and(|event| event.id == run)
         {
             self.slots[id].last_run.advice = Some((run, advice));
-            self.unsettle(task);
+            self.slots.request_review_of(task);
         }
-    }
-
-    /// Begins, changes or ends the pause of the cluster. Triggers stay, and active processes go on.
-    pub fn set_pause(&mut self, pause: Option<Obstacle>) {
-        if std::mem::replace(&mut self.pause, pause) == self.pause {
-            return;
-        }
-        self.slots.touch_all();
-        self.is_unsettled = true;
     }
 
     /// The present obstacles of a task that `-force` passes.
@@ -186,7 +146,7 @@ impl Tasks {
         {
             pending.trigger = Trigger::Request;
         }
-        self.unsettle(task);
+        self.slots.request_review_of(task);
     }
 }
 

@@ -21,7 +21,7 @@ impl Tasks {
     pub fn note_state_edited(&mut self, task: &str) {
         if let Ok(id) = self.existing(task) {
             self.slots[id].history.sync().is_state_edited = true;
-            self.unsettle(task);
+            self.slots.request_review_of(task);
         }
     }
 

@@ -34,7 +34,7 @@ impl Tasks {
                 slot.ask(Trigger::Members, slot.definition.spec.buffer, at);
             }
         }
-        self.is_unsettled = true;
+        self.slots.request_review();
     }
 
     /// Handles a complete new answer. If it differs from the one before, the tasks run whose condition it concerns.
@@ -71,7 +71,7 @@ impl Tasks {
             }
         }
         self.choose_inputs(true, at);
-        self.is_unsettled = true;
+        self.slots.request_review();
     }
 
     /// Sets the queries that fail at the moment, and why, for people. Their last answers stay valid.
@@ -83,7 +83,7 @@ impl Tasks {
                 self.sources.order.note_answer(self.slots[id].name());
             }
         }
-        self.is_unsettled = true;
+        self.slots.request_review();
     }
 
     /// Forgets all answers. Their watches have ended, so the answers would become outdated without notice.

@@ -42,7 +42,7 @@ impl Tasks {
                 }
             }
         }
-        self.is_unsettled = true;
+        self.slots.request_review();
         if self.only_trials {
             return;
         }
@@ -122,34 +122,23 @@ impl Tasks {
         is_news
     }
 
-    /// Starts nothing more, not even retries, because a hand-over begins. Current runs go on.
-    pub fn stop_starting(&mut self) {
-        self.stopping = true;
-        self.is_unsettled = true;
-        self.slots.touch_all();
-    }
-
     /// Sets the tasks that this leader cannot run while a hand-over is likely. The scheduled commands among them wait,
     /// because the next leader makes up for a missed tick, but not for a failed one. It runs other failed tasks anyway.
     pub fn leave_to_successor(&mut self, mut tasks: BTreeSet<TaskName>) {
         tasks.retain(|task| self.slots.named_if(task, |slot| slot.definition.spec.runs_only_on_schedule()).is_some());
-        for task in &self.left_to_successor ^ &tasks {
-            self.unsettle(&task);
-        }
-        self.left_to_successor = tasks;
+        self.holds.leave_to_successor(tasks);
     }
 
     /// Drops all triggers, timers and obstacles of this leadership. Nothing starts until the next `handle_lease`.
     pub fn handle_lease_lost(&mut self) {
-        self.placed.clear();
+        self.holds.forget_tasks();
         self.forget_lease();
     }
 
     /// Drops the triggers, timers and provisional tasks of the last lease.
     fn forget_lease(&mut self) {
         self.lease = None;
-        self.stopping = false;
-        self.left_to_successor.clear();
+        self.holds.end_hand_over();
         self.slots.iter_mut().for_each(Slot::forget);
         let provisional = self.slots.iter().filter(|slot| slot.definition.provisional);
         for task in provisional.map(|slot| slot.name().clone()).collect::<Vec<_>>() {
@@ -165,7 +154,9 @@ impl Tasks {
 
     /// Ends the wait of a task for a former leader's run, which is known to be over.
     pub fn handle_unfinished_over(&mut self, task: &str) {
-        self.is_unsettled |= self.slots.named(task).and_then(|id| self.slots[id].former_run.take()).is_some();
+        if self.slots.named(task).and_then(|id| self.slots[id].former_run.take()).is_some() {
+            self.slots.request_review();
+        }
     }
 
     /// Makes a task wait for a former leader's run, which may be alive until `until`.
@@ -173,6 +164,6 @@ impl Tasks {
         if let Some(id) = self.slots.named_if(task, |slot| slot.run.is_none()) {
             self.slots[id].former_run = Some(RunWait::new(until, format!("waiting for the run of {executor}"), at));
         }
-        self.is_unsettled = true;
+        self.slots.request_review();
     }
 }

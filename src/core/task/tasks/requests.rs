@@ -42,7 +42,7 @@ impl Tasks {
         slot.history.sync().is_state_edited = slot.definition.spec.module().is_some();
         slot.drop_pending(at);
         self.outbox.log(Level::Info, slot.name(), None, if enabled { "enabled" } else { "disabled" }.to_owned());
-        self.is_unsettled = true;
+        self.slots.request_review();
         Ok(())
     }
 
@@ -103,7 +103,7 @@ impl Tasks {
         if slot.run.is_none() || slot.is_started() {
             slot.ask(Trigger::Request, None, at);
         }
-        self.is_unsettled = true;
+        self.slots.request_review();
         Ok(self.tickets)
     }
 
@@ -136,7 +136,7 @@ impl Tasks {
             let run = run.id;
             self.ending(id, run, at).cut_short(RunResult::Cancelled, &by);
         }
-        self.is_unsettled = true;
+        self.slots.request_review();
         Ok(cancelling)
     }
 

@@ -26,7 +26,7 @@ impl Tasks {
     pub fn set_blocks(&mut self, blocks: Blocks) {
         if self.blocks != blocks {
             self.blocks = blocks;
-            self.is_unsettled = true;
+            self.slots.request_review();
             self.slots.touch_all();
         }
     }
@@ -44,7 +44,9 @@ impl Tasks {
 
     /// The journal gets the present attempt of this run.
     pub fn note_begun(&mut self, run: RunId, at: Moment) {
-        self.is_unsettled |= self.targets.note_begun(run, at.mono);
+        if self.targets.note_begun(run, at.mono) {
+            self.slots.request_review();
+        }
     }
 
     /// The present attempt of a run has read these outputs. They count if it succeeds.
@@ -56,7 +58,9 @@ impl Tasks {
 
     /// The run of a former leader is certainly over.
     pub fn release_former_run(&mut self, task: &TaskName, run: RunId, has_succeeded: bool) {
-        self.is_unsettled |= self.targets.release(run) || has_succeeded;
+        if self.targets.release(run) || has_succeeded {
+            self.slots.request_review();
+        }
         if has_succeeded {
             self.sources.order.end(task, run, Effect::Applied);
         }
@@ -66,7 +70,7 @@ impl Tasks {
     pub fn set_approved(&mut self, task: &str, is_approved: bool) {
         if let Some(id) = self.slots.named_if(task, |slot| slot.is_approved != is_approved) {
             self.slots[id].is_approved = is_approved;
-            self.is_unsettled = true;
+            self.slots.request_review();
         }
     }
 
@@ -114,7 +118,9 @@ impl Tasks {
     /// Brings the inputs and the obstacles up to date that a start or the queue of a target has changed.
     pub(super) fn follow_rollout(&mut self, at: Moment) {
         let mut affected = self.choose_inputs(false, at);
-        self.is_unsettled |= !affected.is_empty();
+        if !affected.is_empty() {
+            self.slots.request_review();
+        }
         loop {
             let waiting = self.targets.take_affected(&self.blocks.targets, at.mono);
             affected.extend(waiting.iter().filter_map(|task| self.slots.named(task)));

@@ -15,6 +15,7 @@ use crate::definition::fingerprint::digest;
 use crate::definition::spec::Guards;
 use crate::rules::Rule;
 use crate::task::applied::Basis;
+use crate::task::holds::Affected;
 use crate::task::input_changes::RunInputs;
 use crate::task::report::{RunEvent, RunResult};
 use crate::task::slot::{Attempt, CLOCK_STEP_MAX, Moment, PendingTrigger, Run, RunRequest, Slot, Step, Trial};
@@ -24,14 +25,16 @@ use crate::task::{Level, ObstacleKind, Outcome, Output, RunId, RunKind, Start, T
 impl Tasks {
     /// Acts on the inputs so far. Call it before [`Self::poll_output`].
     pub fn settle(&mut self, at: Moment) {
-        if self.is_unsettled {
+        self.collect_changes();
+        if self.slots.needs_review() {
             self.review(if self.rules.keep(Rule::ScheduleFromNow) { at } else { self.last.unwrap_or(at) });
         }
     }
 
     /// Updates the obstacles and the comparison of each touched task, and starts those that are ready. Nothing else starts runs.
     pub(super) fn review(&mut self, at: Moment) {
-        let mut changed = std::mem::take(&mut self.is_unsettled);
+        self.collect_changes();
+        let mut changed = self.slots.take_review_request();
         changed |= !self.choose_inputs(false, at).is_empty();
         changed |= self.pass_time(at);
         let mut concerned = self.slots.take_touched();
@@ -68,11 +71,11 @@ impl Tasks {
         }
     }
 
-    /// Has the next review look at a task, because a fact about it has changed.
-    pub(super) fn unsettle(&mut self, task: &str) {
-        if let Some(id) = self.slots.named(task) {
-            self.slots.touch(id);
-            self.is_unsettled = true;
+    /// Asks for a review of the tasks whose holds have changed.
+    fn collect_changes(&mut self) {
+        match self.holds.take_affected() {
+            Affected::Tasks(tasks) => tasks.iter().for_each(|task| self.slots.request_review_of(task)),
+            Affected::All => self.slots.request_review_of_all(),
         }
     }
 
@@ -205,7 +208,9 @@ impl Tasks {
                 self.slots[turn.id].unplaced = unplaced;
                 self.slots.reindex(turn.id);
                 // Its targets may be free for others now.
-                self.is_unsettled |= !self.slots[turn.id].next_spec().run.rollout.targets.is_empty();
+                if !self.slots[turn.id].next_spec().run.rollout.targets.is_empty() {
+                    self.slots.request_review();
+                }
             }
             if let Ok(place) = found {
                 return Some((turn.id, Some(place)));
@@ -388,7 +393,7 @@ impl Tasks {
                 refused.or(self.sources.fault(slot).or(unplaced).or(self.waits_in_vain(slot)).map(Outcome::Failure))
             {
                 self.outbox.drop_trial(&mut self.slots[id], outcome);
-                self.is_unsettled = true;
+                self.slots.request_review();
             }
         }
     }

@@ -35,7 +35,7 @@ impl Tasks {
         by: Option<String>,
         at: Moment,
     ) -> Result<RunId, TaskError> {
-        if self.lease.is_none() || self.stopping {
+        if self.lease.is_none() || self.holds.is_handing_over() {
             return Err(TaskError::NotLeading);
         }
         let is_busy = |slot: &Slot| match slot.name() {
@@ -62,7 +62,7 @@ impl Tasks {
         self.slots[id].trial =
             Some(Trial { id: run, kind, trigger, manual, spec: spec.into(), by, since: at.mono, forced });
         self.slots.reindex(id);
-        self.is_unsettled = true;
+        self.slots.request_review();
         Ok(run)
     }
 
@@ -76,7 +76,7 @@ impl Tasks {
             slot.pending = None;
         }
         self.slots.push(slot);
-        self.is_unsettled = true;
+        self.slots.request_review();
     }
 
     /// Cancels the trial run of a task. Returns it, and whether the caller must stop its process.

@@ -16,7 +16,7 @@ impl Tasks {
         let Some((run, trigger)) = self.slots[id].own_run().map(|run| (run.id, run.trigger)) else { return };
         self.ending(id, run, at).give_up();
         self.slots[id].ask(trigger, None, at);
-        self.is_unsettled = true;
+        self.slots.request_review();
     }
 
     /// Gives the requests of the run that has just failed one more run, with the same waivers. Call it before

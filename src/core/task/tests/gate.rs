@@ -32,12 +32,12 @@ fn starts(obstacle: ObstacleKind, run: RunKind, force: Option<bool>) -> bool {
     spec.run.drift = Some(Drift { every: Duration::from_secs(5), corrects: false });
     let (mut world, task) = (World::calm(vec![spec.clone()]), spec.name.clone());
     // The obstacle comes after a trial run was admitted.
-    world.tasks.place_obstacle(&task, ObstacleKind::RenameCheck.by_itself("not yet"));
+    world.tasks.holds.place(&task, ObstacleKind::RenameCheck.by_itself("not yet"));
     if run.is_trial() {
         world.tasks.begin_trial(spec, run, None, world.moment()).unwrap();
     }
-    world.tasks.lift_obstacle(&task, ObstacleKind::RenameCheck);
-    world.tasks.place_obstacle(&task, obstacle.by_itself("it is in the way"));
+    world.tasks.holds.lift(&task, ObstacleKind::RenameCheck);
+    world.tasks.holds.place(&task, obstacle.by_itself("it is in the way"));
     match (run, force) {
         (_, Some(force)) => {
             let ticket = world.request("a").unwrap();
@@ -82,7 +82,7 @@ fn a_cancellation_names_what_the_task_waits_for() {
     let mut world = World::calm(vec![TaskSpec { guards, ..on_services("a", &["web"]) }]);
     world.data(&service("web"), instances(&["w1"]));
     for (is_paused, command) in [(false, "quorate task run a"), (true, "quorate resume")] {
-        world.tasks.set_pause(is_paused.then(pause));
+        world.tasks.holds.set_pause(is_paused.then(pause));
         world.drain();
         let said = world.tasks.cancel("a", "me", world.moment()).unwrap_err().to_string();
         assert!(said.contains(command), "{said}");

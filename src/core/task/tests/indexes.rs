@@ -45,7 +45,7 @@ fn apply(world: &mut World, (input, a, b): (u8, usize, usize), epoch: u64) {
     match input {
         0 | 1 => tasks.handle_lease(Epoch(epoch), vec![Unfinished { task, until, text: why() }], at),
         2 if yes => tasks.handle_lease_lost(),
-        2 => tasks.stop_starting(),
+        2 => tasks.holds.begin_hand_over(),
         3 => tasks.handle_members(&[member(&(b % 3).to_string())], at),
         4..=7 => tasks.handle_data(&query, &Arc::new(instances(&["x", "y", "z"][..b % 4])), at),
         8 => tasks.handle_faults(yes.then(|| (query, crate::definition::Fault::new(why()))).into_iter().collect()),
@@ -53,9 +53,9 @@ fn apply(world: &mut World, (input, a, b): (u8, usize, usize), epoch: u64) {
         10 | 11 => drop(tasks.trigger(&task, None, at)),
         12 => drop(tasks.set_enabled(&task, !b.is_multiple_of(4), at)),
         13 => drop(tasks.cancel(&task, "me", at)),
-        14 => tasks.set_pause(b.is_multiple_of(4).then(pause)),
-        15 if b.is_multiple_of(4) => tasks.place_obstacle(&task, ObstacleKind::RenameCheck.by_itself(why())),
-        15 => tasks.lift_obstacle(&task, ObstacleKind::RenameCheck),
+        14 => tasks.holds.set_pause(b.is_multiple_of(4).then(pause)),
+        15 if b.is_multiple_of(4) => tasks.holds.place(&task, ObstacleKind::RenameCheck.by_itself(why())),
+        15 => tasks.holds.lift(&task, ObstacleKind::RenameCheck),
         16 => {
             let hold = b.is_multiple_of(3).then(|| Hold::new(&task, Reason::Renamed, why()));
             tasks.handle_holds(&task, hold.as_slice(), at);
@@ -107,7 +107,7 @@ proptest! {
             prop_assert_eq!(few.tasks.running(), few.starts.len());
             let mut expected = all.tasks.uncached_reports();
             expected.retain(|report| all.tasks.kept(&report.name).is_some() || all.tasks.being_removed().any(|it| it.name == report.name));
-            let reports: Vec<_> = few.tasks.reports(&Holds::default()).iter().map(|it| TaskReport::clone(it)).collect();
+            let reports: Vec<_> = few.tasks.reports().iter().map(|it| TaskReport::clone(it)).collect();
             prop_assert_eq!(reports, expected);
         }
     }
@@ -117,11 +117,11 @@ proptest! {
 fn the_end_of_a_run_concerns_its_task_and_the_next_one() {
     let mut world = World::new((0..100).map(|number| command(&format!("t{number}"))).collect());
     world.lead(1);
-    let before = world.tasks.reports(&Holds::default());
+    let before = world.tasks.reports();
     let first = world.starts.remove(0);
     world.finish(&first, Outcome::Success);
     assert_eq!(world.tasks.touched(), 1, "the task that has started");
-    let after = world.tasks.reports(&Holds::default());
+    let after = world.tasks.reports();
     let new = before.iter().zip(after.iter()).filter(|(before, after)| !Arc::ptr_eq(before, after));
     assert_eq!(new.map(|(_, report)| report.name.as_str()).collect::<Vec<_>>(), ["t0", "t8"]);
 }

@@ -159,7 +159,7 @@ fn during_a_hand_over_nothing_starts_not_even_retries() {
     world.lead(1);
     let [a, b] = [world.starts[0].clone(), world.starts[1].clone()];
     world.starts.clear();
-    world.tasks.stop_starting();
+    world.tasks.holds.begin_hand_over();
     world.fail(&a, "no");
     world.finish(&b, Outcome::Success);
     world.pass(60.0);

@@ -122,7 +122,7 @@ impl Model {
             Step::Pass(seconds) => self.world.pass(seconds),
             Step::StopStarting => {
                 self.stopping = true;
-                self.world.tasks.stop_starting();
+                self.world.tasks.holds.begin_hand_over();
             }
             Step::Reload => {
                 let with_flag = |spec: TaskSpec| TaskSpec { enabled: self.enabled.contains(&spec.name), ..spec };
@@ -166,7 +166,7 @@ impl Model {
         for report in &looked {
             assert!(report.events.len() <= report::EVENTS_SHOWN);
         }
-        let shown = self.world.tasks.reports(&Holds::default());
+        let shown = self.world.tasks.reports();
         assert!(shown.iter().map(|report| &**report).eq(&looked), "a report that is kept grew old");
     }
 

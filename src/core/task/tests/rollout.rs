@@ -32,7 +32,7 @@ fn a_new_leader_gives_a_target_first_to_the_task_that_is_behind_longest() {
         world.data(&service(name), listed(""));
     }
     world.apply_all();
-    world.tasks.stop_starting();
+    world.tasks.holds.begin_hand_over();
     for name in ["c", "b"] {
         world.pass(1.0);
         world.data(&service(name), listed("new:1"));
@@ -45,7 +45,7 @@ fn a_new_leader_gives_a_target_first_to_the_task_that_is_behind_longest() {
 #[test]
 fn a_task_with_another_obstacle_keeps_nobody_from_its_target() {
     let mut world = site(vec![at("a", &["x"]), at("b", &["x"]), at("lost", &["x", "unknown"])], 0);
-    world.tasks.place_obstacle(&"a".into(), ObstacleKind::RenameCheck.by_itself("not yet"));
+    world.tasks.holds.place(&"a".into(), ObstacleKind::RenameCheck.by_itself("not yet"));
     world.request("a").unwrap();
     world.request("b").unwrap();
     assert_eq!(world.active(), ["b"]);

@@ -100,13 +100,13 @@ fn a_success_serves_only_the_changes_before_its_start() {
 #[test]
 fn a_chosen_wait_is_shown_and_does_not_count_for_the_warning() {
     let mut world = World::in_sync(balancer());
-    world.tasks.set_pause(Some(pause()));
+    world.tasks.holds.set_pause(Some(pause()));
     for (ids, reason) in [(&["w1", "w2"][..], Some("paused")), (&["w1"], None), (&["w1", "w3"], Some("paused"))] {
         world.web(ids);
         world.pass(3_600.0);
         assert_eq!(world.reason("a"), reason);
     }
-    world.tasks.set_pause(None);
+    world.tasks.holds.set_pause(None);
     world.pass(599.0);
     assert_eq!(world.told, [""; 0]);
     world.pass(1.0);
@@ -155,7 +155,7 @@ fn a_tick_counts_also_while_a_guard_stops_the_run_of_a_take_over() {
 #[test]
 fn a_confirmed_plan_whose_run_waits_puts_its_task_behind() {
     let mut world = World::in_sync(balancer());
-    world.tasks.set_pause(Some(pause()));
+    world.tasks.holds.set_pause(Some(pause()));
     world.tasks.trigger_confirmed("a", None, world.moment()).unwrap();
     world.drain();
     assert_eq!(world.reason("a"), Some("paused"));
@@ -166,7 +166,7 @@ fn a_success_under_a_rejected_revision_repeats_no_warning() {
     let mut world = World::in_sync(balancer());
     world.web(&["w1", "w2"]);
     world.pass(1.0);
-    world.tasks.place_obstacle(&"a".into(), ObstacleKind::RevisionRejected.by_person("go back", "it is not valid"));
+    world.tasks.holds.place(&"a".into(), ObstacleKind::RevisionRejected.by_person("go back", "it is not valid"));
     world.drain();
     world.succeed();
     assert_eq!(world.told, ["revision-rejected"]);
@@ -250,12 +250,12 @@ fn a_revision_that_no_trigger_has_announced_puts_its_task_behind() {
 #[test]
 fn a_pause_hides_no_guard_and_the_accepted_loss_waits_for_its_end() {
     let mut world = World::in_sync(balancer());
-    world.tasks.set_pause(Some(pause()));
+    world.tasks.holds.set_pause(Some(pause()));
     world.web(&["green"]);
     assert_eq!((world.reason("a"), world.tasks.advises("a", "run")), (Some("guard"), true));
     world.request("a").unwrap();
     assert_eq!((world.reason("a"), world.starts.len()), (Some("paused"), 0));
-    world.tasks.set_pause(None);
+    world.tasks.holds.set_pause(None);
     world.drain();
     world.succeed();
     assert_eq!(world.told, ["guard", "in-sync"]);
@@ -266,7 +266,7 @@ fn a_failure_in_a_pause_needs_a_person_only_if_no_retry_follows() {
     for (spec, reason) in [(balancer(), "paused"), (without_retry(on_services("a", &["web"])), "failed")] {
         let mut world = World::in_sync(spec);
         world.web(&["w1", "w2"]);
-        world.tasks.set_pause(Some(pause()));
+        world.tasks.holds.set_pause(Some(pause()));
         let start = world.started();
         world.fail(&start, "no");
         assert_eq!(world.reason("a"), Some(reason));
@@ -280,7 +280,7 @@ fn drift_that_waits_for_its_correction_survives_a_take_over() {
     let mut world = World::in_sync(spec);
     world.pass(30.0);
     let check = world.started();
-    world.tasks.set_pause(Some(pause()));
+    world.tasks.holds.set_pause(Some(pause()));
     world.finish(&check, Outcome::Drifted("gone".to_owned()));
     let mut next = world.successor();
     next.web(&["w1"]);

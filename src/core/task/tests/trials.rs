@@ -23,7 +23,7 @@ fn a_provisional_task_is_hidden_and_keeps_its_first_run_and_its_triggers() {
     let first = try_out(&mut world, on_members("new", None), RunKind::FirstApply);
     world.members(&["a", "b"]);
     world.finish(&first, Outcome::Success);
-    assert_eq!((world.take_starts(), world.tasks.reports(&Holds::default()).len()), (vec![], 0));
+    assert_eq!((world.take_starts(), world.tasks.reports().len()), (vec![], 0));
     world.tasks.confirm("new");
     world.drain();
     assert_eq!(world.events("new")[0].id, first.run);
