@@ -110,7 +110,7 @@ use crate::revision::{Content, ModuleSnapshot, Order};
 use crate::rollout::Blocks;
 use crate::roster::{ModuleCopies, ModuleCopy, Roster, TaskRevision};
 use crate::rules::Rule;
-use crate::task::{self, MemberInput, RunId, TaskName};
+use crate::task::{self, MemberInput, RunId, Slot, TaskName};
 
 /// The state machine of one agent. It passes each input to the machine that decides about it, and queues their outputs.
 #[derive(Debug)]
@@ -258,8 +258,8 @@ impl Coordinator {
     /// Those of the queries of [`Output::Watch`] for which no task has made anything.
     pub fn new_queries(&self) -> NewQueries {
         let tasks = &self.state.tasks;
-        let has_run = |task: &str| tasks.kept(task).is_some_and(|history| history.count > 0);
-        self.state.leading.last_seen.new_queries(tasks.all_specs().map(|spec| (spec, has_run(&spec.name))))
+        let has_run = |task: &str| tasks.slots.history(task).is_some_and(|history| history.count > 0);
+        self.state.leading.last_seen.new_queries(tasks.slots.all_specs().map(|spec| (spec, has_run(&spec.name))))
     }
 
     /// A complete new answer to a query of [`Output::Watch`].
@@ -403,8 +403,8 @@ impl Coordinator {
         state.time = time;
         let is_served = revisions::take_copy(&task, run, kind, copy, state);
         definitions::apply_roster_changes(is_served.then_some(&task), &mut self.runs, &self.recovery, state);
-        if is_served {
-            state.tasks.note_uses_present_revision(run);
+        if is_served && let Some(slot) = state.tasks.slots.with_run_mut(run) {
+            slot.note_uses_present_revision();
         }
         if state.leading.revisions.of_run(run).is_none() && !definitions::runs_own_files(state) {
             return Err(Reply::Refused("the task was changed or deleted before its run began".to_owned()));
@@ -540,7 +540,7 @@ impl Coordinator {
                         state.tasks.handle_run_finished(start.run, task::Outcome::Unchanged, state.time.moment());
                         continue;
                     }
-                    start.tick = state.tasks.tick_of(start.run);
+                    start.tick = state.tasks.slots.with_run(start.run).and_then(Slot::served_tick);
                     start.workspace = workspaces::for_run(&start.spec, state);
                     state.recorder.write(state.leading.last_seen.note(&start));
                     revisions::begin(&start, state);
@@ -630,7 +630,7 @@ impl Coordinator {
 
     /// Whether this run has a process, another attempt, or an end that is not reported yet.
     pub fn is_open(&self, run: RunId) -> bool {
-        self.runs.has(run) || self.state.tasks.is_open(run)
+        self.runs.has(run) || self.state.tasks.slots.is_open(run)
     }
 
     /// The approved plan that a current run must apply. `Err`: this leader does not know the run at that process.

@@ -20,7 +20,7 @@ pub(super) fn take_over(
 
 /// Stores the baseline of a module whose task is about to be removed.
 pub(super) fn keep(task: &TaskName, state: &mut State) {
-    if state.tasks.spec(task).is_some_and(|spec| spec.module().is_some()) {
+    if state.tasks.slots.spec(task).is_some_and(|spec| spec.module().is_some()) {
         set(task, of(task, state), state);
     }
 }
@@ -46,7 +46,7 @@ pub(super) fn note_state_replaced(task: &TaskName, state: &mut State) {
 
 /// Deletes the inherited baseline of a task that has just applied, and so has its own.
 pub(super) fn note_history(task: &TaskName, state: &mut State) {
-    if state.tasks.kept(task).is_some_and(SavedHistory::has_just_applied) {
+    if state.tasks.slots.history(task).is_some_and(SavedHistory::has_just_applied) {
         set(task, None, state);
     }
 }

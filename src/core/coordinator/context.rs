@@ -16,7 +16,7 @@ use crate::records::plans::{Decision, PlanView};
 use crate::records::{self, APPROVAL, CANCELLATION, Cancellation, DRAINED, Owner, RUN_REQUEST, TASK};
 use crate::roster::Submission;
 use crate::rules::Rule;
-use crate::task::{RunId, Seen, TaskError, TaskName, Trigger};
+use crate::task::{RunId, Seen, Slot, TaskError, TaskName, Trigger};
 
 /// Limit of tasks that the API lets grow the store. Each has up to 20 registers besides its logs and its state.
 const TASKS_MAX: usize = 20_000;
@@ -55,11 +55,11 @@ impl<'a> Context<'a> {
         state.check_decodable(&spec.name)?;
         state.check_storable(spec)?;
         super::rollout::check_definition(spec, state)?;
-        if state.tasks.being_removed().any(|removed| removed.name == spec.name) {
+        if state.tasks.slots.being_removed().any(|removed| removed.name == spec.name) {
             return Err(ChangeError::Exists(spec.name.clone()));
         }
         state.roster.check_free(&spec.name)?;
-        if state.tasks.all_specs().count() >= TASKS_MAX {
+        if state.tasks.slots.all_specs().count() >= TASKS_MAX {
             return Err(ChangeError::Conflict(format!("there are {TASKS_MAX} tasks, which is the limit: delete some")));
         }
         self.check_providers(spec)
@@ -68,7 +68,7 @@ impl<'a> Context<'a> {
     /// Checks that no other task has a provider with `auto_commit` that this one names.
     pub(super) fn check_providers(&self, spec: &TaskSpec) -> Result<(), ChangeError> {
         let state = &*self.state;
-        let providers = state.tasks.all_specs().map(|other| state.shared_provider([other, spec]));
+        let providers = state.tasks.slots.all_specs().map(|other| state.shared_provider([other, spec]));
         let conflict = providers.take_while(|_| !state.settings.committing_providers.is_empty()).flatten().next();
         conflict.map_or(Ok(()), |conflict| Err(ChangeError::Invalid(conflict)))
     }
@@ -91,7 +91,7 @@ impl<'a> Context<'a> {
         self.state.roster.submit(submission, &definitions::leader(self.state))?;
         info!(task = task.as_str(), by = submission.revision.by, "task created through the API");
         definitions::store(&task, self.state);
-        if self.state.tasks.is_provisional(&task) {
+        if self.state.tasks.slots.is_provisional(&task) {
             self.state.tasks.confirm(&task);
             super::revisions::note_outcomes_in_history(&task, self.state);
             definitions::store(&task, self.state);
@@ -117,7 +117,7 @@ impl<'a> Context<'a> {
                 self.state.watch();
             }
             Err(_) if self.state.leading.is_undecodable(task) => self.state.recorder.write([TASK.delete(task)]),
-            Err(_) if self.state.tasks.being_removed().any(|removed| removed.name == *task) => return Ok(()),
+            Err(_) if self.state.tasks.slots.being_removed().any(|removed| removed.name == *task) => return Ok(()),
             Err(error) => return Err(error.into()),
         }
         info!(task = task.as_str(), by = by.kept(), "task deleted through the API");
@@ -142,7 +142,8 @@ impl<'a> Context<'a> {
 
     /// A pause or a window stops the first run of a task that is created or enabled, so the task runs afterwards if it needs to.
     fn catch_up_later(&mut self, task: &TaskName) {
-        let is_closed = self.state.tasks.spec(task).is_some_and(|it| super::rollout::waits_for_window(it, self.state));
+        let is_closed =
+            self.state.tasks.slots.spec(task).is_some_and(|it| super::rollout::waits_for_window(it, self.state));
         if self.state.leading.pause.current().is_some() || is_closed && !self.force {
             self.state.expect_edited_state(task);
             self.state.trigger_changed(&[task]);
@@ -216,7 +217,10 @@ impl<'a> Context<'a> {
         if approved {
             plans::check_guards(&spec, state)?;
         }
-        if approved && (state.tasks.has_run(task) || state.tasks.is_busy(task) && !plans::is_current(&spec, state)) {
+        if approved
+            && (state.tasks.slots.has_run(task)
+                || state.tasks.slots.get(task).is_some_and(Slot::is_busy) && !plans::is_current(&spec, state))
+        {
             return Err(ChangeError::Conflict(format!(
                 "task '{task}' has a current or waiting run, which may make a new plan: check again (quorate task plan {task})"
             )));

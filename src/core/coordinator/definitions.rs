@@ -287,7 +287,8 @@ fn compare(changes: &[Change], state: &State) -> Difference {
             difference.removed.extend(before.wanted().map(|_| name.clone()));
             continue;
         };
-        let scheduled = state.tasks.spec(name).map(|it| TaskSpec { enabled: before.record.is_enabled(), ..it.clone() });
+        let scheduled =
+            state.tasks.slots.spec(name).map(|it| TaskSpec { enabled: before.record.is_enabled(), ..it.clone() });
         match before.wanted() {
             None => difference.added.push(name.clone()),
             Some(was) if was.number != is.number || scheduled != Some(spec) => difference.changed.push(name.clone()),

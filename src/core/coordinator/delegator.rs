@@ -410,7 +410,8 @@ fn leeway(start: &Start, state: &State) -> Leeway {
 
 /// Cancels an adopted run again if its cancellation is stored. The former leader may not have reached the executor.
 fn repeat_cancellation(task: &TaskName, run: RunId, runs: &mut Runs, state: &mut State) {
-    let cancelled = state.tasks.kept(task).and_then(|kept| kept.cancelled.as_ref()).filter(|it| it.event.id == run);
+    let cancelled =
+        state.tasks.slots.history(task).and_then(|kept| kept.cancelled.as_ref()).filter(|it| it.event.id == run);
     if let Some(by) = cancelled.and_then(|it| it.event.error.clone())
         && state.tasks.cancel(task, &by, state.time.moment()).is_ok()
     {

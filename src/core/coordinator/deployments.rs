@@ -91,7 +91,7 @@ pub(super) fn confirm(
 }
 
 fn start_step(submission: Submission, step: Step, cx: &mut Context<'_>) -> Result<Progress, ChangeError> {
-    if cx.state.tasks.has_run(&submission.spec.name) {
+    if cx.state.tasks.slots.has_run(&submission.spec.name) {
         return Ok(Progress::Busy(submission.spec.name));
     }
     start_trial(submission.spec.clone(), Some(submission), Purpose::Deploy(step), cx)
@@ -280,7 +280,8 @@ fn store_and_run(
     let to = roster.revision(task).cloned().ok_or_else(|| TaskError::Unknown(task.clone()))?;
     let spec = roster.spec_of(&to);
     let not_run = reason_not_to_run(&spec);
-    let is_advised = ["rollback", "deploy"].iter().any(|verb| cx.state.tasks.advises(task, verb));
+    let is_advised =
+        ["rollback", "deploy"].iter().any(|verb| cx.state.tasks.slots.get(task).is_some_and(|slot| slot.advises(verb)));
     if not_run.is_none() && !is_advised {
         // A new revision may be what ends another obstacle, so only a pause refuses it. Advice works also in a pause.
         let refusals = cx.state.tasks.refusals(&spec, RunKind::Apply, cx.force, at);

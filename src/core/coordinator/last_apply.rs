@@ -11,7 +11,7 @@ use crate::task::{Inputs, RunId, TaskName};
 /// Stores the revision and the inputs of an apply that has just succeeded. Without inputs, as for an adopted run, or with
 /// too large ones, it deletes the record.
 pub(super) fn record(task: &TaskName, run: RunId, inputs: Option<Inputs>, state: &mut State) {
-    let event = state.tasks.kept(task).and_then(|kept| kept.events.front());
+    let event = state.tasks.slots.history(task).and_then(|kept| kept.events.front());
     let Some(revision) = event.and_then(|event| event.revision) else { return };
     let fits = |entry: &Entry| entry.value.as_ref().is_some_and(|value| value.len() <= VALUE_MAX / 2);
     if state.view.version.allows(Feature::ExtensibleRecords) {

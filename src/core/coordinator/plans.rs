@@ -111,7 +111,7 @@ pub(super) fn handle_start(start: &mut Start, state: &mut State) -> bool {
         None => !matches!(start.trigger, Trigger::TakeOver | Trigger::Reload),
         Some(decision) => !decision.approved && start.trigger.is_of_condition(),
     };
-    let newest = state.tasks.kept(&start.task).and_then(|kept| kept.events.front());
+    let newest = state.tasks.slots.history(&start.task).and_then(|kept| kept.events.front());
     let is_repeat =
         start.tickets.is_empty() && start.attempt == 0 && newest.is_some_and(|it| it.result == RunResult::Planned);
     !(comparison == Comparison::Same && may_stay && is_repeat)
@@ -161,7 +161,10 @@ pub(super) fn check_guards(spec: &TaskSpec, state: &State) -> Result<(), ChangeE
 
 /// Marks the last success and the plans of a task as outdated, because a person is about to change or delete its state.
 pub(super) fn note_state_replaced(task: &TaskName, state: &mut State) {
-    state.tasks.note_state_edited(task);
+    if let Some(history) = state.tasks.slots.history_mut(task) {
+        history.note_state_edited();
+        state.tasks.slots.request_review_of(task);
+    }
     super::deployments::note_state_replaced(task, state);
     if state.leading.is_undecodable(task) {
         return;
@@ -198,7 +201,7 @@ pub(super) fn take_over(state: &mut State) {
 /// Deletes the plan that an ended attempt leaves outdated. Returns `false` if that is the attempt's own plan, because a
 /// reload has changed `approval` or `policy` meanwhile.
 pub(super) fn handle_end(task: &TaskName, review: &Review, outcome: &Outcome, state: &mut State) -> bool {
-    let is_other = state.tasks.spec(task).is_some_and(|spec| spec.run.review != *review);
+    let is_other = state.tasks.slots.spec(task).is_some_and(|spec| spec.run.review != *review);
     let is_void = is_other && matches!(outcome, Outcome::Planned(_));
     // A run with a review deletes the earlier plan itself.
     if is_void || review.is_off() && !matches!(outcome, Outcome::Interrupted(_) | Outcome::Planned(_)) {
@@ -237,7 +240,7 @@ fn basis<'a>(task: &TaskName, state: &'a State) -> Option<&'a Basis> {
 }
 
 fn present_review(task: &TaskName, state: &State) -> Review {
-    state.tasks.spec(task).map(|spec| spec.run.review.clone()).unwrap_or_default()
+    state.tasks.slots.spec(task).map(|spec| spec.run.review.clone()).unwrap_or_default()
 }
 
 fn record_basis(task: &TaskName, basis: Basis, state: &mut State) {

@@ -26,7 +26,7 @@ const READING: &str = "the leader reads the state of a removed task with the sam
 
 /// Notes the tasks that these new ones may continue. `stored`: the histories, at a take-over.
 pub(super) fn note_added(added: &[TaskName], stored: Option<&BTreeMap<TaskName, SavedHistory>>, state: &mut State) {
-    let history = |name: &TaskName| stored.and_then(|all| all.get(name)).or_else(|| state.tasks.kept(name));
+    let history = |name: &TaskName| stored.and_then(|all| all.get(name)).or_else(|| state.tasks.slots.history(name));
     if added.is_empty() || !state.settings.rules.keep(Rule::RenameWaits) {
         return;
     }

@@ -81,7 +81,7 @@ pub(super) fn begin(start: &Start, state: &mut State) {
     let Some(revision) = revision.cloned() else { return };
     callers::answer_overtaken(&start.tickets, revision.number, state);
     let deploying = deployments::part_of(start, &revision, state);
-    state.tasks.note_revision_number(start.run, Some(revision.number));
+    note_number(start.run, Some(revision.number), state);
     state.leading.revisions.used.insert(start.run, Used { revision, owner, attempt: start.attempt, deploying });
 }
 
@@ -93,13 +93,27 @@ pub(super) fn adopt_run(task: &TaskName, run: RunId, number: Option<u64>, state:
         state.tasks.handle_reload([task], state.time.moment());
     }
     if let Some(revision) = number.map_or_else(|| stored.wanted(), |number| stored.numbered(number)).cloned() {
-        state.tasks.note_revision(run, if revision.is_draft() { None } else { revision.id() });
-        state.tasks.note_revision_number(run, Some(revision.number));
+        note_module(run, if revision.is_draft() { None } else { revision.id() }, state);
+        note_number(run, Some(revision.number), state);
         state
             .leading
             .revisions
             .used
             .insert(run, Used { revision, owner: state.roster.id(task), attempt: 0, deploying: None });
+    }
+}
+
+/// Notes the number of the revision that an attempt uses, for the event of its run.
+fn note_number(run: RunId, number: Option<u64>, state: &mut State) {
+    if let Some(run) = state.tasks.slots.run_mut(run) {
+        run.set_revision_number(number);
+    }
+}
+
+/// Notes the module that an attempt uses, for the event of its run. `None`: it has a draft.
+pub(super) fn note_module(run: RunId, module: Option<RevisionId>, state: &mut State) {
+    if let Some(slot) = state.tasks.slots.with_run_mut(run) {
+        slot.note_revision(module);
     }
 }
 
@@ -206,15 +220,20 @@ pub(super) fn check_files_are_loaded(task: &TaskName, run: RunId, state: &mut St
 
 /// What a run is told about its module. `None`: it uses the files of its agent.
 pub(super) fn order(task: &TaskName, run: RunId, state: &mut State) -> Option<(Order, Arc<TaskRevision>)> {
-    let Used { revision, owner, deploying, .. } = state.leading.revisions.used.get(&run)?;
+    let used = state.leading.revisions.used.get(&run)?;
+    let revision = used.revision.clone();
+    let deploying = used.deploying;
     let module = ModuleSnapshot::clone(revision.module.as_ref()?);
-    let is_kept = owner.is_some() || state.leading.callers.submission(run).is_some();
-    state.tasks.note_revision(run, module.is_validated.then(|| module.id()));
-    state.tasks.note_revision_number(run, is_kept.then_some(revision.number));
+    let is_kept = used.owner.is_some() || state.leading.callers.submission(run).is_some();
+    note_module(run, module.is_validated.then(|| module.id()), state);
+    note_number(run, is_kept.then_some(revision.number), state);
     let current = state.roster.entry(task).current().and_then(|current| current.module.as_deref().cloned());
-    let (stored, draft) =
-        if module.is_validated { (Some(module), None) } else { (current.filter(|it| it.is_validated), Some(module)) };
-    Some((Order { stored, draft, is_kept, deploying: *deploying }, revision.clone()))
+    let order = if module.is_validated {
+        Order { stored: Some(module), draft: None, is_kept, deploying }
+    } else {
+        Order { stored: current.filter(|it| it.is_validated), draft: Some(module), is_kept, deploying }
+    };
+    Some((order, revision))
 }
 
 /// Why the leader does not take the module that a run has validated.
@@ -272,7 +291,7 @@ pub(super) fn note_outcome(run: RunId, attempt: &Attempt, outcome: &Outcome, sta
         return;
     }
     // A run is also skipped if the same plan waits for approval, or was rejected.
-    let last_event = state.tasks.kept(task).and_then(|history| history.events.front());
+    let last_event = state.tasks.slots.history(task).and_then(|history| history.events.front());
     let was_applied = last_event.is_some_and(|event| event.result == RunResult::Success);
     let outcome = match outcome {
         Outcome::Success => RevisionOutcome::Succeeded,
@@ -294,7 +313,7 @@ pub(super) fn note_outcomes_in_history(name: &TaskName, state: &mut State) {
         let is_it = |it: &&Arc<TaskRevision>| it.at <= time.timestamp() && it.id() == event.revision;
         event.revision_number.or_else(|| Some(task.revisions.iter().rfind(is_it)?.number))
     };
-    for event in state.tasks.kept(name).into_iter().flat_map(|history| &history.events) {
+    for event in state.tasks.slots.history(name).into_iter().flat_map(|history| &history.events) {
         let outcome = match event.result {
             _ if event.has_trigger(Trigger::Destroy) => continue,
             RunResult::Success => RevisionOutcome::Succeeded,
@@ -313,12 +332,14 @@ pub(super) fn end(task: &TaskName, run: RunId, agent: &MemberId, outcome: &Outco
     if let Some(Used { revision, owner, attempt, .. }) = state.leading.revisions.used.remove(&run)
         && matches!(outcome, Outcome::Failure(_) | Outcome::TimedOut(_))
         && owner.is_some_and(|id| state.roster.id(task) == Some(id))
-        && (!state.tasks.is_open(run) || attempt >= CANDIDATE_RETRIES)
+        && (!state.tasks.slots.is_open(run) || attempt >= CANDIDATE_RETRIES)
     {
         let mut why = format!("`quorate task logs -run {run} {task}` has the error");
         if let Some(advice) = first_init::advice(&revision, agent, outcome, state) {
             why = format!("{why}. {advice}");
-            state.tasks.set_advice(task, run, advice);
+            if let Some(slot) = state.tasks.slots.get_mut(task) {
+                slot.set_advice(run, advice);
+            }
         }
         state.roster.reject(task, revision.number, why, state.time.wall.timestamp());
         if callers::rejected_revision(task, state) == Some(revision.number) {

@@ -35,7 +35,7 @@ pub(super) fn take_over(mut stored: BTreeMap<TaskName, Progress>, journal: &Jour
         progress.note_journal(journal.0.get(task).map(|entry| entry.run));
     }
     state.tasks.restore_rollout(Order::new(stored, epoch, state.view.restored, rules), targets);
-    for spec in state.tasks.specs().collect::<Vec<_>>() {
+    for spec in state.tasks.slots.specs().collect::<Vec<_>>() {
         state.tasks.set_approved(&spec.name, state.leading.plan(&spec.name).is_some_and(|plan| plan.is_approved()));
     }
 }
@@ -113,13 +113,14 @@ pub(super) fn check_definition(spec: &TaskSpec, state: &State) -> Result<(), Cha
     if spec.depends_on().next().is_none() && !state.roster.has(&spec.name) {
         return Ok(());
     }
-    let others = state.tasks.all_specs().filter(|other| state.roster.has(&other.name));
+    let others = state.tasks.slots.all_specs().filter(|other| state.roster.has(&other.name));
     Ok(Chains::new(others.chain([spec])).check_change(spec)?)
 }
 
 /// Refuses the deletion of a task that others name.
 pub(super) fn check_removal(task: &TaskName, state: &State) -> Result<(), ChangeError> {
-    let naming = state.tasks.all_specs().filter(|it| it.depends_on().next().is_some() && state.roster.has(&it.name));
+    let naming =
+        state.tasks.slots.all_specs().filter(|it| it.depends_on().next().is_some() && state.roster.has(&it.name));
     Ok(Chains::new(naming).check_removal(task)?)
 }
 

@@ -19,7 +19,7 @@ use crate::delegation::calls::{Call, ExecutorProcess, Reply, RunEnd, WireOutcome
 use crate::journal::{self, Begun, JournalEntry, Placed, RunInputs};
 use crate::records::plans::Basis;
 use crate::records::{self, Owner, PLAN};
-use crate::task::{Outcome, RunId, RunKind, Start, TaskName, Trigger};
+use crate::task::{Outcome, Run, RunId, RunKind, Slot, Start, TaskName, Trigger};
 
 /// Interval at which the request to end a run on another member is repeated.
 const CANCEL_PERIOD: Duration = Duration::from_secs(1);
@@ -87,7 +87,7 @@ impl Attempt {
         let entry = JournalEntry {
             begun: Some(Begun { trigger, at, only_looks: !start.kind.applies() }),
             inputs: executor.is_some().then(|| RunInputs {
-                instances: state.tasks.instances_of(run).cloned(),
+                instances: state.tasks.slots.run(run).and_then(Run::instances).cloned(),
                 ..RunInputs::new(run, start.attempt, start.inputs.hash(&start.spec))
             }),
             targets: start.spec.run.rollout.targets.clone(),
@@ -206,15 +206,17 @@ impl Runs {
                 plans::keep(&task, &record, self.get(run).and_then(|attempt| attempt.basis.clone()), state);
             }
             Call::ForgetPlan { .. } => {
-                if plans::approved(&task, None, state).is_some() {
-                    state.tasks.note_approval_used(run);
+                if plans::approved(&task, None, state).is_some()
+                    && let Some(run) = state.tasks.slots.run_mut(run)
+                {
+                    run.use_approval();
                 }
                 plans::forget(&task, state);
             }
             Call::KeepRevision { revision, content, .. } => {
                 let kind = self.get(run).map_or(RunKind::Inspect, |attempt| attempt.kind);
                 match revisions::keep(&task, run, kind, (&revision, &content), state) {
-                    Ok(revision) => state.tasks.note_revision(run, Some(revision)),
+                    Ok(revision) => revisions::note_module(run, Some(revision), state),
                     Err(why) => return state.emit(Output::Reply(id, Reply::Refused(why.to_string()))),
                 }
             }
@@ -238,7 +240,9 @@ impl Runs {
             }
             Call::Changes { changes, .. } => {
                 // They are written with the end of the run.
-                state.tasks.note_resources(run, changes);
+                if let Some(run) = state.tasks.slots.run_mut(run) {
+                    run.add_resources(changes);
+                }
                 return state.emit(Output::Reply(id, Reply::Done));
             }
             _ => self.enter(run, state),
@@ -329,7 +333,9 @@ impl Runs {
         let success = if is_entered && outcome == Outcome::Success { attempt.success } else { None };
         if is_entered {
             // This agent may lead again, and have taken the success like that of any former leader.
-            let is_taken = success.is_some() && state.is_recovered && state.tasks.has_succeeded(&attempt.task, run);
+            let is_taken = success.is_some()
+                && state.is_recovered
+                && state.tasks.slots.history(&attempt.task).is_some_and(|it| it.ends_with_success_of(run));
             let journalled = if is_ours || is_taken { Ok(()) } else { Err(ProposeError::NotLeader) };
             outcome = journal::outcome(outcome, journalled);
             let keeps_fingerprint = match &attempt.basis {
@@ -339,21 +345,24 @@ impl Runs {
                 _ => true,
             };
             let fingerprint = if keeps_fingerprint { end.fingerprint } else { None };
-            state.tasks.note_end(run, attempt.agent(state), end.exit_code, fingerprint, at.wall);
+            let agent = attempt.agent(state);
+            if let Some(slot) = state.tasks.slots.with_run_mut(run) {
+                slot.note_process_end(agent, end.exit_code, fingerprint, at.wall);
+            }
         }
         if is_ours && !matches!(outcome, Outcome::Unchanged | Outcome::Interrupted(_)) {
             // It may have failed before it was in the journal.
             state.events.note_start(&attempt.task, run, &state.tasks);
         }
         state.events.note_attempt(run, &outcome, end.exit_code);
-        let is_first_run = state.tasks.is_provisional(&attempt.task);
+        let is_first_run = state.tasks.slots.is_provisional(&attempt.task);
         state.tasks.handle_run_finished(run, outcome.clone(), at);
-        if is_ours && state.tasks.pending_trigger(&attempt.task) == Some(Trigger::Reload) {
+        if is_ours && state.tasks.slots.get(&attempt.task).and_then(Slot::pending_trigger) == Some(Trigger::Reload) {
             state.end_cancellation(&attempt.task);
         }
         revisions::note_outcome(run, &attempt, &outcome, state);
         revisions::end(&attempt.task, run, &attempt.agent(state), &outcome, state);
-        let is_open = state.tasks.is_open(run);
+        let is_open = state.tasks.slots.is_open(run);
         let exists = state.roster.has(&attempt.task);
         if is_entered && is_ours {
             // After a failed attempt the next leader makes the next attempt. After a check it has nothing to do.

@@ -23,7 +23,7 @@ use crate::records::{self, Owner, history};
 use crate::roster::{Differs, OwnFiles, Roster};
 use crate::rules::Rule;
 use crate::task::report::RunEvent;
-use crate::task::{Assigner, ObstacleKind, RunId, RunKind, TaskName, Tasks};
+use crate::task::{Assigner, History, ObstacleKind, RunId, RunKind, Slot, TaskName, Tasks};
 
 /// The data that all machines of the coordinator read and change.
 #[derive(Debug)]
@@ -191,19 +191,19 @@ impl State {
         if self.shown.version != version {
             self.shown = ShownRoster {
                 version,
-                specs: self.tasks.specs().collect(),
+                specs: self.tasks.slots.specs().collect(),
                 differs: self.roster.differences(),
                 deleted: self.roster.deleted(),
             };
         }
-        let specs = match self.tasks.being_removed().next() {
+        let specs = match self.tasks.slots.being_removed().next() {
             None => self.shown.specs.clone(),
-            Some(_) => self.shown.specs.iter().chain(self.tasks.being_removed()).cloned().collect(),
+            Some(_) => self.shown.specs.iter().chain(self.tasks.slots.being_removed()).cloned().collect(),
         };
         Arc::new(Snapshot {
             tasks: self.tasks.reports(),
             specs,
-            trials: self.tasks.trials().collect(),
+            trials: self.tasks.slots.trials().collect(),
             changed: self.roster.last_changes().clone(),
             differs: self.shown.differs.clone(),
             deleted: self.shown.deleted.clone(),
@@ -239,7 +239,7 @@ impl State {
     /// Writes the changed history of a task.
     pub(super) fn record_history(&mut self, task: &TaskName) {
         let may_write = self.is_recovered && !self.leading.is_undecodable(task);
-        let Some(kept) = self.tasks.kept(task).filter(|kept| may_write && kept.count > 0) else { return };
+        let Some(kept) = self.tasks.slots.history(task).filter(|kept| may_write && kept.count > 0) else { return };
         let stored = &mut self.leading.entry(task).written;
         self.recorder.write(history::entries(task, kept, stored, &self.view.version));
         self.events.note_history(task, kept);
@@ -249,20 +249,20 @@ impl State {
     /// Writes since when a task is behind.
     pub(super) fn record_sync(&mut self, task: &TaskName) {
         let may_write = self.is_recovered && !self.leading.is_undecodable(task);
-        let kept = if may_write { self.tasks.kept(task) } else { None };
+        let kept = if may_write { self.tasks.slots.history(task) } else { None };
         self.recorder.write(kept.map(|kept| records::SYNC.put(task, &records::SyncRecord::of(kept))));
     }
 
     /// The next run of a task is not skipped, even if its inputs are those of the last success. Every leader knows that.
     pub(super) fn forbid_skip(&mut self, task: &TaskName) {
-        if self.tasks.forget_fingerprint(task) {
+        if self.tasks.slots.history_mut(task).is_some_and(History::forget_fingerprint) {
             self.record_history(task);
         }
     }
 
     /// A task has the trigger of a reload, so no later leader leaves it alone because its newest run was cancelled.
     pub(super) fn end_cancellation(&mut self, task: &TaskName) {
-        if self.tasks.end_cancellation(task) {
+        if self.tasks.slots.get_mut(task).is_some_and(Slot::end_cancellation) {
             self.recorder.write([records::CANCELLATION.delete(task)]);
         }
     }

@@ -46,7 +46,7 @@ pub(super) fn serve_queued(cx: &mut Context<'_>) {
         if !is_preview(&queued.request) {
             cx.state.tasks.end_retries(&queued.task, cx.state.time.moment());
         }
-        if !cx.state.tasks.has_run(&queued.task) {
+        if !cx.state.tasks.slots.has_run(&queued.task) {
             serve(queued.caller, queued.request, cx);
         } else if queued.deadline <= cx.state.time.now.mono {
             cx.state.answer_unchanged(queued.caller, Err(TaskError::Active(queued.task).into()));

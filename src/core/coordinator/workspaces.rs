@@ -45,7 +45,7 @@ pub(super) fn for_run(spec: &TaskSpec, state: &State) -> Option<Arc<Workspace>> 
 fn record_of(task: &TaskName, state: &State) -> Workspace {
     match state.leading.workspaces.get(task) {
         Some(workspace) => Workspace::clone(workspace),
-        None if state.tasks.kept(task).is_some_and(has_created) => Workspace::unlocated(),
+        None if state.tasks.slots.history(task).is_some_and(has_created) => Workspace::unlocated(),
         None => Workspace::default(),
     }
 }
@@ -79,7 +79,7 @@ pub(super) fn keep_from_run(
 fn owner_of<'a>(claim: &Claim, state: &'a State) -> Option<&'a TaskName> {
     let claimants =
         state.leading.workspaces.iter().filter(|(_, workspace)| workspace.usage.claim.as_ref() == Some(claim));
-    claimants.map(|(task, _)| task).find(|task| state.roster.has(task) || state.tasks.has_run(task))
+    claimants.map(|(task, _)| task).find(|task| state.roster.has(task) || state.tasks.slots.has_run(task))
 }
 
 fn keep(task: &TaskName, workspace: Workspace, state: &mut State) {

@@ -44,6 +44,11 @@ impl SavedHistory {
     pub fn has_just_applied(&self) -> bool {
         self.events.front().is_some_and(is_applied)
     }
+
+    /// Whether the newest event is the success of this run.
+    pub(crate) fn ends_with_success_of(&self, run: RunId) -> bool {
+        self.events.front().is_some_and(|event| event.id == run && event.is_success())
+    }
 }
 
 /// A cancelled run. The next leader does not start its task again.
@@ -73,7 +78,7 @@ impl Reported {
 
 /// The runs of one task that have ended, and what they have applied.
 #[derive(Debug, Default)]
-pub(super) struct History {
+pub(crate) struct History {
     kept: SavedHistory,
     attempts_since: AttemptsSince,
     reported: Reported,
@@ -201,9 +206,14 @@ impl History {
         self.kept.events.front().filter(|event| event.is_success()).and(self.kept.last_success.fingerprint)
     }
 
-    /// Forgets that fingerprint. Returns whether there was one.
-    pub(super) fn forget_fingerprint(&mut self) -> bool {
+    /// Forgets the fingerprint of the last success, so that no run is skipped. Returns whether there was one.
+    pub(crate) fn forget_fingerprint(&mut self) -> bool {
         self.kept.last_success.fingerprint.take().is_some()
+    }
+
+    /// Keeps the next change or tick from being skipped, because a person is about to change the state.
+    pub(crate) fn note_state_edited(&mut self) {
+        self.kept.sync.is_state_edited = true;
     }
 
     /// The hashed names of the instances of the last success, if they are stored.

@@ -20,7 +20,8 @@ use quorate_proto::MemberId;
 
 use self::known_inputs::KnownInputs;
 use self::requests::Requests;
-pub(super) use self::run::{Approval, Attempt, Former, Run, RunRequest, Step};
+pub(crate) use self::run::Run;
+pub(super) use self::run::{Approval, Attempt, Former, RunRequest, Step};
 pub(super) use self::schedule::CLOCK_STEP_MAX;
 use self::schedule::Schedule;
 use super::applied::RevisionKey;
@@ -34,9 +35,10 @@ use super::report::RunResult;
 use super::sync::Behind;
 use crate::definition::cron::Cron;
 use crate::definition::fingerprint::Fingerprint;
-use crate::definition::retry_later;
-use crate::definition::spec::{Buffer, TaskSpec};
-use crate::task::{Accepted, Obstacle, ObstacleKind, RunId, RunKind, TaskName};
+use crate::definition::spec::{Buffer, Guards, TaskSpec};
+use crate::definition::{MODULE_HASH, retry_later};
+use crate::revision::RevisionId;
+use crate::task::{Accepted, ChangedKind, Desired, Obstacle, ObstacleKind, RunId, RunKind, TaskName};
 
 /// A time on both clocks: the monotonic one for timers, the wall clock for people.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -119,7 +121,7 @@ pub(super) struct Trial {
 
 /// The state of one task.
 #[derive(Debug)]
-pub(super) struct Slot {
+pub(crate) struct Slot {
     pub(super) definition: Definition,
     pub(super) schedule: Schedule,
     pub(super) inputs: KnownInputs,
@@ -299,6 +301,11 @@ impl Slot {
         }
     }
 
+    /// The same, if the task has guards.
+    pub(crate) fn accepted_if_guarded(&self) -> Option<&Accepted> {
+        (self.definition.spec.guards != Guards::default()).then(|| self.accepted())
+    }
+
     /// Whether a person has confirmed a plan that the next or present run applies.
     pub(super) fn has_confirmed_plan(&self) -> bool {
         self.requests.confirmed.is_some_and(|ticket| self.is_open(ticket))
@@ -317,7 +324,7 @@ impl Slot {
     }
 
     /// The current run, unless it is a trial run.
-    pub(super) fn own_run(&self) -> Option<&Run> {
+    pub(crate) fn own_run(&self) -> Option<&Run> {
         self.run.as_ref().filter(|run| !run.kind.is_trial())
     }
 
@@ -450,8 +457,24 @@ impl Slot {
     }
 
     /// The lasting obstacle for which its due run waits.
-    pub(super) fn stuck_at(&self) -> Option<&Obstacle> {
+    pub(crate) fn stuck_at(&self) -> Option<&Obstacle> {
         self.stopped_by(self.due()?.0).find(|it| it.is_lasting())
+    }
+
+    /// Why no member takes its next run, even with free capacity.
+    pub(crate) fn lacks_executor(&self) -> Option<&NoExecutor> {
+        self.unplaced.as_ref().filter(|why| why.is_for_good())
+    }
+
+    /// Whether it has a run of any kind, or is about to start one.
+    pub(crate) fn is_busy(&self) -> bool {
+        let is_about_to_run = self.pending.is_some() && !self.stopped_by(RunKind::Apply).any(Obstacle::is_lasting);
+        self.run.is_some() || self.trial.is_some() || self.former_run.is_some() || is_about_to_run
+    }
+
+    /// The trigger that no run has served.
+    pub(crate) fn pending_trigger(&self) -> Option<Trigger> {
+        self.pending.as_ref().map(|pending| pending.trigger)
     }
 
     /// Its timers: when, and why.
@@ -540,6 +563,63 @@ impl Slot {
         let every = self.definition.spec.run.drift?.every;
         let since = (at.wall - self.history.drift_basis()?).to_std().unwrap_or_default();
         Some(at.mono.saturating_add(every.saturating_sub(since)))
+    }
+
+    /// Notes the module with which the present attempt runs. `None`: it has a draft.
+    pub(crate) fn note_revision(&mut self, revision: Option<RevisionId>) {
+        let Some(run) = &mut self.run else { return };
+        run.attempt.revision = revision;
+        let is_same = revision.is_some() && self.history.newest().is_some_and(|before| before.revision == revision);
+        if is_same && let Some(changed) = &mut run.changed {
+            *changed = Arc::new(changed.without_revision(&self.definition.spec));
+        }
+    }
+
+    /// Notes that the present attempt uses the task's present revision, which an edit of the module may have made since its start.
+    pub(crate) fn note_uses_present_revision(&mut self) {
+        if let Some(present) = self.definition.revision
+            && let Some(Run { step: Step::Started, attempt, .. }) = &mut self.run
+            && let Some(Desired { revision: Some(used), .. }) = &mut attempt.basis.desired
+        {
+            used.number = present.number;
+        }
+    }
+
+    /// Notes how the process of the present attempt has ended. Without this an interrupted run counts as never begun.
+    pub(crate) fn note_process_end(
+        &mut self,
+        executor: MemberId,
+        exit_code: Option<i32>,
+        fingerprint: Option<Fingerprint>,
+        wall: DateTime<Local>,
+    ) {
+        let Some(run @ Run { step: Step::Started, .. }) = &mut self.run else { return };
+        run.attempt.executor = Some(executor);
+        run.attempt.exit_code = exit_code;
+        run.attempt.ended = Some(wall);
+        run.attempt.basis.fingerprint = fingerprint;
+        // Only the executor has read the module, so its edit is added to the causes of the run now.
+        if let Some(module) = self.definition.spec.module()
+            && let Some(before) = self.history.fingerprint_of_newest_success()
+            && fingerprint.is_some_and(|now| before[..MODULE_HASH] != now[..MODULE_HASH])
+            && let Some(changed) = &mut run.changed
+            && !changed.names.iter().any(|change| change.kind == ChangedKind::Module)
+        {
+            *changed = Arc::new(changed.and_module(module));
+        }
+    }
+
+    /// Adds a sentence to the obstacle of a failed run, if that is the newest one in the history.
+    pub(crate) fn set_advice(&mut self, run: RunId, advice: String) {
+        if self.history.newest().is_some_and(|event| event.id == run) {
+            self.last_run.advice = Some((run, advice));
+        }
+    }
+
+    /// Lets the task run at a take-over although its newest run was cancelled, because a reload has triggered it since.
+    /// Returns whether that run was cancelled, so that the caller deletes the stored cancellation.
+    pub(crate) fn end_cancellation(&mut self) -> bool {
+        self.definition.runs_at_reload() && self.run.is_none() && self.history.end_cancellation()
     }
 
     /// Ends a drift check.

@@ -10,10 +10,11 @@ use std::time::Duration;
 
 use chrono::{DateTime, Local};
 
-use crate::definition::Query;
+use super::history::History;
+use crate::definition::{Query, TaskSpec};
 use crate::task::report::{RunEvent, TaskReport};
-use crate::task::slot::{Moment, Slot};
-use crate::task::{NoExecutor, RunId, TaskName};
+use crate::task::slot::{Definition, Moment, Slot};
+use crate::task::{NoExecutor, Run, RunId, SavedHistory, TaskError, TaskName};
 
 /// The place of a slot: in the order of the configuration, with removed tasks last.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,7 +37,7 @@ type Timer = (Duration, &'static str);
 
 /// The slots of all tasks, with their indexes and cached reports.
 #[derive(Debug, Default)]
-pub(super) struct Slots {
+pub(crate) struct Slots {
     all: BTreeMap<SlotId, Box<Entry>>,
     /// The number of the newest slot.
     newest: u64,
@@ -106,10 +107,6 @@ impl Slots {
         self.all.values().map(|entry| &entry.slot)
     }
 
-    pub(super) fn removed(&self) -> impl Iterator<Item = &Slot> {
-        self.all.range(SlotId { is_removed: true, number: 0 }..).map(|(_, entry)| &entry.slot)
-    }
-
     pub(super) fn named(&self, task: &str) -> Option<SlotId> {
         self.by_name.get(task).copied()
     }
@@ -122,6 +119,105 @@ impl Slots {
     /// The slot whose current run this is.
     pub(super) fn of_run(&self, run: RunId) -> Option<SlotId> {
         self.indexes.runs.get(&run).copied().filter(|id| self[*id].run.as_ref().is_some_and(|here| here.id == run))
+    }
+
+    /// The task of this name, which may be provisional or removed.
+    pub(crate) fn get(&self, task: &str) -> Option<&Slot> {
+        self.named(task).map(|id| &self[id])
+    }
+
+    /// The same, touched.
+    pub(crate) fn get_mut(&mut self, task: &str) -> Option<&mut Slot> {
+        self.named(task).map(|id| &mut self[id])
+    }
+
+    /// The task whose current run this is.
+    pub(crate) fn with_run(&self, run: RunId) -> Option<&Slot> {
+        self.of_run(run).map(|id| &self[id])
+    }
+
+    /// The same, touched.
+    pub(crate) fn with_run_mut(&mut self, run: RunId) -> Option<&mut Slot> {
+        self.of_run(run).map(|id| &mut self[id])
+    }
+
+    /// A run that is not over.
+    pub(crate) fn run(&self, run: RunId) -> Option<&Run> {
+        self.with_run(run)?.run.as_ref()
+    }
+
+    /// The same, with its slot touched.
+    pub(crate) fn run_mut(&mut self, run: RunId) -> Option<&mut Run> {
+        self.with_run_mut(run)?.run.as_mut()
+    }
+
+    /// The history of a task that is neither removed nor provisional, as it is stored.
+    pub(crate) fn history(&self, task: &str) -> Option<&SavedHistory> {
+        self.existing(task).ok().map(|id| self[id].history.kept())
+    }
+
+    /// The history of such a task, with its slot touched.
+    pub(crate) fn history_mut(&mut self, task: &str) -> Option<&mut History> {
+        self.existing(task).ok().map(|id| &mut self[id].history)
+    }
+
+    /// The slot of a task that is neither removed nor provisional.
+    pub(super) fn existing(&self, task: &str) -> Result<SlotId, TaskError> {
+        self.named_if(task, |slot| slot.definition.exists()).ok_or_else(|| TaskError::Unknown(task.into()))
+    }
+
+    /// The slot in which this run has a process.
+    pub(super) fn started(&self, run: RunId) -> Option<SlotId> {
+        self.of_run(run).filter(|id| self[*id].is_started())
+    }
+
+    /// The definitions of the tasks in their order, with the enabled flags that apply.
+    /// [`Self::being_removed`] has the removed ones.
+    pub(crate) fn specs(&self) -> impl Iterator<Item = Arc<TaskSpec>> {
+        let present = self.iter().map(|slot| &slot.definition).filter(|definition| definition.exists());
+        present.map(|Definition { spec, enabled, .. }| {
+            if spec.enabled == *enabled {
+                Arc::clone(spec)
+            } else {
+                Arc::new(TaskSpec { enabled: *enabled, ..TaskSpec::clone(spec) })
+            }
+        })
+    }
+
+    /// Removed tasks whose process has not ended yet.
+    pub(crate) fn being_removed(&self) -> impl Iterator<Item = &Arc<TaskSpec>> {
+        let removed = self.all.range(SlotId { is_removed: true, number: 0 }..).map(|(_, entry)| &entry.slot.definition);
+        removed.filter(|definition| !definition.provisional).map(|definition| &definition.spec)
+    }
+
+    /// The definitions of all tasks that may run: also provisional ones, and removed ones whose process has not ended.
+    pub(crate) fn all_specs(&self) -> impl Iterator<Item = &TaskSpec> {
+        self.iter().map(|slot| &*slot.definition.spec)
+    }
+
+    /// One of [`Self::all_specs`].
+    pub(crate) fn spec(&self, task: &str) -> Option<&TaskSpec> {
+        Some(&self.get(task)?.definition.spec)
+    }
+
+    /// Whether this name belongs to a task that is tried before its creation.
+    pub(crate) fn is_provisional(&self, task: &str) -> bool {
+        self.named_if(task, |slot| slot.definition.provisional && !slot.definition.removed).is_some()
+    }
+
+    /// Whether this task has a run of any kind, or waits for a trial run.
+    pub(crate) fn has_run(&self, task: &str) -> bool {
+        self.named_if(task, |slot| slot.run.is_some() || slot.trial.is_some()).is_some()
+    }
+
+    /// Whether this run is not over: it has a process, or another attempt follows.
+    pub(crate) fn is_open(&self, run: RunId) -> bool {
+        self.of_run(run).is_some()
+    }
+
+    /// The trial runs that wait or run.
+    pub(crate) fn trials(&self) -> impl Iterator<Item = RunId> {
+        self.tried().filter_map(|id| self[id].trial_run())
     }
 
     pub(super) fn queries(&self) -> impl Iterator<Item = &Query> {
@@ -139,7 +235,7 @@ impl Slots {
     }
 
     /// The number of current processes.
-    pub(super) fn started(&self) -> usize {
+    pub(super) fn process_count(&self) -> usize {
         self.indexes.started
     }
 

@@ -52,9 +52,9 @@ pub use self::requests::Cancelling;
 use super::holds::Holds;
 use super::outbox::Outbox;
 use super::slot::Moment;
-use super::slots::{SlotId, Slots};
+use super::slots::Slots;
 use super::sources::Sources;
-use super::{Assigner, Output, RunId, TaskName};
+use super::{Assigner, Output, TaskName};
 use crate::cluster::ClusterVersion;
 use crate::definition::TaskSpec;
 use crate::rollout::{Blocks, Targets};
@@ -105,7 +105,7 @@ pub struct Tasks {
     pub(super) settings: Settings,
     pub(crate) rules: Rules,
     rng: StdRng,
-    slots: Slots,
+    pub(crate) slots: Slots,
     lease: Option<Epoch>,
     only_trials: bool,
     pub(crate) holds: Holds,
@@ -184,15 +184,5 @@ impl Tasks {
     /// The next output.
     pub fn poll_output(&mut self) -> Option<Output> {
         self.outbox.pop()
-    }
-
-    /// The slot of a task that is neither removed nor provisional.
-    fn existing(&self, task: &str) -> Result<SlotId, TaskError> {
-        self.slots.named_if(task, |slot| slot.definition.exists()).ok_or_else(|| TaskError::Unknown(task.into()))
-    }
-
-    /// The slot in which this run has a process.
-    fn started(&self, run: RunId) -> Option<SlotId> {
-        self.slots.of_run(run).filter(|id| self.slots[*id].is_started())
     }
 }

@@ -144,7 +144,12 @@ impl World {
 
     /// The process of this attempt had begun, and has ended now.
     fn note_end(&mut self, start: &Start, fingerprint: Option<Fingerprint>) {
-        self.tasks.note_end(start.run, quorate_proto::MemberId::new("a").unwrap(), None, fingerprint, self.wall);
+        self.tasks.slots.with_run_mut(start.run).unwrap().note_process_end(
+            quorate_proto::MemberId::new("a").unwrap(),
+            None,
+            fingerprint,
+            self.wall,
+        );
     }
 
     fn lose(&mut self) {

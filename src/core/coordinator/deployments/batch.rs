@@ -39,7 +39,7 @@ pub(super) fn reason_to_skip(submission: &Submission, member: BatchMember, state
 
 /// Whether the last run of a task has applied its changes, and no requested run waits.
 fn is_settled(task: &TaskName, state: &State) -> bool {
-    let last_run = state.tasks.kept(task).and_then(|kept| kept.events.front());
+    let last_run = state.tasks.slots.history(task).and_then(|kept| kept.events.front());
     let has_open_work = state.leading.get(task).is_some_and(|it| !it.requests.is_empty() || it.plan.is_some());
     last_run.is_some_and(RunEvent::is_success) && !has_open_work
 }

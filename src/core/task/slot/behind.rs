@@ -152,6 +152,14 @@ impl Slot {
         }
     }
 
+    /// Whether an obstacle waits for a person to run `quorate task VERB`. A pause or a window must not refuse that command: it
+    /// stores the decision, and only its run waits.
+    pub(crate) fn advises(&self, verb: &str) -> bool {
+        let command = format!("quorate task {verb} {}", self.name());
+        self.definition.exists()
+            && self.shown_obstacles().iter().any(|it| it.command() == Some(&command) && self.needs_decision(it))
+    }
+
     fn has_plan(&self) -> bool {
         self.obstacles.iter().any(|it| matches!(it.kind, ObstacleKind::Approval | ObstacleKind::Rejected))
     }

@@ -35,7 +35,7 @@ impl Slot {
             timeout: self.definition.spec.timeout,
             drift: self.history.kept().drift.clone(),
             agent: self.last_run.home.clone(),
-            unplaced: self.unplaced.as_ref().filter(|unplaced| unplaced.is_for_good()).map(ToString::to_string),
+            unplaced: self.lacks_executor().map(ToString::to_string),
         }
     }
 
@@ -48,7 +48,7 @@ impl Slot {
         }
     }
 
-    pub(in crate::task) fn active_run(&self) -> Option<ActiveRun> {
+    pub(crate) fn active_run(&self) -> Option<ActiveRun> {
         self.shown_run().map(|run| ActiveRun {
             id: run.id,
             start_time: run.began,

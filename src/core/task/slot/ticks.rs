@@ -1,9 +1,9 @@
 //! Which times of its schedule a task has served, has missed, or can skip.
 
-use chrono::{DateTime, Local, TimeZone};
+use chrono::{DateTime, Local, TimeZone, Utc};
 
 use super::schedule::CLOCK_STEP_MAX;
-use super::{Moment, Run, Slot};
+use super::{Moment, Slot};
 use crate::task::output::Trigger;
 
 impl Slot {
@@ -22,8 +22,9 @@ impl Slot {
         ticked.any(|event| (tick..=now).contains(&event.start_time) && !event.is_interrupted())
     }
 
-    /// The tick that a run serves: its own, or that of the interrupted run that it repeats.
-    pub(in crate::task) fn tick_of(&self, run: &Run) -> Option<DateTime<Local>> {
+    /// The tick that the current run serves: its own, or that of the interrupted run that it repeats.
+    pub(crate) fn served_tick(&self) -> Option<DateTime<Utc>> {
+        let run = self.own_run()?;
         let began = match run.trigger {
             Trigger::Schedule => run.began,
             Trigger::TakeOver | Trigger::Request => {
@@ -33,7 +34,7 @@ impl Slot {
             }
             _ => return None,
         };
-        self.schedule.last_until(began)
+        self.schedule.last_until(began).map(|tick| tick.to_utc())
     }
 
     /// Drops the repeat of a former leader's run that has succeeded after all. Requests and later ticks still trigger the task.

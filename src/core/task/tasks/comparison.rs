@@ -8,14 +8,9 @@ use crate::task::applied::{Answers, Basis, Triggers};
 use crate::task::slot::{Moment, Slot};
 use crate::task::slots::SlotId;
 use crate::task::sync::Timestamp;
-use crate::task::{Applied, Desired, Difference, RevisionKey, RunId};
+use crate::task::{Desired, Difference, RevisionKey};
 
 impl Tasks {
-    /// The last success of a task and its attempts since.
-    pub fn applied(&self, task: &str) -> Option<Applied<'_>> {
-        Some(self.slots[self.existing(task).ok()?].applied())
-    }
-
     /// Sets the revision that a task should apply. This starts no run.
     pub fn set_revision(&mut self, task: &str, key: RevisionKey) {
         if let Some(id) = self.slots.named_if(task, |slot| slot.definition.revision != Some(key)) {
@@ -31,18 +26,6 @@ impl Tasks {
             && let Some(applied) = &mut self.slots[id].history.last_success_mut().desired
         {
             applied.revision.get_or_insert(key);
-        }
-    }
-
-    /// Notes that an attempt uses the present revision of its task, which an edit of the module may have made since its start.
-    pub fn note_uses_present_revision(&mut self, run: RunId) {
-        let Some(id) = self.started(run) else { return };
-        let slot = &mut self.slots[id];
-        if let Some(present) = slot.definition.revision
-            && let Some(run) = &mut slot.run
-            && let Some(Desired { revision: Some(used), .. }) = &mut run.attempt.basis.desired
-        {
-            used.number = present.number;
         }
     }
 

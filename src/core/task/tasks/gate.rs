@@ -8,7 +8,7 @@ use crate::hold::Hold;
 use crate::task::obstacle::Waiver;
 use crate::task::slot::{Moment, Slot};
 use crate::task::slots::SlotId;
-use crate::task::{NoExecutor, Obstacle, ObstacleKind, RunId, RunKind, Trigger};
+use crate::task::{Obstacle, ObstacleKind, RunKind, Trigger};
 
 impl Tasks {
     /// The obstacles of a task, in the order of their kinds. Whatever this reads must touch the slot when it changes.
@@ -67,7 +67,7 @@ impl Tasks {
 
     /// The obstacles that refuse a request for a run of this task, which need not exist.
     pub fn refusals(&self, spec: &TaskSpec, run: RunKind, force: bool, at: Moment) -> Vec<Obstacle> {
-        let mut found = match self.existing(&spec.name) {
+        let mut found = match self.slots.existing(&spec.name) {
             Ok(id) => self.find_obstacles(&self.slots[id], at),
             Err(_) => self.find_obstacles(&Slot::new(spec.clone(), None), at),
         };
@@ -81,15 +81,6 @@ impl Tasks {
         found
     }
 
-    /// Whether an obstacle of this task waits for a person to run `quorate task VERB`. A pause or a window must not refuse
-    /// that command: it stores the decision, and only its run waits.
-    pub fn advises(&self, task: &str, verb: &str) -> bool {
-        let Ok(id) = self.existing(task) else { return false };
-        let slot = &self.slots[id];
-        let command = format!("quorate task {verb} {task}");
-        slot.shown_obstacles().iter().any(|it| it.command() == Some(&command) && slot.needs_decision(it))
-    }
-
     /// Sets the stored holds and marks of a task. A released task keeps its triggers, and runs again if its last run had failed.
     pub fn handle_holds(&mut self, task: &str, holds: &[Hold], at: Moment) {
         let is_released = self.holds.set(task, holds);
@@ -101,26 +92,6 @@ impl Tasks {
         }
         if is_released {
             slot.repeat_failed_run(at);
-        }
-    }
-
-    /// The lasting obstacle for which the next run of this task waits.
-    pub fn stuck_at(&self, task: &str) -> Option<&Obstacle> {
-        self.slots[self.slots.named(task)?].stuck_at()
-    }
-
-    /// Why no member takes the next run of this task, even with free capacity.
-    pub fn lacks_executor(&self, task: &str) -> Option<&NoExecutor> {
-        self.slots[self.slots.named(task)?].unplaced.as_ref().filter(|why| why.is_for_good())
-    }
-
-    /// Adds a sentence to the obstacle of a failed run, if that is the newest one in the task's history.
-    pub fn set_advice(&mut self, task: &str, run: RunId, advice: String) {
-        if let Some(id) = self.slots.named(task)
-            && self.slots[id].history.newest().is_some_and(|event| event.id == run)
-        {
-            self.slots[id].last_run.advice = Some((run, advice));
-            self.slots.request_review_of(task);
         }
     }
 

@@ -100,7 +100,7 @@ impl Tasks {
 
     /// Adds the event of a former leader's run whose end nobody saw. Returns whether the event is new.
     pub fn note_cut_off(&mut self, task: &str, event: RunEvent) -> bool {
-        let Ok(id) = self.existing(task) else { return false };
+        let Ok(id) = self.slots.existing(task) else { return false };
         let slot = &mut self.slots[id];
         let is_news = slot.history.record_cut_off(event, Basis::default());
         if is_news {

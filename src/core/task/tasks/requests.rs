@@ -32,7 +32,7 @@ impl Tasks {
     /// Enabling starts nothing until the next trigger.
     pub fn set_enabled(&mut self, task: &str, enabled: bool, at: Moment) -> Result<(), TaskError> {
         self.lease.ok_or(TaskError::NotLeading)?;
-        let id = self.existing(task)?;
+        let id = self.slots.existing(task)?;
         let slot = &mut self.slots[id];
         if slot.definition.enabled == enabled {
             return Ok(());
@@ -56,7 +56,7 @@ impl Tasks {
 
     /// Requests the run of a plan that a person has confirmed. It accepts a loss of instances only if the plan has shown it.
     pub fn trigger_confirmed(&mut self, task: &str, by: Option<String>, at: Moment) -> Result<u64, TaskError> {
-        let inspected = self.kept(task).and_then(|history| history.sync.inspected);
+        let inspected = self.slots.history(task).and_then(|history| history.sync.inspected);
         let ticket = self.request(task, by, |left| inspected.is_none_or(|shown| shown == left), at)?;
         self.note_confirmed(task, ticket);
         Ok(ticket)
@@ -87,7 +87,7 @@ impl Tasks {
         at: Moment,
     ) -> Result<u64, TaskError> {
         self.lease.ok_or(TaskError::NotLeading)?;
-        let id = self.existing(task)?;
+        let id = self.slots.existing(task)?;
         let slot = &mut self.slots[id];
         if !slot.definition.enabled {
             return Err(TaskError::Disabled(task.into()));

@@ -16,7 +16,7 @@ use crate::task::report::RunResult;
 use crate::task::slot::{Moment, Slot};
 use crate::task::slots::SlotId;
 use crate::task::sources::Sources;
-use crate::task::{NoExecutor, Obstacle, ObstacleKind, Outcome, RunId, RunKind, TaskName, Trigger};
+use crate::task::{Obstacle, ObstacleKind, Outcome, RunId, RunKind, TaskName, Trigger};
 
 /// The longest time for which a task lets others go first. It bounds the harm of a run that hangs.
 const YIELD_MAX: Duration = Duration::from_mins(10);
@@ -51,7 +51,7 @@ impl Tasks {
 
     /// The present attempt of a run has read these outputs. They count if it succeeds.
     pub fn note_outputs(&mut self, run: RunId, outputs: Outputs) {
-        if let Some(id) = self.started(run) {
+        if let Some(id) = self.slots.started(run) {
             self.sources.order.note_outputs(self.slots[id].name(), run, outputs);
         }
     }
@@ -187,7 +187,7 @@ impl Tasks {
         let slot = &self.slots[id];
         let targets = &slot.next_spec().run.rollout.targets;
         let is_free = |kind| slot.stopped_by(kind).all(|it| it.kind == ObstacleKind::Target);
-        let is_placed = !slot.unplaced.as_ref().is_some_and(NoExecutor::is_for_good);
+        let is_placed = slot.lacks_executor().is_none();
         let may_start = is_placed && (slot.trial.is_some() || !self.only_trials);
         match slot.due().filter(|(kind, _)| !targets.is_empty() && ObstacleKind::Target.stops(*kind)) {
             Some((kind, due)) if may_start && is_free(kind) => {
@@ -205,7 +205,8 @@ impl Tasks {
         let spec = slot.next_spec();
         let order = &self.sources.order;
         let mut missing = self.blocks.missing(&spec.run.rollout);
-        missing.extend(spec.depends_on().filter(|it| self.existing(it).is_err()).map(|it| format!("task {it:?}")));
+        missing
+            .extend(spec.depends_on().filter(|it| self.slots.existing(it).is_err()).map(|it| format!("task {it:?}")));
         let first = |what: &str, other: &TaskName| format!("the task waits for the first {what} of task '{other}'");
         let awaited = order.waits_for(task).map(|other| first("success", other));
         let awaited = awaited.or_else(|| order.undecided(task).map(|other| first("instances", other)));
@@ -312,7 +313,7 @@ fn is_about_to_run(slot: &Slot) -> bool {
     };
     next_triggers(slot).any(|trigger| trigger != Trigger::DriftCheck)
         && slot.own_run().is_none_or(|run| run.causes.is_empty())
-        && !slot.unplaced.as_ref().is_some_and(NoExecutor::is_for_good)
+        && slot.lacks_executor().is_none()
         && slot.stopped_by(RunKind::Apply).all(is_brief)
 }
 

@@ -183,7 +183,7 @@ impl Tasks {
             return trial.map(|id| (id, None));
         }
         let Some(assigner) = &mut self.assigner else {
-            if self.slots.started() >= self.settings.max_parallel.max(1) {
+            if self.slots.process_count() >= self.settings.max_parallel.max(1) {
                 return None;
             }
             return self.slots.next_turn(None, false).map(|turn| (turn.id, None));
@@ -386,7 +386,7 @@ impl Tasks {
     fn fail_stuck_trials(&mut self) {
         for id in self.slots.tried().filter(|id| self.slots[*id].trial.is_some()).collect::<Vec<_>>() {
             let slot = &self.slots[id];
-            let unplaced = slot.unplaced.as_ref().filter(|unplaced| unplaced.is_for_good());
+            let unplaced = slot.lacks_executor();
             let unplaced = unplaced.map(|why| format!("no member takes the run: {why}"));
             let refused = slot.stuck_at().map(|it| Outcome::Cancelled(format!("the run has not begun: {it}")));
             if let Some(outcome) =

@@ -47,7 +47,7 @@ impl Tasks {
         if self.slots.iter().any(is_busy) {
             return Err(TaskError::Active(spec.name));
         }
-        let id = self.existing(&spec.name).unwrap_or_else(|_| {
+        let id = self.slots.existing(&spec.name).unwrap_or_else(|_| {
             let id = self.define(spec.clone());
             self.slots[id].definition.provisional = true;
             id

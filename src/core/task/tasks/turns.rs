@@ -1,7 +1,7 @@
 //! Lets the coordinator decide what the next turn of a task is for.
 
 use super::Tasks;
-use crate::task::slot::Moment;
+use crate::task::slot::{Moment, Slot};
 use crate::task::{ObstacleKind, Trigger};
 
 impl Tasks {
@@ -37,6 +37,6 @@ impl Tasks {
         let slot = &self.slots[self.slots.named(task)?];
         let obstacle = slot.obstacles.iter().find(|it| it.kind == ObstacleKind::EarlierTask)?;
         let earlier = self.sources.order.waits_for(slot.name())?;
-        (!self.is_busy(earlier)).then(|| obstacle.to_string())
+        (!self.slots.get(earlier).is_some_and(Slot::is_busy)).then(|| obstacle.to_string())
     }
 }

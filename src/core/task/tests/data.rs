@@ -259,7 +259,7 @@ fn too_large_a_loss_is_not_acted_on_also_by_the_next_leader() {
     world.succeed();
     world.data(&service("web"), instances(&["w1", "w2", "new"]));
     world.succeed();
-    let kept = world.tasks.kept("a").unwrap().clone();
+    let kept = world.tasks.slots.history("a").unwrap().clone();
     let mut next = World::new(vec![spec]);
     next.tasks.restore(BTreeMap::from([("a".into(), kept)]), &BTreeSet::default());
     next.lead(2);
@@ -314,9 +314,12 @@ fn a_request_does_not_overrule_a_guard_for_a_later_loss() {
     world.data(&service("web"), instances(&["w1"]));
     world.fail(&first, "no");
     world.pass(60.0);
-    assert!(world.starts.is_empty() && world.tasks.stuck_at("a").is_some());
-    assert_eq!(world.tasks.accepted("a"), Some(&Accepted::Nothing));
-    assert_eq!((world.tasks.has_run("a"), world.events("a")[0].is_failure(), world.served.len()), (false, true, 1));
+    assert!(world.starts.is_empty() && world.tasks.slots.get("a").and_then(Slot::stuck_at).is_some());
+    assert_eq!(world.tasks.slots.get("a").and_then(Slot::accepted_if_guarded), Some(&Accepted::Nothing));
+    assert_eq!(
+        (world.tasks.slots.has_run("a"), world.events("a")[0].is_failure(), world.served.len()),
+        (false, true, 1)
+    );
     world.request("a").unwrap();
     world.succeed();
     assert_eq!(world.served.len(), 2);
@@ -425,10 +428,13 @@ fn a_guard_compares_with_an_adopted_run() {
         let start = former.started();
 
         let mut next = World::new(vec![guarded()]);
-        next.tasks.restore(BTreeMap::from([("a".into(), former.tasks.kept("a").unwrap().clone())]), &BTreeSet::new());
+        next.tasks.restore(
+            BTreeMap::from([("a".into(), former.tasks.slots.history("a").unwrap().clone())]),
+            &BTreeSet::new(),
+        );
         next.lead(2);
         let adopted = AdoptedRun {
-            instances: former.tasks.instances_of(start.run).filter(|_| is_stored).cloned(),
+            instances: former.tasks.slots.run(start.run).and_then(Run::instances).filter(|_| is_stored).cloned(),
             task: "a".into(),
             run: start.run,
             executor: quorate_proto::MemberId::new("b").unwrap(),

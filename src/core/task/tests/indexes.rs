@@ -98,15 +98,15 @@ proptest! {
             world.tasks.delegate_with(Assigner::new(MemberId::new("a1").unwrap(), executor()));
         }
         for (epoch, input) in (1..).zip(inputs) {
-            all.tasks.touch_all();
+            all.tasks.slots.touch_all();
             apply(&mut few, input, epoch);
             apply(&mut all, input, epoch);
             prop_assert_eq!((&few.starts, &few.served), (&all.starts, &all.served));
             prop_assert_eq!(std::mem::take(&mut few.logs), std::mem::take(&mut all.logs));
             prop_assert_eq!(few.tasks.poll_timeout(), all.tasks.poll_timeout());
-            prop_assert_eq!(few.tasks.running(), few.starts.len());
+            prop_assert_eq!(few.tasks.slots.process_count(), few.starts.len());
             let mut expected = all.tasks.uncached_reports();
-            expected.retain(|report| all.tasks.kept(&report.name).is_some() || all.tasks.being_removed().any(|it| it.name == report.name));
+            expected.retain(|report| all.tasks.slots.history(&report.name).is_some() || all.tasks.slots.being_removed().any(|it| it.name == report.name));
             let reports: Vec<_> = few.tasks.reports().iter().map(|it| TaskReport::clone(it)).collect();
             prop_assert_eq!(reports, expected);
         }
@@ -120,7 +120,7 @@ fn the_end_of_a_run_concerns_its_task_and_the_next_one() {
     let before = world.tasks.reports();
     let first = world.starts.remove(0);
     world.finish(&first, Outcome::Success);
-    assert_eq!(world.tasks.touched(), 1, "the task that has started");
+    assert_eq!(world.tasks.slots.touched().len(), 1, "the task that has started");
     let after = world.tasks.reports();
     let new = before.iter().zip(after.iter()).filter(|(before, after)| !Arc::ptr_eq(before, after));
     assert_eq!(new.map(|(_, report)| report.name.as_str()).collect::<Vec<_>>(), ["t0", "t8"]);

@@ -160,7 +160,7 @@ impl Model {
             assert!(twice.is_none(), "{start:?} starts while {twice:?} is under way");
             self.running.insert(start.run, start);
         }
-        assert_eq!(self.world.tasks.running(), self.running.len());
+        assert_eq!(self.world.tasks.slots.process_count(), self.running.len());
         assert!(self.running.len() <= self.world.tasks.settings.max_parallel);
         let looked = self.world.tasks.uncached_reports();
         for report in &looked {

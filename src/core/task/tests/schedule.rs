@@ -133,7 +133,7 @@ fn a_schedule_that_is_over_or_wrong_still_lets_its_module_run_at_take_over() {
 
 /// The next leader begins, with the history of the tasks.
 fn take_over(world: &mut World, epoch: u64, due_since: Option<DateTime<Local>>, interrupted: &[&str]) {
-    let mut kept = world.tasks.kept("a").unwrap().clone();
+    let mut kept = world.tasks.slots.history("a").unwrap().clone();
     kept.due_since = due_since.map(|at| at.timestamp());
     let interrupted = interrupted.iter().map(|&task| task.into()).collect();
     world.tasks.restore(BTreeMap::from([("a".into(), kept)]), &interrupted);
@@ -240,7 +240,7 @@ fn a_tick_does_not_come_again_if_the_next_leader_has_a_slower_clock() {
     world.finish(&start, Outcome::Success);
     let mut next = World::new(vec![on_schedule("a", "0 * * * *")]);
     next.wall = world.wall - TimeDelta::seconds(5);
-    let kept = world.tasks.kept("a").unwrap().clone();
+    let kept = world.tasks.slots.history("a").unwrap().clone();
     next.tasks.restore(BTreeMap::from([("a".into(), kept)]), &BTreeSet::new());
     next.lead(2);
     next.pass(60.0);

@@ -95,7 +95,12 @@ fn a_run_that_is_taken_over_keeps_the_promise_that_it_was_made_for() {
         assert!(world.tasks.adopt(adopted("t", &of_run), Epoch(2), world.moment()));
         world.drain();
         assert_eq!(world.starts, []);
-        world.tasks.note_end(RunId::from_u128(7), MemberId::new("a2").unwrap(), None, Some([7; 32]), world.wall);
+        world.tasks.slots.with_run_mut(RunId::from_u128(7)).unwrap().note_process_end(
+            MemberId::new("a2").unwrap(),
+            None,
+            Some([7; 32]),
+            world.wall,
+        );
         world.tasks.handle_run_finished(RunId::from_u128(7), Outcome::Success, world.moment());
         world.drain();
         assert_eq!(world.served == [(41, None)], served);
@@ -132,7 +137,7 @@ fn after_a_run_that_was_taken_over_the_guard_compares_with_the_run_before() {
     world.lead_after(2, vec![Unfinished { task: "t".into(), until, text: String::new() }]);
     assert!(world.tasks.adopt(adopted("t", &[]), Epoch(2), world.moment()));
     world.tasks.handle_run_finished(RunId::from_u128(7), Outcome::Success, world.moment());
-    assert_eq!(world.tasks.kept("t").unwrap().last_success.instances, Some(BTreeSet::from([7])));
+    assert_eq!(world.tasks.slots.history("t").unwrap().last_success.instances, Some(BTreeSet::from([7])));
 }
 
 const ADOPTED: RunId = RunId::from_u128(7);
@@ -152,7 +157,7 @@ fn adopting(spec: TaskSpec, members: &[&str]) -> World {
     world.lose();
     world.members(members);
     world.pass(3600.0);
-    let kept = BTreeMap::from([("t".into(), world.tasks.kept("t").unwrap().clone())]);
+    let kept = BTreeMap::from([("t".into(), world.tasks.slots.history("t").unwrap().clone())]);
     world.tasks.restore(kept, &BTreeSet::from(["t".into()]));
     let until = world.mono + Duration::from_secs(30);
     world.lead_after(2, vec![Unfinished { task: "t".into(), until, text: String::new() }]);

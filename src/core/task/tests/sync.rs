@@ -42,9 +42,9 @@ impl World {
 
     /// The next leader, a minute later.
     fn successor(&self) -> Self {
-        let mut next = Self::new(self.tasks.all_specs().cloned().collect());
+        let mut next = Self::new(self.tasks.slots.all_specs().cloned().collect());
         next.go_to(self.mono + Duration::from_mins(1));
-        let mut kept = self.tasks.kept("a").unwrap().clone();
+        let mut kept = self.tasks.slots.history("a").unwrap().clone();
         let stored = SYNC.put("a", &SyncRecord::of(&kept)).value.unwrap();
         kept.last_success.answers = None;
         SYNC.decode(&stored).unwrap().add_to(&mut kept);
@@ -217,7 +217,7 @@ fn every_other_reason_to_run_stays() {
     let half = failed.started();
     failed.fail(&half, "no");
     enabled.enable("a", false).and_then(|()| enabled.enable("a", true)).unwrap();
-    edited.tasks.note_state_edited("a");
+    edited.tasks.slots.history_mut("a").unwrap().note_state_edited();
     let configured = [as_cts, only_watches, on_services("a", &["web"])].map(World::in_sync);
     for (case, mut world) in configured.into_iter().chain([failed, enabled, edited]).enumerate() {
         world.check_says(1);
@@ -252,7 +252,10 @@ fn a_pause_hides_no_guard_and_the_accepted_loss_waits_for_its_end() {
     let mut world = World::in_sync(balancer());
     world.tasks.holds.set_pause(Some(pause()));
     world.web(&["green"]);
-    assert_eq!((world.reason("a"), world.tasks.advises("a", "run")), (Some("guard"), true));
+    assert_eq!(
+        (world.reason("a"), world.tasks.slots.get("a").is_some_and(|slot| slot.advises("run"))),
+        (Some("guard"), true)
+    );
     world.request("a").unwrap();
     assert_eq!((world.reason("a"), world.starts.len()), (Some("paused"), 0));
     world.tasks.holds.set_pause(None);
@@ -290,8 +293,9 @@ fn drift_that_waits_for_its_correction_survives_a_take_over() {
 #[test]
 fn an_instance_is_certain_only_if_the_last_success_and_all_attempts_since_agree() {
     use Presence::{Absent, Present, Unknown};
-    let presence =
-        |world: &World| ["w1", "w2", "w3"].map(|id| world.tasks.applied("a").unwrap().presence(|it| it.id == id));
+    let presence = |world: &World| {
+        ["w1", "w2", "w3"].map(|id| world.tasks.slots.get("a").map(Slot::applied).unwrap().presence(|it| it.id == id))
+    };
     let mut world = World::in_sync(balancer());
     let mut next = world.successor();
     assert_eq!(presence(&next), [Unknown; 3]);
