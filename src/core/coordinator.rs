@@ -12,7 +12,7 @@
 //! | [`after_restore`] | what the data of a snapshot does not prove |
 //! | [`workspaces`] | where the state of each task lives |
 //! | [`renames`] | whether a new task of the files must wait for the state of a removed one |
-//! | [`baselines`] | with which instances the guards compare after a task is removed or renamed |
+//! | [`applied`] | when that which a task has applied is stored, and what its state keeps of it after a removal or a rename |
 //! | [`plans`] | which plans wait for a person, and when one is out of date |
 //! | [`pausing`] | when the pause of the cluster begins and ends, and which requests pass it |
 //! | [`removals`] | requests to remove a member that is down |
@@ -21,7 +21,7 @@
 //! | [`turns`] | when a deployment gets a task that is busy |
 //! | [`revisions`] | the revision of each run |
 //! | [`definitions`] | what follows when files count, or a task gets another revision |
-//! | [`rollout`] | what is stored about chains and targets, and which names a task may have |
+//! | [`rollout`] | what a new leader knows about chains and targets, and which names a task may have |
 //! | [`delegator`] | the answers to members that execute runs |
 //! | [`sequence`] | the modes that run or inspect each task once |
 //! | [`events`] | what the leader tells about its tasks and the members |
@@ -37,7 +37,7 @@
 
 mod ability;
 mod after_restore;
-mod baselines;
+mod applied;
 mod callers;
 mod changes;
 mod context;
@@ -47,8 +47,6 @@ mod deployments;
 mod desired;
 mod events;
 mod first_init;
-mod last_apply;
-mod last_seen;
 mod leader_state;
 mod manual;
 mod messages;
@@ -82,7 +80,6 @@ pub use self::definitions::own_process;
 use self::delegator::Delegator;
 pub use self::deployments::{BatchMember, DeployOptions, DeployOutcome, Deployment};
 pub use self::events::{Happened, Recap, TaskEvent};
-pub use self::last_seen::{LastSeen, NewQueries};
 pub use self::messages::{
     Answer, CallId, CancelledReport, ChangeError, ClusterCommand, InputsView, Load, LogEnd, Mode, Output, Plan,
     Request, RunMode, RunReport, Settings, Time, TrialResult,
@@ -110,6 +107,7 @@ use crate::revision::{Content, ModuleSnapshot, Order};
 use crate::rollout::Blocks;
 use crate::roster::{ModuleCopies, ModuleCopy, Roster, TaskRevision};
 use crate::rules::Rule;
+pub use crate::task::NewQueries;
 use crate::task::{self, MemberInput, RunId, Slot, TaskName};
 
 /// The state machine of one agent. It passes each input to the machine that decides about it, and queues their outputs.
@@ -257,9 +255,7 @@ impl Coordinator {
 
     /// Those of the queries of [`Output::Watch`] for which no task has made anything.
     pub fn new_queries(&self) -> NewQueries {
-        let tasks = &self.state.tasks;
-        let has_run = |task: &str| tasks.slots.history(task).is_some_and(|history| history.count > 0);
-        self.state.leading.last_seen.new_queries(tasks.slots.all_specs().map(|spec| (spec, has_run(&spec.name))))
+        applied::new_queries(&self.state)
     }
 
     /// A complete new answer to a query of [`Output::Watch`].
@@ -531,7 +527,7 @@ impl Coordinator {
                 turns::serve_queued(&mut Context::new(&self.tenure, &self.recovery, &mut self.runs, state));
                 state.tasks.settle(state.time.moment());
             }
-            rollout::record(state);
+            applied::record_progress(state);
             let Some(output) = state.tasks.poll_output() else { break };
             match output {
                 task::Output::Start(mut start) => {
@@ -542,16 +538,16 @@ impl Coordinator {
                     }
                     start.tick = state.tasks.slots.with_run(start.run).and_then(Slot::served_tick);
                     start.workspace = workspaces::for_run(&start.spec, state);
-                    state.recorder.write(state.leading.last_seen.note(&start));
+                    applied::record_start(&start, state);
                     revisions::begin(&start, state);
                     self.delegator.start(start, &mut self.runs, state);
                 }
                 task::Output::Changed => state.is_outdated = true,
                 task::Output::Served { ticket, task, error } => callers::handle_served(ticket, &task, error, state),
-                task::Output::SyncChanged(task) => state.record_sync(&task),
+                task::Output::SyncChanged(task) => applied::record_sync(&task, state),
                 task::Output::Behind(task, behind) => state.events.note(&task, Happened::Behind(behind)),
                 task::Output::InSync(task) => state.events.note(&task, Happened::InSync),
-                task::Output::Recorded(task) => state.record_history(&task),
+                task::Output::Recorded(task) => applied::record_history(&task, state),
                 task::Output::Tried { run, outcome } => {
                     let found = state.leading.callers.found.remove(&run);
                     if self.sequence.has(run) {

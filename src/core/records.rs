@@ -4,6 +4,7 @@
 //! A new record needs one constant here and its place in `CURRENT` or [`ALL`], and it is [`extensible`]. A new fact about something
 //! that has such a record is a new field of it. Stored names and bytes never change.
 
+pub(crate) mod applied;
 pub mod history;
 mod input_hashes;
 pub mod journal;
@@ -38,7 +39,6 @@ pub use self::sync::SyncRecord;
 pub use self::terraform_runs::TerraformRuns;
 use crate::cluster::leadership::registers::{RECOVERED_KEY, TIEBREAKER_KEY, UNABLE_PREFIX};
 use crate::cluster::leadership::restore;
-use crate::definition::Query;
 pub use crate::extensible::{self, UnknownFields};
 use crate::hold::Hold;
 use crate::journal::{JournalEntry, RunInputs};
@@ -47,7 +47,7 @@ use crate::revision::Content;
 use crate::rollout::Progress;
 use crate::roster;
 use crate::task::report::RunEvent;
-use crate::task::{Accepted, Seen, TaskName};
+use crate::task::{Accepted, SeenByQuery, TaskName};
 use crate::workspace::Workspace;
 
 /// The identity of a task, its current revision, its changes at run time, and the files that agents have for it.
@@ -66,11 +66,11 @@ pub const HISTORY: Register = Register { owner: Owner::Task, ..Register::new("hi
 /// Its older events.
 pub const OLDER_EVENTS: Record<Vec<RunEvent>> = Record::compressed_json("events/", 7).owned_by(Owner::Task);
 /// Hashed names of the instances that were applied last.
-pub const APPLIED: Record<Vec<u64>> = Record::binary("applied/", 1).owned_by(Owner::Task);
+const APPLIED: Record<Vec<u64>> = Record::binary("applied/", 1).owned_by(Owner::Task);
 /// Names and hashes of the inputs of the newest run.
-pub const INPUT_HASHES: Record<StoredInputHashes> = Record::binary("fed/", 5).owned_by(Owner::Task);
+const INPUT_HASHES: Record<StoredInputHashes> = Record::binary("fed/", 5).owned_by(Owner::Task);
 /// The desired state of the last success of a task, and since when the task is behind.
-pub const SYNC: Record<SyncRecord> = Record::json("sync/", 7).owned_by(Owner::Task);
+pub(crate) const SYNC: Record<SyncRecord> = Record::json("sync/", 7).owned_by(Owner::Task);
 /// The newest runs of Terraform's own commands. Older agents ignore it.
 pub const TERRAFORM_RUNS: Record<TerraformRuns> = Record::upgraded("terraform-runs/", 6, |it| {
     json::decode(it).or_else(|| legacy::history::decode_terraform_runs(it))
@@ -104,13 +104,13 @@ pub const LAST_APPLY: Record<LastApply> = Record::compressed_json("last-apply/",
 /// The holds and marks of a task. Older agents ignore them. Those about its state outlive the task, as the state does.
 pub const HOLDS: Record<Vec<Hold>> = Record::json("hold/", 6);
 /// Hashed names of the instances that a removed module has applied last. Older agents ignore it.
-pub const BASELINE: Record<BTreeSet<u64>> = Record::binary("baseline/", 6);
+const BASELINE: Record<BTreeSet<u64>> = Record::binary("baseline/", 6);
 /// Where the state under a task's name lives. It outlives the task.
 pub const WORKSPACE: Record<Workspace> = Record::json("workspace/", 7);
 /// What the leaders after a restore must know about it. Older agents ignore it, so it is written for them too.
 pub const RESTORE_POINT: Record<RestorePoint> = Record::json("restore-point", 7);
 /// The instances and outputs that a task of a chain has applied, and those of its attempts since.
-pub const PROGRESS: Record<Progress> = Record::compressed_json("progress/", 7).owned_by(Owner::Task);
+const PROGRESS: Record<Progress> = Record::compressed_json("progress/", 7).owned_by(Owner::Task);
 /// A drained member, and who drained it.
 pub const DRAINED: Record<String> = Record::new(
     "drained/",
@@ -126,7 +126,7 @@ pub const PAUSE: Record<Pause> = Record::json("pause", 6);
 /// When the last pause ended, in seconds since 1970.
 pub const RESUMED: Record<i64> = Record::json("resumed", 6);
 /// The names in Consul that the newest run of a task has seen. Older agents ignore it, so it is written for them too.
-pub const SEEN: Record<Vec<(Query, Seen)>> = Record::json("seen/", 6).owned_by(Owner::Task);
+pub const SEEN: Record<SeenByQuery> = Record::json("seen/", 6).owned_by(Owner::Task);
 /// A voter that cannot do the work, and since when, in seconds since 1970.
 pub const UNABLE: Record<i64> = Record::json(UNABLE_PREFIX, 6);
 

@@ -40,7 +40,7 @@ pub(super) fn serve(request: Request, cx: &mut Context<'_>) -> Result<Progress, 
         Request::Manual { by, task, run } => manual::begin(task, run, by, cx),
         Request::ReplaceState { task } => {
             super::plans::note_state_replaced(&task, cx.state);
-            super::baselines::note_state_replaced(&task, cx.state);
+            super::applied::note_state_replaced(&task, cx.state);
             Ok(Changed(Answer::Done))
         }
         Request::StateGone { task, to } => {

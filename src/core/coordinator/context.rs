@@ -95,7 +95,7 @@ impl<'a> Context<'a> {
             self.state.tasks.confirm(&task);
             super::revisions::note_outcomes_in_history(&task, self.state);
             definitions::store(&task, self.state);
-            self.state.record_history(&task);
+            super::applied::record_history(&task, self.state);
         } else {
             self.state.tasks.add(spec, at);
             wait_for_former_run(&task, self.recovery, self.state);
@@ -160,7 +160,7 @@ impl<'a> Context<'a> {
             )));
         }
         info!(task = task.as_str(), by = by.kept(), "the task goes on without the data that Consul hides");
-        self.state.recorder.write(self.state.leading.last_seen.clear(task, &queries));
+        super::applied::expect_nothing(task, &queries, self.state);
         let nothing = queries.into_iter().map(|query| (query, Seen::default())).collect();
         self.state.recorder.hold(Held::Output(Output::Expect(nothing)));
         Ok(())

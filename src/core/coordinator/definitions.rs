@@ -336,6 +336,6 @@ fn write(Change { name, before }: &Change, state: &mut State) {
     if !is_candidate || state.settings.rules.keep(Rule::CandidateIsStored) {
         state.recorder.write(entries);
     }
-    super::last_apply::forget_if_replaced(name, before, &task, state);
+    super::applied::forget_if_replaced(name, before, &task, state);
     state.roster.set_stored(name, task);
 }

@@ -250,7 +250,6 @@ impl Delegator {
             basis: None,
             success: None,
             executor: Some(from.clone()),
-            module_inputs: None,
             since: at.mono,
             heard: at.mono,
             entry: journal::JournalEntry { epoch, finished: false, interrupted: false, ..former.run.clone() },

@@ -10,7 +10,6 @@ use quorate_proto::MemberId;
 use super::callers::Callers;
 use super::definitions::Definitions;
 use super::deployments::Planned;
-use super::last_seen::LastSeen;
 use super::pausing::Pausing;
 use super::revisions::Revisions;
 use crate::journal::Journal;
@@ -33,7 +32,6 @@ pub(super) struct LeaderState {
     /// The revisions that wait for their confirmation, oldest first.
     pub(super) planned: VecDeque<Planned>,
     pub(super) pause: Pausing,
-    pub(super) last_seen: LastSeen,
 }
 
 /// What a leader knows about one task, besides its revisions and its schedule.
@@ -64,8 +62,7 @@ pub(super) struct TaskMemory {
 impl LeaderState {
     /// Decodes the registers. `undecodable`: what could not be decoded of the others.
     pub(super) fn read(values: &Values, written: BTreeMap<TaskName, Written>, mut undecodable: Undecodable) -> Self {
-        let last_seen = LastSeen::new(records::SEEN.decode_all(values, &mut undecodable));
-        let mut leading = Self { last_seen, ..Self::default() };
+        let mut leading = Self::default();
         records::APPROVAL.decode_all(values, &mut undecodable);
         leading.fill(plans::all(values), |task, plan| task.plan = Some(plan.into()));
         leading.fill(records::PLAN.decode_all(values, &mut undecodable), |task, plan| task.plan_parts = plan.parts());

@@ -225,7 +225,7 @@ fn spec_if_review_changed(task: &TaskName, state: &State) -> Option<TaskSpec> {
 fn discard(task: &TaskName, state: &mut State) {
     info!(task = task.as_str(), "the plan is deleted: the task has another `approval` or `policy` now");
     forget(task, state);
-    state.forbid_skip(task);
+    super::applied::forbid_skip(task, state);
 }
 
 /// What the stored plan of a task was made for. `None`: there is no plan, or an older version has made it.

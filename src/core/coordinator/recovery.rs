@@ -29,6 +29,7 @@ use crate::delegation::calls::ExecutorProcess;
 use crate::delegation::{self, Inherited};
 use crate::hold::Hold;
 use crate::journal::{self, EndedProcesses, Journal, JournalEntry};
+use crate::records::applied::Remains;
 use crate::records::tasks::StoredTasks;
 use crate::records::{self, Cancellation, Owner, RunRequest, SteppedDown, Values, history};
 use crate::records::{CANCELLATION, DRAINED, RUN_REQUEST, STEPPED_DOWN};
@@ -56,7 +57,7 @@ pub struct Stored {
     /// Their holds and marks.
     pub holds: BTreeMap<TaskName, Vec<Hold>>,
     requests: BTreeMap<TaskName, RunRequest>,
-    baselines: BTreeMap<TaskName, BTreeSet<u64>>,
+    remains: Remains,
     accepted: BTreeMap<TaskName, (u64, Accepted)>,
     pub(super) stepped_down: Option<SteppedDown>,
     cancellations: BTreeMap<TaskName, Cancellation>,
@@ -77,9 +78,9 @@ impl Stored {
         let cancellations = CANCELLATION.decode_all(values, &mut undecodable);
         let holds = records::HOLDS.decode_all(values, &mut undecodable);
         let accepted = records::ACCEPTED.decode_all(values, &mut undecodable);
-        let baselines = records::BASELINE.decode_all(values, &mut undecodable);
+        let remains = Remains::read(values, &mut undecodable);
         let (mut histories, written) = history::read(values, &mut undecodable);
-        history::read_sync(&mut histories, values, &mut undecodable);
+        records::applied::read_sync(&mut histories, values, &mut undecodable);
         Self {
             tasks,
             histories,
@@ -87,11 +88,11 @@ impl Stored {
             copies: ModuleCopies::new(),
             holds,
             requests: RUN_REQUEST.all(values),
-            baselines,
+            remains,
             accepted,
             stepped_down: STEPPED_DOWN.get(values, ""),
             pause: StoredPause::read(values),
-            progress: records::PROGRESS.decode_all(values, &mut undecodable),
+            progress: records::applied::read_progress(values, &mut undecodable),
             cancellations,
             workspaces: records::WORKSPACE.decode_all(values, &mut undecodable),
             after_restore: AfterRestore(records::RESTORE_POINT.get(values, "")),
@@ -169,11 +170,8 @@ impl Recovery {
             .collect();
         definitions::take_over(stored.tasks, stored.copies, state);
         renames::note_added(&state.roster.added(), Some(&histories), state);
-        super::baselines::take_over(stored.baselines, &histories, state);
+        super::applied::take_over(stored.remains, &mut histories, state);
         state.abilities.restore(stored.unable);
-        // The first run of a task that was then not created has left its names.
-        state.recorder.write(state.leading.last_seen.retain(|task| state.roster.is_known(task)));
-        state.emit(Output::Expect(state.leading.last_seen.by_query()));
         for (task, stored) in state.roster.stored().iter() {
             histories.entry(task.clone()).or_default().due_since = stored.record.due_since();
         }
@@ -402,7 +400,7 @@ fn heard_success(run: &JournalEntry, state: &State) -> Option<Heard> {
 /// Ends an interrupted run in the journal, and gives it its event.
 fn close(task: &TaskName, run: &JournalEntry, state: &mut State) {
     state.tasks.release_former_run(task, run.run, heard_success(run, state).is_some());
-    super::rollout::record(state);
+    super::applied::record_progress(state);
     let Some(epoch) = state.recorder.epoch() else { return };
     if state.leading.is_undecodable(task) {
         return;

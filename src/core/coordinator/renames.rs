@@ -175,7 +175,7 @@ pub(super) fn decide(read: &StatesRead, may_run: impl Fn(&TaskName) -> bool, sta
 
 /// The state of a task is deleted, or moved to the task `to`.
 pub(super) fn note_state_gone(former: &TaskName, to: Option<&TaskName>, cx: &mut Context<'_>) {
-    super::baselines::pass_on(former, to, cx.state);
+    super::applied::pass_on_baseline(former, to, cx.state);
     super::workspaces::note_state_gone(former, to, cx.state);
     if to.is_some() && !cx.state.roster.has(former) && cx.state.roster.is_known(former) {
         forget(former, cx.runs, cx.recovery, cx.state);

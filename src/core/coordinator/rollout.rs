@@ -1,15 +1,13 @@
-//! Stores and takes over what [`crate::rollout`] knows, and checks the names that tasks have.
+//! Takes over what [`crate::rollout`] knows, and checks the names that tasks have.
 
 use std::collections::BTreeMap;
 
 use quorate_proto::Epoch;
-use quorate_proto::message::VALUE_MAX;
 
 use super::state::State;
 use super::{Answer, ChangeError, Output, Request, RunMode};
 use crate::definition::TaskSpec;
 use crate::journal::Journal;
-use crate::records::PROGRESS;
 use crate::rollout::chain::{ChainError, Chains};
 use crate::rollout::wait::Question;
 use crate::rollout::{Order, Outputs, Progress, Targets};
@@ -37,21 +35,6 @@ pub(super) fn take_over(mut stored: BTreeMap<TaskName, Progress>, journal: &Jour
     state.tasks.restore_rollout(Order::new(stored, epoch, state.view.restored, rules), targets);
     for spec in state.tasks.slots.specs().collect::<Vec<_>>() {
         state.tasks.set_approved(&spec.name, state.leading.plan(&spec.name).is_some_and(|plan| plan.is_approved()));
-    }
-}
-
-/// Adds the changed records to the present decision.
-pub(super) fn record(state: &mut State) {
-    while let Some((task, progress)) = state.tasks.poll_progress() {
-        let entry = progress.map(|progress| {
-            let whole = PROGRESS.put(&task, progress);
-            // A write that the cluster refuses would stop all later ones.
-            let fits = whole.value.as_ref().is_some_and(|value| value.len() < VALUE_MAX / 2);
-            if fits { whole } else { PROGRESS.put(&task, &progress.without_instances()) }
-        });
-        if state.is_recovered && state.check_decodable(&task).is_ok() {
-            state.recorder.write([entry.unwrap_or_else(|| PROGRESS.delete(&task))]);
-        }
     }
 }
 

@@ -39,8 +39,6 @@ pub(super) struct Attempt {
     pub(super) success: Option<Success>,
     /// `None`: this agent executes it under its own lease.
     pub(super) executor: Option<ExecutorProcess>,
-    /// The inputs of a module, unless a former leader has started it.
-    pub(super) module_inputs: Option<crate::task::Inputs>,
     /// When this leader began to follow it.
     pub(super) since: Duration,
     /// When its executor has last asked for authority.
@@ -102,7 +100,6 @@ impl Attempt {
             basis: Some(plans::basis_of(run, &start.spec, &start.inputs)),
             success: if executor.is_none() { success_of(start, state.settings.rules) } else { None },
             executor,
-            module_inputs: start.spec.module().map(|_| start.inputs.clone()),
             since: state.time.now.mono,
             heard: state.time.now.mono,
             entry,
@@ -379,7 +376,7 @@ impl Runs {
         }
         let has_task = if attempt.kind == RunKind::FirstApply { is_first_run } else { exists };
         if is_ours && has_task && outcome == Outcome::Success && attempt.kind.applies() {
-            super::last_apply::record(&attempt.task, run, attempt.module_inputs.clone(), state);
+            super::applied::record_success(&attempt.task, state);
         }
         let log = match is_entered {
             true if has_task && attempt.kind.keeps_log(&outcome) => {

@@ -19,11 +19,11 @@ use crate::definition::{Query, TaskSpec};
 use crate::hold::{Change, Hold, Reason};
 use crate::journal::JournalEntry;
 use crate::records::plans::PlanView;
-use crate::records::{self, Owner, history};
+use crate::records::{self, Owner};
 use crate::roster::{Differs, OwnFiles, Roster};
 use crate::rules::Rule;
 use crate::task::report::RunEvent;
-use crate::task::{Assigner, History, ObstacleKind, RunId, RunKind, Slot, TaskName, Tasks};
+use crate::task::{Assigner, ObstacleKind, RunId, RunKind, Slot, TaskName, Tasks};
 
 /// The data that all machines of the coordinator read and change.
 #[derive(Debug)]
@@ -227,37 +227,13 @@ impl State {
     /// A module is disabled so that a person can change its state. So the run that follows its enabling is not skipped.
     pub(super) fn expect_edited_state(&mut self, task: &TaskName) {
         if self.roster.task(task).is_some_and(|spec| spec.enabled && spec.module().is_some()) {
-            self.forbid_skip(task);
+            super::applied::forbid_skip(task, self);
         }
     }
 
     /// Writes the journal entry of a task.
     pub(super) fn record_run(&mut self, task: &TaskName, entry: &JournalEntry) {
         self.recorder.write(records::journal::entries(task, entry, &self.view.version));
-    }
-
-    /// Writes the changed history of a task.
-    pub(super) fn record_history(&mut self, task: &TaskName) {
-        let may_write = self.is_recovered && !self.leading.is_undecodable(task);
-        let Some(kept) = self.tasks.slots.history(task).filter(|kept| may_write && kept.count > 0) else { return };
-        let stored = &mut self.leading.entry(task).written;
-        self.recorder.write(history::entries(task, kept, stored, &self.view.version));
-        self.events.note_history(task, kept);
-        super::baselines::note_history(task, self);
-    }
-
-    /// Writes since when a task is behind.
-    pub(super) fn record_sync(&mut self, task: &TaskName) {
-        let may_write = self.is_recovered && !self.leading.is_undecodable(task);
-        let kept = if may_write { self.tasks.slots.history(task) } else { None };
-        self.recorder.write(kept.map(|kept| records::SYNC.put(task, &records::SyncRecord::of(kept))));
-    }
-
-    /// The next run of a task is not skipped, even if its inputs are those of the last success. Every leader knows that.
-    pub(super) fn forbid_skip(&mut self, task: &TaskName) {
-        if self.tasks.slots.history_mut(task).is_some_and(History::forget_fingerprint) {
-            self.record_history(task);
-        }
     }
 
     /// A task has the trigger of a reload, so no later leader leaves it alone because its newest run was cancelled.
@@ -280,7 +256,7 @@ impl State {
 
     /// A task is about to be removed. Its baseline stays with its state, and the holds that are not about that state end.
     pub(super) fn begin_removal(&mut self, task: &TaskName) {
-        super::baselines::keep(task, self);
+        super::applied::keep_baseline(task, self);
         let ending: Vec<Hold> = self.tasks.holds.of(task).iter().filter(|it| !it.reason.is_behind()).cloned().collect();
         self.events.note_holds(task, &ending, &[]);
     }
@@ -289,11 +265,9 @@ impl State {
     pub(super) fn forget_task(&mut self, task: &TaskName) {
         self.events.note_removed(task);
         self.take_plan(task);
-        self.leading.last_seen.forget(task);
+        super::applied::forget_task(task, self);
         let is_undecodable = self.leading.remove(task).undecodable.is_some();
         self.tasks.holds.lift(task, ObstacleKind::Unreadable);
-        let is_unknown = is_undecodable && self.tasks.baseline(task).is_none();
-        self.recorder.write(is_unknown.then(|| records::BASELINE.delete(task)));
         if is_undecodable || !self.tasks.holds.of(task).is_empty() {
             let kept: Vec<Hold> =
                 self.tasks.holds.of(task).iter().filter(|hold| hold.reason.is_behind()).cloned().collect();

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use quorate_proto::message::Entry;
 use serde::{Deserialize, Serialize};
 
-use super::{APPLIED, HISTORY, INPUT_HASHES, OLDER_EVENTS, Register, SYNC, Undecodable, Values, joined, json, legacy};
+use super::{APPLIED, HISTORY, INPUT_HASHES, OLDER_EVENTS, Register, Undecodable, Values, joined, json, legacy};
 use crate::cluster::{ClusterVersion, Feature};
 use crate::definition::Fingerprint;
 use crate::extensible::{UnknownFields, is_default};
@@ -75,10 +75,7 @@ pub fn entries(task: &str, kept: &SavedHistory, written: &mut Written, version: 
         entries = legacy::history::entries(task, kept, stored, version);
         *written = Written::Legacy(Some((version.number, kept.count)));
     }
-    entries.extend(kept.run_inputs.as_deref().map(|hashes| INPUT_HASHES.put(task, &hashes.into())));
-    entries.extend(
-        kept.last_success.instances.as_ref().map(|applied| APPLIED.put(task, &applied.iter().copied().collect())),
-    );
+    entries.extend(super::applied::after_run(task, kept));
     entries
 }
 
@@ -115,14 +112,13 @@ pub fn read(
     undecodable: &mut Undecodable,
 ) -> (BTreeMap<TaskName, SavedHistory>, BTreeMap<TaskName, Written>) {
     let mut older = OLDER_EVENTS.decode_all(values, undecodable);
-    let mut applied = APPLIED.decode_all(values, undecodable);
-    let mut inputs = INPUT_HASHES.decode_all(values, undecodable);
     legacy::history::check(values, undecodable);
-    let (mut histories, mut written) = (BTreeMap::new(), BTreeMap::new());
+    let mut histories = BTreeMap::new();
+    let mut written = BTreeMap::new();
     for (task, value) in HISTORY.each(values) {
-        let mut kept = if let Some(Newest { history, events }) = json::decode::<Newest<RunEvent>>(value) {
+        let kept = if let Some(Newest { history, events }) = json::decode::<Newest<RunEvent>>(value) {
             written.insert(task.into(), Written::Events(history.count));
-            let older = older.remove(task).filter(|_| history.count > NEWEST_MAX).unwrap_or_default();
+            let older = if history.count > NEWEST_MAX { older.remove(task).unwrap_or_default() } else { Vec::new() };
             // The registers are read one after the other, so these events may have joined the older ones meanwhile.
             let shared = events.last().and_then(|last| older.iter().position(|event| event.id == last.id));
             let older = older.into_iter().skip(shared.map_or(0, |last| last + 1));
@@ -141,22 +137,10 @@ pub fn read(
             undecodable.insert(task.into(), HISTORY.key(task));
             continue;
         };
-        kept.last_success.instances = applied.remove(task).map(|names| names.into_iter().collect());
-        kept.run_inputs = inputs.remove(task).map(|hashes| Arc::new(hashes.read()));
         histories.insert(task.into(), kept);
     }
+    super::applied::read_after_run(&mut histories, values, undecodable);
     (histories, written)
-}
-
-/// Adds the register `sync/` to these histories. Before cluster version 7 a task has none.
-pub fn read_sync(histories: &mut BTreeMap<TaskName, SavedHistory>, values: &Values, undecodable: &mut Undecodable) {
-    let mut records = SYNC.decode_all(values, undecodable);
-    for task in records.keys() {
-        histories.entry(task.clone()).or_default();
-    }
-    for (task, history) in histories {
-        records.remove(task).unwrap_or_default().add_to(history);
-    }
 }
 
 /// The histories that can be decoded.

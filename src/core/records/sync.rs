@@ -30,6 +30,7 @@ pub struct SyncRecord {
     obstructed: Option<Timestamp>,
     #[serde(skip_serializing_if = "is_default")]
     counts_from: Option<Timestamp>,
+    /// A person may have edited the state since the last success.
     #[serde(skip_serializing_if = "is_default")]
     is_state_edited: bool,
     #[serde(skip_serializing_if = "is_default")]
@@ -71,7 +72,7 @@ impl SyncRecord {
             }),
             obstructed: sync.obstructed,
             counts_from: sync.counts_from,
-            is_state_edited: sync.is_state_edited,
+            is_state_edited: history.attempts.includes_manual_edit,
             warning: sync.warning,
             forced: sync.forced,
             inspected: sync.inspected,
@@ -94,13 +95,13 @@ impl SyncRecord {
             tick: None,
         });
         let difference = if self.needs_run { Difference::Unknown } else { Difference::Inputs };
+        history.attempts.includes_manual_edit = self.is_state_edited;
         history.sync = SyncState {
             difference: self.since.and(Some(difference)),
             differs_since: self.since,
             tick: self.since.and(success.later_tick),
             obstructed: self.obstructed,
             counts_from: self.counts_from,
-            is_state_edited: self.is_state_edited,
             warning: self.warning,
             forced: self.forced,
             inspected: self.inspected,

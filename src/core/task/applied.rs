@@ -7,16 +7,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use chrono::{DateTime, Local};
 use serde::{Deserialize, Serialize};
 
 use super::sync::Timestamp;
-use super::{InputHashes, RunId};
+use super::{Attempts, InputHashes, RunId};
 use crate::definition::{Data, Fingerprint, Instance, Presence};
 use crate::revision::RevisionId;
-
-/// The instances of at most so many attempts are kept. After more, the task may have any instance.
-const ATTEMPTS_MAX: usize = 16;
 
 /// The answers with instances that one attempt got.
 pub(super) type Answers = Vec<Arc<Data>>;
@@ -113,7 +109,7 @@ pub(super) struct Basis {
     pub(super) answers: Option<Answers>,
     /// When it got its inputs, by `Now::mono`.
     pub(super) taken_at: Option<Duration>,
-    pub(super) run_inputs: Option<Arc<InputHashes>>,
+    pub(super) input_hashes: Option<Arc<InputHashes>>,
     /// The first change after its start, if there was one. Its success leaves the task behind since then.
     pub(super) outdated_since: Option<Timestamp>,
 }
@@ -127,50 +123,20 @@ pub struct LastSuccess {
     pub(crate) desired: Option<Desired>,
     /// A run with this fingerprint can be skipped. While a plan waits, it is that of the plan.
     pub fingerprint: Option<Fingerprint>,
-    /// The hashed names of its instances, with which guards compare.
+    /// The hashed names of its instances.
     pub instances: Option<BTreeSet<u64>>,
+    /// The same of a removed or renamed task whose state this one has got, until this one has applied.
+    pub(crate) inherited: Option<BTreeSet<u64>>,
     /// The instances themselves. They are not stored: a new leader knows them when it finds the same data.
     pub(crate) answers: Option<Answers>,
     /// When it got its inputs, by this leader's `Now::mono`.
     pub(crate) taken_at: Option<Duration>,
 }
 
-/// The attempts that have ended since the last success. Each may have made any part of its changes.
-#[derive(Debug, Clone, Default)]
-pub(super) enum AttemptsSince {
-    #[default]
-    None,
-    /// They had these instances. An attempt that has only made a plan adds none.
-    Known { first: DateTime<Local>, answers: Vec<Answers> },
-    /// They may have had any instances.
-    Unknown { first: DateTime<Local> },
-}
-
-impl AttemptsSince {
-    /// When the first of them began.
-    pub(super) fn first(&self) -> Option<DateTime<Local>> {
-        match self {
-            Self::None => None,
-            Self::Known { first, .. } | Self::Unknown { first } => Some(*first),
-        }
-    }
-
-    /// Adds an attempt that has applied none of its instances.
-    pub(super) fn add_unapplied(&mut self, began: DateTime<Local>) {
-        if let Self::None = self {
-            *self = Self::Known { first: began, answers: Vec::new() };
-        }
-    }
-
-    /// Adds an attempt that may have applied a part of these instances.
-    pub(super) fn add_partial(&mut self, began: DateTime<Local>, attempted: Option<Answers>) {
-        self.add_unapplied(began);
-        let Self::Known { first, answers } = self else { return };
-        match attempted {
-            Some(attempted) if answers.contains(&attempted) => {}
-            Some(attempted) if answers.len() < ATTEMPTS_MAX => answers.push(attempted),
-            _ => *self = Self::Unknown { first: *first },
-        }
+impl LastSuccess {
+    /// The hashed names of the instances that the resources in the task's state were made for. Guards compare with them.
+    pub(crate) fn baseline(&self) -> Option<&BTreeSet<u64>> {
+        self.inherited.as_ref().or(self.instances.as_ref())
     }
 }
 
@@ -178,17 +144,15 @@ impl AttemptsSince {
 #[derive(Debug, Clone, Copy)]
 pub struct Applied<'a> {
     pub(super) success: &'a LastSuccess,
-    pub(super) ended: &'a AttemptsSince,
+    pub(super) attempts: &'a Attempts,
     pub(super) running: Option<&'a Basis>,
-    /// An attempt was interrupted, and may not be among the ended ones yet.
-    pub(super) is_interrupted: bool,
     pub(super) difference: Option<Difference>,
 }
 
 impl<'a> Applied<'a> {
     /// Compares what triggers the task with what it has applied. `None`: it is in sync.
     pub(super) fn compare(&self, triggers: &Triggers) -> Option<Difference> {
-        if self.is_interrupted || self.ended.first().is_some() {
+        if self.attempts.include_a_run() {
             return Some(Difference::Attempt);
         }
         triggers
@@ -228,15 +192,8 @@ impl<'a> Applied<'a> {
     /// The answers of the last success and of each attempt since. `None` stands for unknown ones.
     fn answers(&self) -> Vec<Option<&'a Answers>> {
         let mut all = vec![self.success.answers.as_ref()];
-        match self.ended {
-            AttemptsSince::None => {}
-            AttemptsSince::Known { answers, .. } => all.extend(answers.iter().map(Some)),
-            AttemptsSince::Unknown { .. } => all.push(None),
-        }
+        all.extend(self.attempts.answers());
         all.extend(self.running.map(|basis| basis.answers.as_ref()));
-        if self.is_interrupted {
-            all.push(None);
-        }
         all
     }
 }

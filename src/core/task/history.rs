@@ -1,23 +1,21 @@
 //! The last events of one task, its status, and the text of a failure.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::sync::Arc;
 
 use chrono::{DateTime, Local};
 
-use super::RunId;
-use super::applied::{AttemptsSince, Basis, Desired, LastSuccess};
+use super::applied::{Basis, Desired, LastSuccess};
 use super::drift::DriftState;
-use super::input_changes::InputHashes;
 use super::output::Trigger;
 use super::report::{ERROR_MAX, EVENTS_MAX, EVENTS_SHOWN, RunEvent, RunResult, Status};
 use super::sync::SyncState;
+use super::{Attempts, RunId};
 use crate::definition::fingerprint::Fingerprint;
 use crate::extensible::UnknownFields;
 
 /// The stored history of one task, which the next leader restores ([`super::Tasks::restore`]). `records::history` knows
 /// how it lies in registers.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq)]
 pub struct SavedHistory {
     /// The number of all events so far.
     pub count: u64,
@@ -25,14 +23,14 @@ pub struct SavedHistory {
     pub events: VecDeque<RunEvent>,
     /// Its newest successful apply.
     pub last_success: LastSuccess,
+    /// What has happened since.
+    pub attempts: Attempts,
     /// Scheduled runs that were missed before this time are not made up for, in seconds since 1970.
     pub due_since: Option<i64>,
     /// The result of the last drift check.
     pub drift: Option<DriftState>,
     /// Its newest run, if that was cancelled.
     pub cancelled: Option<CancelledRun>,
-    /// The inputs of the newest run.
-    pub run_inputs: Option<Arc<InputHashes>>,
     /// Since when it is behind.
     pub sync: SyncState,
     /// The fields of a later release.
@@ -62,17 +60,23 @@ pub struct CancelledRun {
     pub queued: bool,
 }
 
-/// The parts of a history that the register `sync/` has.
+/// The parts of a history that also change between runs.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Reported {
     sync: SyncState,
     success: Option<RunId>,
     applied: Option<Desired>,
+    includes_manual_edit: bool,
 }
 
 impl Reported {
     fn of(history: &SavedHistory) -> Self {
-        Self { sync: history.sync.clone(), success: history.last_success.run, applied: history.last_success.desired }
+        Self {
+            sync: history.sync.clone(),
+            success: history.last_success.run,
+            applied: history.last_success.desired,
+            includes_manual_edit: history.attempts.includes_manual_edit,
+        }
     }
 }
 
@@ -80,23 +84,40 @@ impl Reported {
 #[derive(Debug, Default)]
 pub(crate) struct History {
     kept: SavedHistory,
-    attempts_since: AttemptsSince,
     reported: Reported,
+    /// Its events or its last success have changed, and the coordinator does not know that yet.
+    is_unsaved: bool,
 }
 
 impl History {
     /// Replaces the history by one that a former leader has stored.
     pub(super) fn restore(&mut self, mut kept: SavedHistory) {
         kept.events.truncate(EVENTS_MAX);
-        self.attempts_since = AttemptsSince::None;
-        for event in kept.events.iter().rev() {
-            count_attempt(&mut self.attempts_since, event, &Basis::default());
-        }
+        kept.attempts.restore(kept.events.iter().rev());
+        self.is_unsaved = false;
         self.reported = Reported::of(&kept);
         self.kept = kept;
+        // The leader that cancelled a run may not have stored its end.
+        if let Some(cancelled) = &self.kept.cancelled {
+            self.record_cut_off(cancelled.event.clone(), Basis::default());
+        }
     }
 
-    /// Returns whether the register `sync/` must be written again, and assumes that the caller has it written.
+    /// What stays under the name of a removed task: the baseline of its state, and the names that it has seen. The
+    /// coordinator decides when they end.
+    pub(super) fn into_remains(self) -> Self {
+        let mut remains = Self::default();
+        remains.kept.last_success.inherited = self.kept.last_success.inherited;
+        remains.kept.attempts.newest.seen = self.kept.attempts.newest.seen;
+        remains
+    }
+
+    /// Returns whether the history must be stored again, and assumes that the caller does so.
+    pub(super) fn take_change(&mut self) -> bool {
+        std::mem::take(&mut self.is_unsaved)
+    }
+
+    /// Returns whether the parts that change between runs must be stored again, and assumes that the caller does so.
     pub(super) fn take_sync_change(&mut self) -> bool {
         let before = std::mem::replace(&mut self.reported, Reported::of(&self.kept));
         before != self.reported
@@ -110,24 +131,23 @@ impl History {
         &mut self.kept.sync
     }
 
-    pub(super) fn last_success_mut(&mut self) -> &mut LastSuccess {
+    pub(crate) fn last_success_mut(&mut self) -> &mut LastSuccess {
         &mut self.kept.last_success
     }
 
-    pub(super) fn attempts_since(&self) -> &AttemptsSince {
-        &self.attempts_since
+    pub(super) fn attempts(&self) -> &Attempts {
+        &self.kept.attempts
     }
 
-    /// Adds a failed attempt of a run that may go on with a retry, and has no event yet.
-    pub(super) fn record_failed_attempt(&mut self, began: DateTime<Local>, basis: &Basis) {
-        self.attempts_since.add_partial(began, basis.answers.clone());
+    pub(crate) fn attempts_mut(&mut self) -> &mut Attempts {
+        &mut self.kept.attempts
     }
 
     /// Adds the event of a run. If it has applied its `basis`, that becomes the last success.
     pub(super) fn record(&mut self, mut event: RunEvent, basis: Basis) {
-        count_attempt(&mut self.attempts_since, &event, &basis);
-        if basis.run_inputs.is_some() {
-            self.kept.run_inputs.clone_from(&basis.run_inputs);
+        self.kept.attempts.add_run(&event, basis.answers.clone());
+        if basis.input_hashes.is_some() {
+            self.kept.attempts.newest.hashes.clone_from(&basis.input_hashes);
         }
         if self.kept.sync.differs_since != basis.outdated_since && !event.has_trigger(Trigger::Destroy) {
             event.behind_since = self.kept.sync.differs_since;
@@ -135,7 +155,7 @@ impl History {
         let success = &mut self.kept.last_success;
         if event.is_success() {
             success.fingerprint = basis.fingerprint;
-            self.kept.sync.is_state_edited = false;
+            self.kept.attempts.includes_manual_edit = false;
         }
         if is_applied(&event) {
             success.run = Some(event.id);
@@ -174,6 +194,7 @@ impl History {
         } else {
             self.kept.count += 1;
         }
+        self.is_unsaved = true;
         self.kept.events.push_front(event);
         self.kept.events.truncate(EVENTS_MAX);
     }
@@ -181,6 +202,7 @@ impl History {
     /// Stores the result of a drift check.
     pub(super) fn record_drift(&mut self, drift: DriftState) {
         self.kept.drift = Some(drift);
+        self.is_unsaved = true;
     }
 
     /// The time from which the next drift check is counted. `None`: no check, as the newest run had no complete
@@ -213,7 +235,7 @@ impl History {
 
     /// Keeps the next change or tick from being skipped, because a person is about to change the state.
     pub(crate) fn note_state_edited(&mut self) {
-        self.kept.sync.is_state_edited = true;
+        self.kept.attempts.includes_manual_edit = true;
     }
 
     /// The hashed names of the instances of the last success, if they are stored.
@@ -221,24 +243,22 @@ impl History {
         self.kept.last_success.instances.as_ref()
     }
 
-    /// The state with their resources is gone. Returns whether they were known.
-    pub(super) fn forget_applied(&mut self) -> bool {
-        self.kept.last_success.instances.take().is_some()
-    }
-
-    /// Notes that the newest run has applied this basis too, as a skipped run shows. Returns whether the stored instances change.
-    pub(super) fn confirm(&mut self, basis: Basis) -> bool {
-        if !self.kept.has_just_applied() {
-            return false;
+    /// Notes that the newest run has applied this basis too, as a skipped run shows.
+    pub(super) fn confirm(&mut self, basis: Basis) {
+        if self.kept.has_just_applied() {
+            self.is_unsaved |= basis.instances.is_some() && basis.instances != self.kept.last_success.instances;
+            self.set_applied(basis);
         }
-        let has_other_instances = basis.instances.is_some() && basis.instances != self.kept.last_success.instances;
-        self.set_applied(basis);
-        has_other_instances
     }
 
     /// Whether the newest run was successful.
     pub(super) fn newest_has_succeeded(&self) -> bool {
         self.kept.events.front().is_some_and(RunEvent::is_success)
+    }
+
+    /// Whether the newest run has stopped at a plan that needs approval.
+    pub(super) fn has_only_planned(&self) -> bool {
+        self.newest().is_some_and(|event| event.result == RunResult::Planned)
     }
 
     /// The newest run, if it was cancelled.
@@ -252,16 +272,6 @@ impl History {
     pub(super) fn end_cancellation(&mut self) -> bool {
         self.kept.cancelled = None;
         self.newest().is_some_and(|event| event.result == RunResult::Cancelled)
-    }
-
-    /// Adds the event of a cancelled run, if its leader could not do so any more. Returns whether it added one.
-    pub(super) fn record_cancelled(&mut self) -> bool {
-        let Some(CancelledRun { event, .. }) = self.kept.cancelled.clone() else { return false };
-        if self.kept.events.iter().any(|known| known.id == event.id) {
-            return false;
-        }
-        self.record(event, Basis::default());
-        true
     }
 
     /// Adds an interrupted run. Returns whether it is new.
@@ -304,20 +314,6 @@ impl History {
             Some(newest) if events.chain([newest]).filter(|event| event.is_failure()).count() > 1 => Status::Critical,
             Some(_) => Status::Errored,
         }
-    }
-}
-
-/// Updates the attempts since the last success with a run that has ended.
-fn count_attempt(attempts: &mut AttemptsSince, event: &RunEvent, basis: &Basis) {
-    if !event.is_success() {
-        attempts.add_partial(event.start_time, basis.answers.clone());
-        return;
-    }
-    if is_applied(event) {
-        *attempts = AttemptsSince::None;
-    }
-    if event.result == RunResult::Planned || event.has_trigger(Trigger::Destroy) {
-        attempts.add_unapplied(event.start_time);
     }
 }
 

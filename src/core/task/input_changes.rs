@@ -151,7 +151,7 @@ pub struct InputHashes {
 }
 
 /// The inputs of a run.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq)]
 pub(super) struct RunInputs {
     pub(super) spec: Arc<TaskSpec>,
     pub(super) inputs: Inputs,

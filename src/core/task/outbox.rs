@@ -58,11 +58,11 @@ impl Outbox {
 
     /// Reports the tickets whose run is over. `Recorded` follows, so that answers can wait until the history is stored.
     pub(super) fn report_served(&mut self, slot: &mut Slot) {
-        slot.history_changed |= !slot.requests.served.is_empty();
+        let has_served = !slot.requests.served.is_empty();
         for (ticket, error) in slot.requests.served.drain(..) {
             self.push(Output::Served { ticket, task: slot.definition.spec.name.clone(), error });
         }
-        if std::mem::take(&mut slot.history_changed) {
+        if slot.history.take_change() || has_served {
             self.push(Output::Recorded(slot.name().clone()));
         }
     }

@@ -1,10 +1,25 @@
 //! The names in an answer of Consul: what a token had to be allowed to read for it.
+//!
+//! Consul leaves out what a token may not read. A new leader has no earlier answer with which it could compare its first
+//! one, so the names in the inputs of each apply are stored, and its watches compare with those.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use crate::definition::Data;
+use super::{Inputs, TaskName};
+use crate::definition::{Data, Query, TaskSpec};
+
+/// Limit of the bytes of all names that are stored for one task.
+const BYTES_MAX: usize = 1024 * 1024;
+
+/// The queries for which no task has made anything, unless one of these modules has a state from elsewhere. Each module
+/// is the name and the directory of its task.
+pub type NewQueries = BTreeMap<Query, Vec<(TaskName, PathBuf)>>;
+
+/// The names in the inputs of one attempt. Release 0.2.0 leaves out the queries with an empty answer.
+pub type SeenByQuery = Vec<(Query, Seen)>;
 
 /// The services, nodes and keys of an answer.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -65,6 +80,50 @@ impl Seen {
     }
 }
 
+/// The names in these inputs, as far as they fit into [`BYTES_MAX`].
+pub(crate) fn in_inputs(inputs: &Inputs) -> SeenByQuery {
+    let mut room = BYTES_MAX;
+    let names = inputs.data.iter().map(|(query, data)| {
+        let mut seen = Seen::of(data);
+        seen.fit(&mut room);
+        (query.clone(), seen)
+    });
+    names.collect()
+}
+
+/// The names that any of these attempts has seen in the answer to each query.
+pub fn merge<'a>(attempts: impl Iterator<Item = &'a SeenByQuery>) -> BTreeMap<Query, Seen> {
+    let mut all = BTreeMap::<Query, Seen>::new();
+    for (query, seen) in attempts.flatten() {
+        all.entry(query.clone()).or_default().add(seen);
+    }
+    all
+}
+
+/// Finds the queries whose empty answer can remove nothing. `tasks`: each with what it has seen, and whether it has ever run.
+pub(crate) fn new_queries<'a>(tasks: impl Iterator<Item = (&'a TaskSpec, &'a [(Query, Seen)], bool)>) -> NewQueries {
+    let mut new = NewQueries::new();
+    let mut used = BTreeSet::new();
+    for (task, seen, has_run) in tasks {
+        let queries = task.queries();
+        let with_data: BTreeSet<&Query> =
+            seen.iter().filter(|(_, names)| !names.is_empty()).map(|(query, _)| query).collect();
+        // Any query may stand in for one that was replaced, or for what an older release has not recorded.
+        let is_unknown = with_data.iter().any(|old| !queries.contains(old)) || has_run && seen.is_empty();
+        let module =
+            (task.module().is_some() && seen.is_empty()).then(|| (task.name.clone(), task.working_dir.clone()));
+        for query in queries {
+            if is_unknown || with_data.contains(&query) {
+                used.insert(query);
+            } else {
+                new.entry(query).or_default().extend(module.clone());
+            }
+        }
+    }
+    new.retain(|query, _| !used.contains(query));
+    new
+}
+
 fn distinct<'a>(names: impl Iterator<Item = &'a String>) -> BTreeSet<String> {
     names.collect::<BTreeSet<_>>().into_iter().cloned().collect()
 }
@@ -72,6 +131,24 @@ fn distinct<'a>(names: impl Iterator<Item = &'a String>) -> BTreeSet<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::definition::consul_query::KvQuery;
+    use crate::definition::spec::{ModuleInput, Work};
+
+    #[test]
+    fn a_query_is_new_unless_its_task_may_have_made_something_for_it() {
+        let key = |path: &str| KvQuery { path: path.to_owned(), ..KvQuery::default() };
+        let new = |seen: &[(Query, Seen)], paths: &[&str], has_run| {
+            let inputs = paths.iter().map(|path| ModuleInput::ConsulKv(key(path))).collect();
+            let task = TaskSpec { inputs, ..TaskSpec::new("t", Work::Command { argv: Vec::new() }) };
+            new_queries([(&task, seen, has_run)].into_iter()).into_keys().collect::<Vec<_>>()
+        };
+        assert_eq!(new(&[], &["a"], false), [key("a").into()]);
+        assert_eq!(new(&[], &["a"], true), [], "an older release has run it");
+        let names = Seen { keys: ["a".to_owned()].into(), ..Seen::default() };
+        let seen = [(key("a").into(), names)];
+        assert_eq!(new(&seen, &["a", "b"], true), [key("b").into()]);
+        assert_eq!(new(&seen, &["b"], true), [], "it replaces a query that had data");
+    }
 
     #[test]
     fn names_without_room_are_dropped() {

@@ -5,7 +5,6 @@
 //! A task starts when it has a pending trigger and nothing prevents it.
 
 mod behind;
-mod known_inputs;
 mod report;
 mod requests;
 mod run;
@@ -18,7 +17,6 @@ use std::time::Duration;
 use chrono::{DateTime, Local, TimeDelta};
 use quorate_proto::MemberId;
 
-use self::known_inputs::KnownInputs;
 use self::requests::Requests;
 pub(crate) use self::run::Run;
 pub(super) use self::run::{Approval, Attempt, Former, RunRequest, Step};
@@ -36,7 +34,7 @@ use super::sync::Behind;
 use crate::definition::cron::Cron;
 use crate::definition::fingerprint::Fingerprint;
 use crate::definition::spec::{Buffer, Guards, TaskSpec};
-use crate::definition::{MODULE_HASH, retry_later};
+use crate::definition::{MODULE_HASH, Query, retry_later};
 use crate::revision::RevisionId;
 use crate::task::{Accepted, ChangedKind, Desired, Obstacle, ObstacleKind, RunId, RunKind, TaskName};
 
@@ -124,7 +122,6 @@ pub(super) struct Trial {
 pub(crate) struct Slot {
     pub(super) definition: Definition,
     pub(super) schedule: Schedule,
-    pub(super) inputs: KnownInputs,
     pub(super) requests: Requests,
     pub(super) pending: Option<PendingTrigger>,
     pub(super) trial: Option<Trial>,
@@ -148,14 +145,14 @@ pub(crate) struct Slot {
     pub(super) run: Option<Run>,
     pub(super) last_run: LastRun,
     pub(super) history: History,
-    /// Its history has changed, and that is not reported yet.
-    pub(super) history_changed: bool,
 }
 
 /// The specification of a task, and whether it may run.
 #[derive(Debug)]
 pub(super) struct Definition {
     pub(super) spec: Arc<TaskSpec>,
+    /// The queries of `spec`.
+    pub(super) queries: Vec<Query>,
     pub(super) enabled: bool,
     /// No longer configured; stays until its process has ended.
     pub(super) removed: bool,
@@ -194,8 +191,6 @@ impl Definition {
 pub(super) struct LastRun {
     /// The member that runs it or ran it last, with delegation.
     pub(super) home: Option<MemberId>,
-    /// A run of it was interrupted, and it is unknown what it did. So the task runs again, even if nothing has changed.
-    pub(super) interrupted: bool,
     /// The hash of the inputs of an adopted run, until this leader has compared it with its own inputs.
     pub(super) adopted_inputs: Option<Fingerprint>,
     /// What a person can do about the failure of this run.
@@ -204,20 +199,20 @@ pub(super) struct LastRun {
 
 impl Slot {
     /// The queries of its next run. A trial run may have another definition than the task.
-    pub(super) fn next_queries(&self) -> std::borrow::Cow<'_, [crate::definition::Query]> {
-        self.trial.as_ref().map_or(self.inputs.queries.as_slice().into(), |trial| trial.spec.queries().into())
+    pub(super) fn next_queries(&self) -> std::borrow::Cow<'_, [Query]> {
+        self.trial.as_ref().map_or(self.definition.queries.as_slice().into(), |trial| trial.spec.queries().into())
     }
 
     pub(super) fn new(spec: TaskSpec, cron: Option<Cron>) -> Self {
         Self {
             schedule: Schedule::new(cron),
-            inputs: KnownInputs::new(spec.queries()),
             definition: Definition {
                 enabled: spec.enabled,
                 removed: false,
                 provisional: false,
                 revision: None,
                 revised: None,
+                queries: spec.queries(),
                 spec: Arc::new(spec),
             },
             requests: Requests::default(),
@@ -236,7 +231,6 @@ impl Slot {
             run: None,
             last_run: LastRun::default(),
             history: History::default(),
-            history_changed: false,
         }
     }
 
@@ -247,8 +241,7 @@ impl Slot {
     /// Sets the definition of the task.
     pub(super) fn set_spec(&mut self, spec: TaskSpec) {
         if *self.definition.spec != spec {
-            self.inputs.queries = spec.queries();
-            self.inputs.stale = true;
+            self.definition.queries = spec.queries();
             self.definition.spec = spec.into();
             self.schedule.next_retry = None;
         }
@@ -257,7 +250,7 @@ impl Slot {
     /// Drops what the former condition has triggered, because the task has become a scheduled command. Requests stay.
     pub(super) fn drop_former_triggers(&mut self, at: Moment) {
         self.history.sync().tick = None;
-        self.last_run.interrupted = false;
+        self.history.attempts_mut().needs_repeat = false;
         self.pending = None;
         if !self.requests.tickets.is_empty() {
             self.ask(Trigger::Request, None, at);
@@ -504,7 +497,7 @@ impl Slot {
         self.logged = None;
         self.obstacles.clear();
         self.last_run.adopted_inputs = None;
-        self.inputs.forget_runs();
+        self.history.attempts_mut().newest.end_lease();
         self.requests.forget();
         self.schedule.clear();
         self.run.take_if(|run| !matches!(run.step, Step::Started));
@@ -630,7 +623,6 @@ impl Slot {
             found.resources = run.resources.map(Arc::new);
         }
         self.history.record_drift(state);
-        self.history_changed = true;
     }
 
     /// Ends the run with an event. Returns the error's text.
@@ -640,18 +632,9 @@ impl Slot {
         let event = run.event(result, error.clone(), at.wall);
         self.requests.serve(run.request.tickets, error.as_deref());
         self.history.record(event, run.attempt.basis);
-        self.history_changed = true;
-        self.inputs.end_run();
+        self.history.attempts_mut().newest.end_run();
         self.park(at);
         error
-    }
-
-    /// Whether the last success still counts for a trigger of the condition, if the run turns out to have the same fingerprint.
-    pub(super) fn may_skip_change(&self) -> bool {
-        let is_in_doubt = self.history.kept().sync.needs_run()
-            || self.history.kept().sync.is_state_edited
-            || self.history.has_drifted();
-        self.definition.spec.skips_unchanged() && !is_in_doubt
     }
 
     /// Parks the task after too many failed runs in a row, for twice as long each time.

@@ -11,7 +11,7 @@ use std::time::Duration;
 use chrono::{DateTime, Local};
 
 use super::history::History;
-use crate::definition::{Query, TaskSpec};
+use crate::definition::{Cron, Query, TaskSpec};
 use crate::task::report::{RunEvent, TaskReport};
 use crate::task::slot::{Definition, Moment, Slot};
 use crate::task::{NoExecutor, Run, RunId, SavedHistory, TaskError, TaskName};
@@ -45,6 +45,8 @@ pub(crate) struct Slots {
     /// Without removed tasks.
     by_query: BTreeMap<Query, BTreeSet<SlotId>>,
     indexes: Indexes,
+    /// What is left of the histories of names without a slot. The next task with such a name gets it.
+    remains: BTreeMap<TaskName, History>,
     touched: BTreeSet<SlotId>,
     /// A change cannot wait for the next timer.
     needs_review: bool,
@@ -69,7 +71,7 @@ impl Slots {
         let before = self.by_name.insert(slot.name().clone(), id);
         debug_assert!(before.is_none(), "two slots have the name {}", slot.name());
         if !id.is_removed {
-            for query in &slot.inputs.queries {
+            for query in &slot.definition.queries {
                 self.by_query.entry(query.clone()).or_default().insert(id);
             }
         }
@@ -83,7 +85,7 @@ impl Slots {
         let Entry { slot, keys } = *self.all.remove(&id).expect("the slot exists");
         self.indexes.remove(id, keys);
         self.by_name.remove(slot.name());
-        for query in &slot.inputs.queries {
+        for query in &slot.definition.queries {
             if let Some(users) = self.by_query.get_mut(query)
                 && users.remove(&id)
                 && users.is_empty()
@@ -95,6 +97,31 @@ impl Slots {
         self.outdated.remove(&id);
         self.reports.remove(&id);
         slot
+    }
+
+    /// Adds the slot of a new task at the end, with what an earlier task of its name has left.
+    pub(super) fn create(&mut self, spec: TaskSpec, cron: Option<Cron>) -> SlotId {
+        let history = self.remains.remove(&spec.name).unwrap_or_default();
+        self.push(Slot { history, ..Slot::new(spec, cron) })
+    }
+
+    /// Keeps the part of a history that outlives its task.
+    pub(super) fn keep_remains(&mut self, task: TaskName, history: History) {
+        let remains = history.into_remains();
+        if *remains.kept() != SavedHistory::default() {
+            self.remains.insert(task, remains);
+        }
+    }
+
+    /// Replaces all histories by the stored ones.
+    pub(super) fn restore_histories(&mut self, mut stored: BTreeMap<TaskName, SavedHistory>) {
+        for slot in self.iter_mut() {
+            slot.history.restore(stored.remove(slot.name()).unwrap_or_default());
+        }
+        self.remains.clear();
+        for (task, saved) in stored {
+            self.edit_history(&task, |history| history.restore(saved));
+        }
     }
 
     // Lookups.
@@ -159,6 +186,26 @@ impl Slots {
     /// The history of such a task, with its slot touched.
     pub(crate) fn history_mut(&mut self, task: &str) -> Option<&mut History> {
         self.existing(task).ok().map(|id| &mut self[id].history)
+    }
+
+    /// The history under a name, whether a task of that name exists or not.
+    pub(crate) fn history_of_name(&self, task: &str) -> Option<&SavedHistory> {
+        self.get(task).map(|slot| &slot.history).or_else(|| self.remains.get(task)).map(History::kept)
+    }
+
+    /// All names that have a slot, or the remains of a history.
+    pub(crate) fn names_with_history(&self) -> Vec<TaskName> {
+        self.by_name.keys().chain(self.remains.keys()).cloned().collect()
+    }
+
+    /// Changes the history under a name, whether a task of that name exists or not.
+    pub(crate) fn edit_history(&mut self, task: &TaskName, edit: impl FnOnce(&mut History)) {
+        if let Some(slot) = self.get_mut(task) {
+            return edit(&mut slot.history);
+        }
+        let mut history = self.remains.remove(task).unwrap_or_default();
+        edit(&mut history);
+        self.keep_remains(task.clone(), history);
     }
 
     /// The slot of a task that is neither removed nor provisional.

@@ -33,14 +33,24 @@ pub(super) struct Sources {
     pub(super) data: BTreeMap<Query, Answer>,
     /// Queries that fail at the moment, and why.
     pub(super) faults: BTreeMap<Query, crate::definition::Fault>,
-    /// The instances that removed tasks have applied last, by the name of their state.
-    pub(super) baselines: BTreeMap<TaskName, BTreeSet<u64>>,
+    /// How often the inputs of each task have changed.
+    pub(super) versions: BTreeMap<TaskName, u64>,
 }
 
 impl Sources {
     /// The answer that runs, guards and the comparison with the last success get.
     fn answer(&self, task: &str, query: &Query) -> Option<&Answer> {
         self.data.get(query).map(|answer| self.order.answer(task, query).unwrap_or(answer))
+    }
+
+    /// A number that grows with each change of a task's inputs, also with one that undoes the change before.
+    pub(super) fn version(&self, task: &str) -> u64 {
+        self.versions.get(task).copied().unwrap_or_default()
+    }
+
+    /// Gives the inputs of a task their next version.
+    pub(super) fn count_change(&mut self, task: &TaskName) {
+        *self.versions.entry(task.clone()).or_default() += 1;
     }
 
     /// A hash of the present data that the condition of a task watches.
@@ -88,7 +98,7 @@ impl Sources {
 
     /// The first query of a task that fails at the moment.
     pub(super) fn failing(&self, slot: &Slot) -> Option<Obstacle> {
-        let (query, why) = slot.inputs.queries.iter().find_map(|query| self.faults.get_key_value(query))?;
+        let (query, why) = slot.definition.queries.iter().find_map(|query| self.faults.get_key_value(query))?;
         Some(
             ObstacleKind::SourceFailing
                 .by_itself(format!("{} gives no current answer about {query}: {why}", query.source())),
@@ -131,7 +141,7 @@ impl Sources {
         let chosen = self.instances(&slot.definition.spec);
         let held_back = self.order.held_back(slot.name());
         // Only a loss at the source needs a person. What the order withholds comes by itself.
-        let listed = slot.inputs.queries.iter().filter_map(|query| self.data.get(query)).flat_map(|it| &it.hashes);
+        let listed = slot.definition.queries.iter().filter_map(|query| self.data.get(query)).flat_map(|it| &it.hashes);
         let mut expected = chosen.clone();
         if !held_back.is_empty() {
             expected.extend(listed.map(|(name, _)| *name));
@@ -149,7 +159,7 @@ impl Sources {
             text
         } else {
             let percent = max_change_percent?;
-            let applied = self.baselines.get(slot.name()).or(slot.history.applied())?;
+            let applied = slot.history.kept().last_success.baseline()?;
             let gone = too_many_gone(applied, &expected, percent)?;
             let all = applied.len();
             format!("{gone} of the {all} instances that were applied last are gone and max_change_percent is {percent}")

@@ -42,9 +42,6 @@ pub struct SyncState {
     pub(crate) obstructed: Option<Timestamp>,
     /// The time from which `warn_behind` counts. A wait that a person has chosen does not count.
     pub(crate) counts_from: Option<Timestamp>,
-    /// A person may have edited the state since the last success, so the next change or tick is not skipped. A take-over
-    /// still is, because the person may not be done.
-    pub(crate) is_state_edited: bool,
     /// The last warning since it was in sync.
     pub(crate) warning: Option<Warning>,
     /// The ticket of the newest request with `-force`, and the names of the obstacles that it passes.

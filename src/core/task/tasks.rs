@@ -29,7 +29,6 @@ mod definitions;
 mod ending;
 mod executors;
 mod gate;
-mod histories;
 mod inputs;
 mod lease;
 mod requests;

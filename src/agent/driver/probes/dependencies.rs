@@ -11,12 +11,13 @@ use tokio::time::{Instant, timeout};
 use super::needs::Needs;
 use super::{Checked, PERIOD, Probe};
 use crate::agent::driver::sources::by_source;
-use crate::coordinator::{BlockedTasks, LastSeen};
+use crate::coordinator::BlockedTasks;
 use crate::peer::replica::Replica;
 use crate::records::SEEN;
 use crate::report::health::Dependency;
 use crate::run::runner::Runner;
 use crate::source::{ProbeFailure, Registry, vault};
+use crate::task::seen;
 
 /// The interval of attempts to download Terraform.
 const DOWNLOAD_PERIOD: Duration = Duration::from_mins(5);
@@ -43,7 +44,7 @@ impl Probe for SourceProbe {
             }
             let seen = Box::pin(async {
                 let stored = self.replica.values(&[SEEN.register]).await.unwrap_or_default();
-                LastSeen::new(SEEN.all(&stored)).by_query()
+                seen::merge(SEEN.all(&stored).values())
             });
             let result = match self.registry.get(&id) {
                 Ok(source) => source.probe_each(&queries, seen).await,

@@ -129,9 +129,9 @@ fn inputs_of_the_newest_run_are_kept_up_to_a_limit() {
     };
     let stored = |names| {
         let mut leader = Leader::default();
-        leader.kept.run_inputs = run_inputs(names);
+        leader.kept.attempts.newest.hashes = run_inputs(names);
         leader.write(7);
-        leader.successor().kept.run_inputs
+        leader.successor().kept.attempts.newest.hashes
     };
     assert_eq!(stored(20), run_inputs(20));
     assert_eq!(stored(1000).unwrap().things, None);

@@ -16,9 +16,8 @@ impl Slot {
         let changing = self.run.as_ref().filter(|run| run.kind.applies() || run.kind == RunKind::Destroy);
         Applied {
             success: &self.history.kept().last_success,
-            ended: self.history.attempts_since(),
+            attempts: self.history.attempts(),
             running: changing.map(|run| &run.attempt.basis),
-            is_interrupted: self.last_run.interrupted,
             difference: self.history.kept().sync.difference,
         }
     }
@@ -27,7 +26,7 @@ impl Slot {
     pub(in crate::task) fn compare(&mut self, triggers: &Triggers, now: DateTime<Local>) {
         let difference = self.applied().compare(triggers);
         let began = match difference {
-            Some(Difference::Attempt) => self.history.attempts_since().first().map(Timestamp::of),
+            Some(Difference::Attempt) => self.history.attempts().first().map(Timestamp::of),
             Some(Difference::Tick) => triggers.desired.tick,
             _ => None,
         };

@@ -39,7 +39,7 @@ impl Slot {
 
     /// Drops the repeat of a former leader's run that has succeeded after all. Requests and later ticks still trigger the task.
     pub(in crate::task) fn drop_repeat(&mut self, at: Moment) {
-        self.last_run.interrupted = false;
+        self.history.attempts_mut().needs_repeat = false;
         self.history.sync().tick = None;
         if self.pending.take().is_none() {
             return;
@@ -68,15 +68,6 @@ impl Slot {
         } else if let Some(pending) = self.pending.as_mut().filter(|pending| pending.trigger == Trigger::Schedule) {
             pending.trigger = Trigger::TakeOver;
         }
-    }
-
-    /// Whether a tick has something to do. As in CTS, a module with data from Consul does not run if none of its inputs
-    /// has changed. A command runs at every tick.
-    pub(in crate::task) fn tick_needs_run(&self) -> bool {
-        let always = self.definition.spec.runs_only_on_schedule() || self.inputs.queries.is_empty();
-        let is_owed = self.history.kept().sync.needs_run() && self.history.kept().has_just_applied();
-        let is_in_doubt = self.last_run.interrupted || self.history.kept().sync.is_state_edited;
-        always || self.inputs.stale || is_owed || is_in_doubt || !self.history.newest_has_succeeded()
     }
 
     /// Continues after the newest scheduled run. The clock of its start may have been ahead, and no tick comes twice.

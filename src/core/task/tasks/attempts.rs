@@ -18,7 +18,9 @@ impl Tasks {
         self.ending(id, run, at).handle(outcome);
         if self.slots[id].definition.removed {
             // A removed task keeps no events, but a request may wait for the end of its run.
-            self.outbox.report_served(&mut self.slots.remove(id));
+            let mut slot = self.slots.remove(id);
+            self.outbox.report_served(&mut slot);
+            self.slots.keep_remains(slot.name().clone(), slot.history);
         }
         self.slots.request_review();
     }

@@ -108,7 +108,8 @@ impl Tasks {
         let then = success.desired?;
         let spec = &slot.definition.spec;
         let watched = spec.condition.queries();
-        let watches_all = slot.inputs.queries.iter().all(|query| !query.lists_instances() || watched.contains(query));
+        let watches_all =
+            slot.definition.queries.iter().all(|query| !query.lists_instances() || watched.contains(query));
         let is_same = then.watched == now.watched && then.revision == now.revision;
         (watches_all && is_same).then(|| self.answers_with_instances(spec))
     }

@@ -6,7 +6,6 @@ use super::Tasks;
 use crate::definition::spec::Condition;
 use crate::definition::{Cron, TaskSpec};
 use crate::rules::Rule;
-use crate::task::history::History;
 use crate::task::slot::{Former, Moment, Slot};
 use crate::task::slots::SlotId;
 use crate::task::{Level, Outcome, Output, TaskName, Trigger};
@@ -73,11 +72,11 @@ impl Tasks {
     pub(super) fn define(&mut self, spec: TaskSpec) -> SlotId {
         self.sources.order.undefine();
         let cron = self.cron_of(&spec);
-        let Some(before) = self.slots.named(&spec.name) else { return self.slots.push(Slot::new(spec, cron)) };
+        let Some(before) = self.slots.named(&spec.name) else { return self.slots.create(spec, cron) };
         let mut slot = self.slots.remove(before);
         if slot.definition.removed {
-            // This is another task with the same name. It inherits only the process that has not ended.
-            slot.history = History::default();
+            // This is another task with the same name. It waits for the process that has not ended.
+            slot.history = slot.history.into_remains();
             slot.definition.revision = None;
             slot.run.iter_mut().for_each(|run| run.former = Some(Former::Task));
         }
@@ -113,6 +112,7 @@ impl Tasks {
     /// Refuses the requests for a removed task. Its slot stays at the end while it has a process.
     fn retire(&mut self, mut slot: Slot) {
         self.holds.forget_placed(slot.name());
+        self.sources.versions.remove(slot.name());
         self.sources.order.undefine();
         self.targets.leave_queue(slot.name());
         slot.requests.refuse("the task is gone");
@@ -125,6 +125,8 @@ impl Tasks {
             slot.forget();
             slot.definition.removed = true;
             self.slots.push(slot);
+        } else {
+            self.slots.keep_remains(slot.name().clone(), slot.history);
         }
     }
 

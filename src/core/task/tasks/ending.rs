@@ -76,7 +76,7 @@ impl Ending<'_> {
     /// Ends the run with a successful event.
     fn succeeded(&mut self, result: RunResult, text: String) {
         self.slot.conclude(result, self.at);
-        self.slot.last_run.interrupted = false;
+        self.slot.history.attempts_mut().needs_repeat = false;
         self.log(Level::Info, text);
     }
 
@@ -98,11 +98,10 @@ impl Ending<'_> {
         // Clients of CTS count the events of a condition.
         if !matches!(run.trigger, Trigger::TakeOver | Trigger::Reload) {
             self.slot.history.record_skipped(run.event(RunResult::Success, None, self.at.wall));
-            self.slot.history_changed = true;
         }
         self.slot.requests.serve(run.request.tickets, None);
-        self.slot.history_changed |= self.slot.history.confirm(run.attempt.basis);
-        self.slot.last_run.interrupted = false;
+        self.slot.history.confirm(run.attempt.basis);
+        self.slot.history.attempts_mut().needs_repeat = false;
         self.log(Level::Info, "not needed: nothing has changed since the last successful run".to_owned());
     }
 
@@ -128,13 +127,13 @@ impl Ending<'_> {
             // A run that never began leaves no event. One with a failed attempt has begun.
             if run.attempt.ended.is_some() || !run.causes.is_empty() {
                 let event = run.event(RunResult::Interrupted, Some(why.to_owned()), at.wall);
-                slot.history_changed |= slot.history.record_cut_off(event, run.attempt.basis);
+                slot.history.record_cut_off(event, run.attempt.basis);
             }
             slot.requests.add(run.request.tickets, run.request.asked_by);
             run.trigger
         });
         // It is unknown what the run did. So the task runs again, even if nothing has changed.
-        slot.last_run.interrupted = is_wanted;
+        slot.history.attempts_mut().needs_repeat = is_wanted;
         slot.last_run.adopted_inputs = None;
         if leads && is_wanted && slot.definition.is_wanted() && slot.pending.is_none() {
             slot.ask(trigger, pause, at);
@@ -151,7 +150,7 @@ impl Ending<'_> {
         let is_wanted = slot.definition.is_wanted();
         let Some(here) = &mut slot.run else { return };
         here.causes.push(cause.to_owned());
-        slot.history.record_failed_attempt(here.began, &here.attempt.basis);
+        slot.history.attempts_mut().add_partial(here.began, here.attempt.basis.answers.clone());
         if here.approval == Approval::Used {
             here.approval = Approval::Failed { exit_code: here.attempt.exit_code };
         }
@@ -239,7 +238,6 @@ impl Ending<'_> {
             _ if let (Some(RunKind::Destroy), Some(run)) = (kind, &mut slot.run) => {
                 // The resources match no inputs any more, so no later run is skipped.
                 run.attempt.basis.fingerprint = None;
-                slot.inputs.stale = true;
                 run.causes.extend(error);
                 slot.conclude(result, at);
             }

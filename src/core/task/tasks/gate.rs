@@ -112,7 +112,7 @@ impl Tasks {
         // The trigger of a take-over can be days old by now, and is not why the task runs.
         if let Some(pending) = &mut slot.pending
             && pending.trigger == Trigger::TakeOver
-            && !slot.last_run.interrupted
+            && !slot.history.attempts().needs_repeat
             && slot.requests.tickets.contains(&ticket)
         {
             pending.trigger = Trigger::Request;

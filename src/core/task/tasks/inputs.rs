@@ -27,7 +27,9 @@ impl Tasks {
                 continue;
             }
             let slot = &mut self.slots[id];
-            slot.inputs.stale |= before.is_some();
+            if before.is_some() {
+                self.sources.count_change(slot.name());
+            }
             let watches =
                 matches!(slot.definition.spec.condition, Condition::Members { .. }) && slot.definition.enabled;
             if watches && before.is_some() && self.lease.is_some() {
@@ -58,7 +60,7 @@ impl Tasks {
             }
             let Some(before) = &before else { continue };
             let slot = &mut self.slots[id];
-            slot.inputs.stale = true;
+            self.sources.count_change(slot.name());
             if slot.definition.enabled
                 && self.lease.is_some()
                 && let Some(trigger) = trigger_for_change(&slot.definition.spec.condition, query, before, data)

@@ -54,7 +54,7 @@ impl Tasks {
             }
             slot.continue_schedule(at.wall);
             let missed = slot.missed_tick(at.wall);
-            let is_due = missed.is_some() || slot.last_run.interrupted || promised.is_some();
+            let is_due = missed.is_some() || slot.history.attempts().needs_repeat || promised.is_some();
             if slot.definition.spec.runs_only_on_schedule() && !is_due {
                 continue;
             }
@@ -78,15 +78,11 @@ impl Tasks {
 
     /// Replaces the histories of the tasks by those that former leaders stored. Call it before [`Tasks::handle_lease`].
     /// `interrupted`: tasks whose newest run was interrupted. They run again, even if nothing has changed.
-    pub fn restore(&mut self, mut kept: BTreeMap<TaskName, SavedHistory>, interrupted: &BTreeSet<TaskName>) {
+    pub fn restore(&mut self, histories: BTreeMap<TaskName, SavedHistory>, interrupted: &BTreeSet<TaskName>) {
+        self.slots.restore_histories(histories);
         for slot in self.slots.iter_mut() {
-            slot.history.restore(kept.remove(slot.name()).unwrap_or_default());
-
-            slot.inputs.stale = true;
             slot.requests.promised = None;
-            slot.last_run.interrupted = interrupted.contains(slot.name());
-            // If the end of a cancelled run was not stored on a majority, this leader adds its event.
-            slot.history_changed = slot.history.record_cancelled();
+            slot.history.attempts_mut().needs_repeat = interrupted.contains(slot.name());
         }
     }
 
@@ -103,7 +99,7 @@ impl Tasks {
         let Ok(id) = self.slots.existing(task) else { return false };
         let slot = &mut self.slots[id];
         let is_news = slot.history.record_cut_off(event, Basis::default());
-        if is_news {
+        if is_news && slot.history.take_change() {
             self.outbox.push(Output::Recorded(slot.name().clone()));
             self.outbox.changed();
         }

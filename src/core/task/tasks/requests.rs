@@ -39,7 +39,7 @@ impl Tasks {
         }
         slot.definition.enabled = enabled;
         // People disable a module to edit its state.
-        slot.history.sync().is_state_edited = slot.definition.spec.module().is_some();
+        slot.history.attempts_mut().includes_manual_edit = slot.definition.spec.module().is_some();
         slot.drop_pending(at);
         self.outbox.log(Level::Info, slot.name(), None, if enabled { "enabled" } else { "disabled" }.to_owned());
         self.slots.request_review();

@@ -105,7 +105,7 @@ impl Tasks {
         let effect = match (outcome, run.kind.applies()) {
             _ if self.lease != Some(run.epoch) => return,
             (Outcome::Success, true) => Effect::Applied,
-            (Outcome::Unchanged, true) if has_only_planned(slot) => Effect::Untouched,
+            (Outcome::Unchanged, true) if slot.history.has_only_planned() => Effect::Untouched,
             (Outcome::Success, false) | (Outcome::Unchanged, true) => Effect::Confirmed,
             (Outcome::Planned(_) | Outcome::Unchanged, _) => Effect::Untouched,
             _ if run.attempt.ended.is_some() => Effect::Partial,
@@ -154,6 +154,9 @@ impl Tasks {
         let mut touched = Vec::new();
         for changed in order.choose(data, &|query| faults.contains_key(query), had, at.mono) {
             let Some(id) = self.slots.named(&changed.task) else { continue };
+            if !changed.queries.is_empty() || changed.has_other_outputs {
+                self.sources.count_change(&changed.task);
+            }
             trigger(&mut self.slots[id], &changed, by_source, at);
             touched.push(id);
         }
@@ -291,16 +294,6 @@ impl Tasks {
     }
 }
 
-/// Whether the chain needs a run of this task even with unchanged inputs. A plan that waits brings the first outputs when
-/// it is applied, so they are no reason to replace it.
-pub(super) fn forbids_skip(order: &Order, slot: &Slot) -> bool {
-    if has_only_planned(slot) { order.is_owed(slot.name()) } else { order.must_run(slot.name()) }
-}
-
-fn has_only_planned(slot: &Slot) -> bool {
-    slot.history.newest().is_some_and(|event| event.result == RunResult::Planned)
-}
-
 /// The triggers of the present and of the next run of a task.
 fn next_triggers(slot: &Slot) -> impl Iterator<Item = Trigger> {
     slot.own_run().map(|run| run.trigger).into_iter().chain(slot.pending.as_ref().map(|pending| pending.trigger))
@@ -332,7 +325,6 @@ fn held_back(changes: &[HeldBack], remove_within: Option<Duration>) -> Option<Ob
 }
 
 fn trigger(slot: &mut Slot, changed: &Changed, by_source: bool, at: Moment) {
-    slot.inputs.stale |= !changed.queries.is_empty() || changed.has_other_outputs;
     if !slot.definition.enabled || slot.definition.removed {
         return;
     }

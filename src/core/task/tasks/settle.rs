@@ -10,7 +10,6 @@ use rand::rngs::StdRng;
 
 use super::{CLOCK_CHECK_INTERVAL, Tasks};
 use crate::cluster::Feature;
-use crate::definition::Fingerprint;
 use crate::definition::fingerprint::digest;
 use crate::definition::spec::Guards;
 use crate::rules::Rule;
@@ -18,9 +17,9 @@ use crate::task::applied::Basis;
 use crate::task::holds::Affected;
 use crate::task::input_changes::RunInputs;
 use crate::task::report::{RunEvent, RunResult};
-use crate::task::slot::{Attempt, CLOCK_STEP_MAX, Moment, PendingTrigger, Run, RunRequest, Slot, Step, Trial};
+use crate::task::slot::{Attempt, CLOCK_STEP_MAX, Moment, PendingTrigger, Run, RunRequest, Step, Trial};
 use crate::task::slots::SlotId;
-use crate::task::{Level, ObstacleKind, Outcome, Output, RunId, RunKind, Start, Trigger};
+use crate::task::{Level, ObstacleKind, Outcome, Output, RunId, RunKind, Start, Trigger, skip};
 
 impl Tasks {
     /// Acts on the inputs so far. Call it before [`Self::poll_output`].
@@ -116,7 +115,7 @@ impl Tasks {
         if let Some(run) = slot.own_run().filter(|run| run.trigger != Trigger::DriftCheck) {
             let text = format!("task '{}' is active and cannot be run at this time", slot.name());
             self.outbox.log(Level::Error, slot.name(), Some(run.id), text);
-        } else if slot.tick_needs_run() {
+        } else if skip::tick_needs_run(slot, &self.sources) {
             slot.note_tick(tick);
             slot.ask(Trigger::Schedule, None, at);
         } else {
@@ -129,7 +128,6 @@ impl Tasks {
                 epoch.0,
                 at.wall,
             ));
-            slot.history_changed = true;
             self.outbox.log(
                 Level::Info,
                 slot.name(),
@@ -154,7 +152,7 @@ impl Tasks {
         let slot = &mut self.slots[id];
         match (basis, &mut slot.run) {
             (Some(basis), Some(run)) => run.attempt.basis = basis,
-            (Some(basis), None) => slot.history_changed |= slot.history.confirm(basis),
+            (Some(basis), None) => slot.history.confirm(basis),
 
             (None, _) => {}
         }
@@ -252,7 +250,7 @@ impl Tasks {
         }
         let Some(cancelled) = slot.history.cancelled() else { return false };
         let wanted = slot.is_requested()
-            || slot.last_run.interrupted
+            || slot.history.attempts().needs_repeat
             || cancelled.queued
             || self.sources.order.is_owed(slot.name());
         if wanted || cancelled.watched != self.sources.watched(&slot.definition.spec) {
@@ -310,11 +308,10 @@ impl Tasks {
         let tickets = run.request.tickets.clone();
         let run = run.id;
         if kind.applies() {
-            slot.inputs.stale = false;
             slot.history.sync().inspected = None;
         }
         let task = slot.name().clone();
-        let skip_if_fingerprint = self.fingerprint_to_skip(&self.slots[id]);
+        let skip_if_fingerprint = skip::fingerprint(&self.slots[id], &self.sources.order, self.settings);
         let mut inputs = self.inputs_for(&spec);
         if kind == RunKind::Terraform {
             inputs.own_outputs = self.outputs(&task).cloned();
@@ -322,7 +319,7 @@ impl Tasks {
         self.begin_rollout(&task, run, kind);
         let executor = self.assign(id, run, place);
         if kind.applies() {
-            self.note_inputs(id, attempt == 0, RunInputs { spec: spec.clone(), inputs: inputs.clone() });
+            self.note_inputs(id, RunInputs { spec: spec.clone(), inputs: inputs.clone() });
         }
         let start = Start {
             task,
@@ -345,24 +342,6 @@ impl Tasks {
         self.outbox.push(Output::Start(start));
     }
 
-    /// The fingerprint with which the starting attempt of a task has nothing to do. `None`: it runs in any case.
-    fn fingerprint_to_skip(&self, slot: &Slot) -> Option<Fingerprint> {
-        let run = slot.own_run()?;
-        // A retry or a repeat follows an attempt that may have done half of its work.
-        let is_repeat = run.attempt.number > 0 || slot.last_run.interrupted;
-        let is_demanded = !run.request.tickets.is_empty()
-            || super::rollout::forbids_skip(&self.sources.order, slot)
-            || slot.must_correct_drift();
-        let may_skip = match run.trigger {
-            Trigger::DriftCheck => true,
-            _ if is_repeat || is_demanded => false,
-            Trigger::TakeOver => !self.settings.take_over_all,
-            Trigger::Reload => true,
-            trigger => trigger.is_of_condition() && slot.may_skip_change(),
-        };
-        if may_skip { slot.history.fingerprint_of_newest_success() } else { None }
-    }
-
     /// Notes the executor of a run. Returns it if it is another member.
     fn assign(&mut self, id: SlotId, run: RunId, place: Option<MemberId>) -> Option<MemberId> {
         let assigner = self.assigner.as_mut()?;
@@ -374,11 +353,12 @@ impl Tasks {
     }
 
     /// Notes the inputs of an attempt. Every attempt is compared with the run before.
-    fn note_inputs(&mut self, id: SlotId, is_first: bool, now: RunInputs) {
+    fn note_inputs(&mut self, id: SlotId, now: RunInputs) {
         let slot = &mut self.slots[id];
         if let Some(run) = &mut slot.run {
-            run.attempt.basis.run_inputs = Some(Arc::new(now.hashes()));
-            run.changed = slot.inputs.note(now, is_first, slot.history.kept().run_inputs.as_deref()).map(Arc::new);
+            run.attempt.basis.input_hashes = Some(Arc::new(now.hashes()));
+            let version = self.sources.version(&now.spec.name);
+            run.changed = slot.history.attempts_mut().newest.begin(now, version, run.attempt.number).map(Arc::new);
         }
     }
 

@@ -40,7 +40,7 @@ impl Tasks {
         let applied = slot.applied();
         let watched = slot.definition.spec.condition.queries();
         let queries: Vec<&Query> =
-            slot.inputs.queries.iter().filter(|it| it.lists_instances() || watched.contains(it)).collect();
+            slot.definition.queries.iter().filter(|it| it.lists_instances() || watched.contains(it)).collect();
         let answers = queries.iter().filter_map(|query| self.sources.data.get(*query));
         let present = answers.flat_map(|answer| answer.data.instances());
 

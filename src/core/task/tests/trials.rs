@@ -95,9 +95,13 @@ fn a_command_of_terraform_is_shown_while_it_runs_and_leaves_the_history_alone() 
     assert_eq!(world.report("a").run.unwrap().trigger, Trigger::Terraform);
     world.members(&["a", "b"]);
     assert_eq!(world.take_starts(), [""; 0]);
+    // The start of the next run would change the history.
+    world.tasks.holds.set_pause(Some(pause()));
     world.fail(&run, "no");
     // The change of the members has put the task behind.
     assert_eq!(SavedHistory { sync: before.sync.clone(), ..world.tasks.slots.history("a").unwrap().clone() }, before);
+    world.tasks.holds.set_pause(None);
+    world.drain();
     assert_eq!(world.take_starts(), ["a members 0"], "no retry, and the trigger is not lost");
 }
 

@@ -1,0 +1,199 @@
+//! Stores what each task has applied, and corrects that when its state goes or moves.
+//!
+//! The values are in the history of the task, and [`crate::records::applied`] knows their registers.
+//!
+//! `max_change_percent` compares with the *baseline*: the instances that a module has applied last. Its resources outlive the
+//! task, and so does the baseline. It guards the next task that gets the state, until that has applied.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::Output;
+use super::state::State;
+use crate::definition::Query;
+use crate::records;
+use crate::records::applied::Remains;
+use crate::roster::Task;
+use crate::task::{History, NewQueries, SavedHistory, Seen, SeenByQuery, Start, TaskName, seen};
+
+/// Completes the histories that a new leader has read, and tells the sources which names to expect.
+pub(super) fn take_over(remains: Remains, histories: &mut BTreeMap<TaskName, SavedHistory>, state: &mut State) {
+    remains.add_to(histories);
+    for (task, SavedHistory { last_success, attempts, .. }) in &mut *histories {
+        // A task that this leader's files lack leaves its baseline, like a removed one.
+        if !state.roster.has(task) && last_success.instances.is_some() {
+            last_success.inherited.clone_from(&last_success.instances);
+        }
+        // The first run of a task that was then not created has left its names.
+        if !state.roster.is_known(task) && !attempts.newest.seen.is_empty() {
+            attempts.newest.seen.clear();
+            state.recorder.write([records::applied::seen(task, &attempts.newest.seen)]);
+        }
+    }
+    state.emit(Output::Expect(seen::merge(histories.values().map(|history| &history.attempts.newest.seen))));
+}
+
+// Runs.
+
+/// Stores the names in the inputs of an attempt that starts, if it applies them.
+pub(super) fn record_start(start: &Start, state: &mut State) {
+    if start.kind.applies() {
+        set_seen(&start.task, seen::in_inputs(&start.inputs), state);
+    }
+}
+
+/// Stores the inputs of an apply that has just succeeded, for the first run on another agent.
+pub(super) fn record_success(task: &TaskName, state: &mut State) {
+    if let Some(history) = state.tasks.slots.history(task) {
+        state.recorder.write(records::applied::whole_inputs(task, history, &state.view.version));
+    }
+}
+
+/// Stores the changed history of a task, and tells its new events. A task that has applied needs no inherited baseline.
+pub(super) fn record_history(task: &TaskName, state: &mut State) {
+    let Some(history) = state.tasks.slots.history(task) else { return };
+    if !may_write(task, state) || history.count == 0 {
+        return;
+    }
+    let written = &mut state.leading.entry(task).written;
+    state.recorder.write(records::history::entries(task, history, written, &state.view.version));
+    state.events.note_history(task, history);
+    if history.has_just_applied() {
+        set_inherited(task, None, state);
+    }
+}
+
+/// Stores since when a task is behind.
+pub(super) fn record_sync(task: &TaskName, state: &mut State) {
+    if may_write(task, state)
+        && let Some(history) = state.tasks.slots.history(task)
+    {
+        state.recorder.write([records::applied::sync(task, history)]);
+    }
+}
+
+/// Stores the changed progress of the tasks in chains. That must happen before any process starts.
+pub(super) fn record_progress(state: &mut State) {
+    while let Some((task, progress)) = state.tasks.poll_progress() {
+        let entry = records::applied::progress(&task, progress);
+        if may_write(&task, state) {
+            state.recorder.write([entry]);
+        }
+    }
+}
+
+/// Whether this leader has read all records of a task, so that a write loses nothing.
+fn may_write(task: &str, state: &State) -> bool {
+    state.is_recovered && !state.leading.is_undecodable(task)
+}
+
+// Changes of a task or its state.
+
+/// Keeps every leader from skipping the next run of a task, even with the inputs of its last success.
+pub(super) fn forbid_skip(task: &TaskName, state: &mut State) {
+    if state.tasks.slots.history_mut(task).is_some_and(History::forget_fingerprint) {
+        record_history(task, state);
+    }
+}
+
+/// Forgets the inputs of the last success when another module or other variables become current. Their runs may fail
+/// halfway, and a roll-back then has a good reason to delete resources.
+pub(super) fn forget_if_replaced(task: &TaskName, before: &Task, now: &Task, state: &mut State) {
+    let both = before.current().zip(now.current());
+    if both.is_some_and(|(was, is)| was.number != is.number && was.id() != is.id()) {
+        state.recorder.write(records::applied::forget_whole_inputs(task, &state.view.version));
+    }
+}
+
+/// Forgets the names that a deleted task has seen, and deletes its baseline if that may be what cannot be decoded.
+pub(super) fn forget_task(task: &TaskName, state: &mut State) {
+    set_seen(task, SeenByQuery::new(), state);
+    if state.leading.is_undecodable(task) && baseline(task, state).is_none() {
+        state.recorder.write([records::applied::inherited(task, None)]);
+    }
+}
+
+/// Stores the baseline of a module whose task is about to be removed.
+pub(super) fn keep_baseline(task: &TaskName, state: &mut State) {
+    if state.tasks.slots.spec(task).is_some_and(|spec| spec.module().is_some()) {
+        set_inherited(task, baseline(task, state), state);
+    }
+}
+
+/// Deletes the baseline of a state that is gone, or gives it to the task `to`, which gets that state.
+pub(super) fn pass_on_baseline(former: &TaskName, to: Option<&TaskName>, state: &mut State) {
+    let baseline = baseline(former, state);
+    if baseline.is_some() {
+        state.recorder.write([records::applied::forget_instances(former)]);
+    }
+    state.tasks.slots.edit_history(former, |history| history.last_success_mut().instances = None);
+    set_inherited(former, None, state);
+    if let Some(to) = to {
+        set_inherited(to, baseline, state);
+    }
+}
+
+/// Gives a task that may be a renamed one the baseline of its former name. A person replaces its state, probably by that one.
+pub(super) fn note_state_replaced(task: &TaskName, state: &mut State) {
+    let mut formers = state.leading.rename(task).into_iter().flat_map(|rename| &rename.from);
+    if let Some(baseline) = formers.find_map(|former| baseline(&former.name, state)) {
+        set_inherited(task, Some(baseline), state);
+    }
+}
+
+/// The baseline of the state under this name, unless it is empty. Without a task there is only an inherited one.
+fn baseline(task: &str, state: &State) -> Option<BTreeSet<u64>> {
+    let baseline = match state.tasks.slots.history(task) {
+        Some(history) => history.last_success.baseline(),
+        None => inherited(task, state),
+    };
+    baseline.filter(|instances| !instances.is_empty()).cloned()
+}
+
+fn inherited<'a>(task: &str, state: &'a State) -> Option<&'a BTreeSet<u64>> {
+    state.tasks.slots.history_of_name(task)?.last_success.inherited.as_ref()
+}
+
+/// Replaces and stores the inherited baseline under a name.
+fn set_inherited(task: &TaskName, baseline: Option<BTreeSet<u64>>, state: &mut State) {
+    if baseline.is_some() || inherited(task, state).is_some() {
+        state.recorder.write([records::applied::inherited(task, baseline.as_ref())]);
+        state.tasks.slots.edit_history(task, |history| history.last_success_mut().inherited = baseline);
+    }
+}
+
+// What the sources are expected to show.
+
+/// The queries for which no task has made anything.
+pub(super) fn new_queries(state: &State) -> NewQueries {
+    let slots = &state.tasks.slots;
+    let has_run = |task: &str| slots.history(task).is_some_and(|history| history.count > 0);
+    seen::new_queries(slots.all_specs().map(|spec| (spec, seen_by(&spec.name, state), has_run(&spec.name))))
+}
+
+/// Stores that this task, and each other one with these queries, expects no names in their answers.
+pub(super) fn expect_nothing(task: &TaskName, queries: &[Query], state: &mut State) {
+    for name in state.tasks.slots.names_with_history() {
+        let mut names = seen_by(&name, state).to_vec();
+        if name == *task {
+            names.retain(|(query, _)| !queries.contains(query));
+            names.extend(queries.iter().map(|query| (query.clone(), Seen::default())));
+        } else {
+            for (_, seen) in names.iter_mut().filter(|(query, _)| queries.contains(query)) {
+                *seen = Seen::default();
+            }
+        }
+        set_seen(&name, names, state);
+    }
+}
+
+fn seen_by<'a>(task: &str, state: &'a State) -> &'a [(Query, Seen)] {
+    state.tasks.slots.history_of_name(task).map_or(&[], |history| &history.attempts.newest.seen)
+}
+
+/// Replaces and stores the names that the newest attempt of a task has seen.
+fn set_seen(task: &TaskName, names: SeenByQuery, state: &mut State) {
+    if seen_by(task, state) != names {
+        state.recorder.write([records::applied::seen(task, &names)]);
+        state.tasks.slots.edit_history(task, |history| history.attempts_mut().newest.seen = names);
+    }
+}
