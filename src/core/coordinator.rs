@@ -239,7 +239,7 @@ impl Coordinator {
     pub fn handle_abilities(&mut self, reports: &BTreeMap<MemberId, AbilityReport>, time: Time) {
         self.state.time = time;
         let unfit = reports.iter().map(|(id, report)| (id.clone(), report.tasks_to_avoid()));
-        self.state.tasks.handle_unfit_executors(unfit.collect());
+        self.state.tasks.scheduler.handle_unfit_executors(unfit.collect());
         self.tenure.handle_abilities(reports, &mut self.state);
     }
 
@@ -523,7 +523,7 @@ impl Coordinator {
                 definitions::apply_roster_changes(None, &mut self.runs, &self.recovery, state);
             }
             // No other run may start between the plan of a deployment and its apply.
-            if !(state.leading.callers.has_deployment() && state.tasks.has_trial_result()) {
+            if !(state.leading.callers.has_deployment() && state.tasks.outbox.has_trial_result()) {
                 turns::serve_queued(&mut Context::new(&self.tenure, &self.recovery, &mut self.runs, state));
                 state.tasks.settle(state.time.moment());
             }

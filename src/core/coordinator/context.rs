@@ -236,7 +236,7 @@ impl<'a> Context<'a> {
 
     pub(super) fn drain(&mut self, member: &MemberId, drained: bool, by: &Caller) -> Result<(), ChangeError> {
         let state = &mut *self.state;
-        if state.tasks.assigner().is_none() {
+        if state.tasks.scheduler.assigner().is_none() {
             let text = "the leader alone executes runs here, so no member can be drained: set executors = \"members\" in the \
                         `cluster` block of all agents, or let the leader step down";
             return Err(ChangeError::Invalid(text.to_owned()));
@@ -245,7 +245,7 @@ impl<'a> Context<'a> {
             return Err(ChangeError::Invalid(format!("there is no member {member}")));
         }
         info!(%member, drained, %by, "the member {}", if drained { "takes no new runs" } else { "takes runs again" });
-        state.tasks.drain(member, drained);
+        state.tasks.scheduler.drain(member, drained);
         let member = member.as_str();
         let is_stored = drained && state.settings.rules.keep(Rule::DrainOutlivesLeader);
         state.recorder.write([if is_stored { DRAINED.put(member, &by.kept()) } else { DRAINED.delete(member) }]);

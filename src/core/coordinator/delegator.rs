@@ -102,11 +102,11 @@ impl Delegator {
         state: &mut State,
     ) {
         if let Some(own) = runs.get(run).filter(|it| it.executor.is_none() && it.number == attempt) {
-            state.tasks.handle_refusal(&own.task, &state.settings.me, why.clone(), state.time.moment());
+            state.tasks.scheduler.handle_refusal(&own.task, &state.settings.me, why.clone(), state.time.moment());
             return runs.end(run, RunEnd::not_begun(why), state);
         }
         let Some(it) = self.delegations.executor(run).filter(|it| it.attempt == attempt) else { return };
-        state.tasks.handle_refusal(&it.task, &it.executor, why.clone(), state.time.moment());
+        state.tasks.scheduler.handle_refusal(&it.task, &it.executor, why.clone(), state.time.moment());
         debug!(%run, refused = why, "the run is withdrawn; it may have begun even so");
         self.withdraw(run, why, runs, state);
     }
@@ -184,7 +184,7 @@ impl Delegator {
 
     /// Gives the scheduler the present list of executors.
     fn report_members(&self, state: &mut State) {
-        state.tasks.handle_executors(self.members());
+        state.tasks.scheduler.handle_executors(self.members());
     }
 
     /// Says which of these runs may go on (D5). An undecided one is neither extended nor stopped.
@@ -397,7 +397,7 @@ impl Delegator {
 
 /// Decides what the executor of this attempt may do by itself.
 fn leeway(start: &Start, state: &State) -> Leeway {
-    let Some(assigner) = state.tasks.assigner() else { return Leeway::default() };
+    let Some(assigner) = state.tasks.scheduler.assigner() else { return Leeway::default() };
     let member = start.executor.as_ref().unwrap_or(assigner.me());
     // A trial run is not repeated elsewhere, so a refusal would only hide its real error from the caller.
     if start.kind.is_trial() {

@@ -238,7 +238,7 @@ fn check_storable(submission: &Submission, cx: &Context<'_>) -> Result<(), Chang
 fn check_keeps_window(earlier: &TaskSpec, state: &State) -> Result<(), ChangeError> {
     let task = &earlier.name;
     let now = state.time.wall.to_utc();
-    let closed = |spec: &TaskSpec| state.tasks.blocks().hours(&spec.run.rollout).closed(now);
+    let closed = |spec: &TaskSpec| state.tasks.scheduler.blocks().hours(&spec.run.rollout).closed(now);
     let Some(present) = state.roster.task(task).as_ref().and_then(closed) else { return Ok(()) };
     let never = DateTime::<Utc>::MAX_UTC;
     let opens = closed(earlier).map_or(now, |closed| closed.until.unwrap_or(never));

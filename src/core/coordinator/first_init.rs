@@ -25,7 +25,7 @@ pub(super) fn advice(revision: &TaskRevision, agent: &MemberId, outcome: &Outcom
     let is_candidate = revision.number > state.roster.entry(task).record.current;
     let retry =
         if is_candidate { "`quorate reload` on the leader".to_owned() } else { format!("`quorate task run {task}`") };
-    let commands = match state.tasks.assigner() {
+    let commands = match state.tasks.scheduler.assigner() {
         Some(assigner) if assigner.has_substitute(task, run_on, agent, state.time.now.mono) => {
             format!("`quorate drain {agent}`, then {retry}")
         }

@@ -85,7 +85,7 @@ pub(super) fn postpone_first_run(mut request: Request, state: &State) -> Request
 
 /// Refuses a new or changed task that names something unknown, or closes a cycle.
 pub(super) fn check_definition(spec: &TaskSpec, state: &State) -> Result<(), ChangeError> {
-    let missing = state.tasks.blocks().missing(&spec.run.rollout);
+    let missing = state.tasks.scheduler.blocks().missing(&spec.run.rollout);
     if !missing.is_empty() {
         let name = &spec.name;
         let missing = missing.join(" and ");

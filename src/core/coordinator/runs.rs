@@ -255,7 +255,7 @@ impl Runs {
         attempt.entry.revision = attempt.executor.as_ref().and(state.leading.revisions.of_run(run)).map(|it| it.number);
         attempt.is_entered = true;
         super::deployments::note_entered(&attempt.task, run, state);
-        state.tasks.note_begun(run, state.time.moment());
+        state.tasks.scheduler.note_begun(run, state.time.moment());
         state.record_run(&attempt.task, &attempt.entry);
         state.events.note_start(&attempt.task, run, &state.tasks);
     }

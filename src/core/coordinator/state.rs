@@ -70,7 +70,7 @@ impl State {
             tasks.delegate_with(Assigner::new(settings.me.clone(), executor.clone()));
         }
         if settings.mode != Mode::Daemon {
-            tasks.start_only_trials();
+            tasks.scheduler.start_only_trials();
         }
         Self {
             recorder: Recorder::new(settings.rules),
@@ -210,7 +210,7 @@ impl State {
             pause: self.leading.pause.current().cloned(),
             plans: self.leading.plans(),
             revisions: self.roster.stored().clone(),
-            executors: self.tasks.assigner().map(ExecutorView::all).unwrap_or_default(),
+            executors: self.tasks.scheduler.assigner().map(ExecutorView::all).unwrap_or_default(),
         })
     }
 
@@ -394,7 +394,7 @@ impl State {
 
     /// An older leader would start the run without its options.
     fn check_version(&self, spec: &TaskSpec) -> Result<(), ChangeError> {
-        self.tasks.check_version(spec).map_err(|why| ChangeError::Conflict(why.to_string()))
+        self.tasks.scheduler.check_version(spec).map_err(|why| ChangeError::Conflict(why.to_string()))
     }
 
     /// Refuses a definition of which an older leader would drop a part when it writes the record again.

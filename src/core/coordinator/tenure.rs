@@ -247,7 +247,7 @@ impl Tenure {
         let Some(leading) = self.leading.as_mut().filter(|leading| leading.hand_over.is_none()) else { return };
         let view = state.view.clone();
         let time = state.time;
-        let executors = if state.tasks.assigner().is_some() { Executors::Members } else { Executors::Leader };
+        let executors = if state.tasks.scheduler.assigner().is_some() { Executors::Members } else { Executors::Leader };
         state.abilities.note_reports(reports, executors, |task| state.roster.has(task), &view, time.now.mono);
         if !state.is_recovered {
             return;

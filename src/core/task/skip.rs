@@ -2,6 +2,7 @@
 //!
 //! The leader skips a tick itself. A run is skipped by its executor, because only that agent reads the module's files.
 
+use super::report::RunEvent;
 use super::slot::Slot;
 use super::sources::Sources;
 use super::{Settings, Trigger};
@@ -36,6 +37,20 @@ pub(super) fn fingerprint(slot: &Slot, order: &Order, settings: Settings) -> Opt
         trigger => trigger.is_of_condition() && may_skip_change(slot),
     };
     if may_skip { slot.history.fingerprint_of_newest_success() } else { None }
+}
+
+/// The cancelled run that a task would only repeat: its trigger is the take-over, and nothing has happened since that run.
+pub(super) fn cancellation_in_force<'a>(slot: &'a Slot, sources: &Sources) -> Option<&'a RunEvent> {
+    if slot.pending_trigger() != Some(Trigger::TakeOver) || slot.run.is_some() {
+        return None;
+    }
+    let cancelled = slot.history.cancelled()?;
+    let is_triggered = slot.is_requested()
+        || slot.history.attempts().needs_repeat
+        || cancelled.queued
+        || sources.order.is_owed(slot.name())
+        || cancelled.watched != sources.watched(&slot.definition.spec);
+    if is_triggered { None } else { Some(&cancelled.event) }
 }
 
 /// Whether the chain needs a run of this task even with unchanged inputs. A plan that waits brings the first outputs when

@@ -15,24 +15,25 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chrono::{DateTime, Local, TimeDelta};
-use quorate_proto::MemberId;
+use quorate_proto::{Epoch, MemberId};
 
 use self::requests::Requests;
 pub(crate) use self::run::Run;
 pub(super) use self::run::{Approval, Attempt, Former, RunRequest, Step};
 pub(super) use self::schedule::CLOCK_STEP_MAX;
 use self::schedule::Schedule;
-use super::applied::RevisionKey;
+use super::applied::{Basis, RevisionKey};
 use super::assigner::NoExecutor;
 use super::drift::DriftState;
 use super::history::{History, failure_text};
+use super::input_changes::RunInputs;
 use super::manual::ManualRun;
 use super::obstacle::Waiver;
 use super::output::{Trigger, TriggerTimes};
 use super::report::RunResult;
 use super::sync::Behind;
 use crate::definition::cron::Cron;
-use crate::definition::fingerprint::Fingerprint;
+use crate::definition::fingerprint::{Fingerprint, digest};
 use crate::definition::spec::{Buffer, Guards, TaskSpec};
 use crate::definition::{MODULE_HASH, Query, retry_later};
 use crate::revision::RevisionId;
@@ -115,6 +116,14 @@ pub(super) struct Trial {
     pub(super) since: Duration,
     /// The obstacles that its request has passed with `-force`.
     pub(super) forced: Vec<ObstacleKind>,
+}
+
+impl Trial {
+    /// The run that it becomes at its start.
+    pub(super) fn into_run(self, epoch: Epoch, at: Moment) -> Run {
+        let request = RunRequest { tickets: Vec::new(), asked_by: self.by };
+        Run { kind: self.kind, request, ..Run::new(self.id, self.trigger, epoch, at.wall) }
+    }
 }
 
 /// The state of one task.
@@ -556,6 +565,31 @@ impl Slot {
         let every = self.definition.spec.run.drift?.every;
         let since = (at.wall - self.history.drift_basis()?).to_std().unwrap_or_default();
         Some(at.mono.saturating_add(every.saturating_sub(since)))
+    }
+
+    /// Makes this run the current one, with a new attempt that has these inputs. It serves all requests so far.
+    pub(super) fn begin_attempt(&mut self, mut run: Run, mut basis: Basis, inputs: RunInputs, inputs_version: u64) {
+        if run.kind.applies() {
+            basis.input_hashes = Some(Arc::new(inputs.hashes()));
+            let changes = self.history.attempts_mut().newest.begin(inputs, inputs_version, run.attempt.number);
+            run.changed = changes.map(Arc::new);
+            self.history.sync().inspected = None;
+        } else if run.kind == RunKind::Destroy {
+            // It leaves no instances, and its result matches no desired state.
+            basis = Basis { answers: Some(Vec::new()), ..Basis::default() };
+        } else if run.kind == RunKind::Inspect && inputs.spec.guards != Guards::default() {
+            self.history.sync().inspected = basis.instances.as_ref().map(digest);
+        }
+        if !run.kind.is_trial() {
+            run.request.tickets.append(&mut self.requests.tickets);
+            run.request.asked_by = self.requests.asked_by.take().or(run.request.asked_by);
+        }
+        run.step = Step::Started;
+        run.attempt = Attempt { number: run.attempt.number, basis, ..Attempt::default() };
+        self.run = Some(run);
+        self.last_run.adopted_inputs = None;
+        self.schedule.next_check = None;
+        self.schedule.next_retry = None;
     }
 
     /// Notes the module with which the present attempt runs. `None`: it has a draft.

@@ -21,7 +21,7 @@ const INPUTS_DELAY: Duration = Duration::from_millis(500);
 
 /// The newest inputs of all tasks.
 #[derive(Debug, Default)]
-pub(super) struct Sources {
+pub(crate) struct Sources {
     pub(super) members: Option<Value>,
     /// A hash of the members.
     pub(super) members_digest: u64,

@@ -41,42 +41,22 @@ mod wait;
 
 use std::time::Duration;
 
-use quorate_proto::Epoch;
-use rand::SeedableRng;
-use rand::rngs::StdRng;
-
 pub use self::executors::AdoptedRun;
 pub use self::lease::Unfinished;
 pub use self::requests::Cancelling;
 use super::holds::Holds;
 use super::outbox::Outbox;
+use super::scheduler::Scheduler;
 use super::slot::Moment;
 use super::slots::Slots;
 use super::sources::Sources;
-use super::{Assigner, Output, TaskName};
+use super::{Output, Settings, TaskName};
 use crate::cluster::ClusterVersion;
 use crate::definition::TaskSpec;
-use crate::rollout::{Blocks, Targets};
 use crate::rules::Rules;
 
 /// How often the wall clock is checked while a schedule waits. Timers do not notice when somebody sets it.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(30);
-
-/// Settings of this module.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Settings {
-    /// The most processes at the same time. With more, a new leader is ready sooner, but the load on the machine and on
-    /// the used APIs is higher. 0 counts as 1.
-    pub max_parallel: usize,
-    /// Run every task when a new leader begins, also if nothing has changed (CTS's behaviour).
-    pub take_over_all: bool,
-}
-
-impl Default for Settings {
-    fn default() -> Self {
-        Self { max_parallel: 8, take_over_all: false }
-    }
-}
 
 /// Why a command to the tasks was refused. Nothing changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -101,20 +81,12 @@ pub enum TaskError {
 /// All tasks of the configuration.
 #[derive(Debug)]
 pub struct Tasks {
-    pub(super) settings: Settings,
     pub(crate) rules: Rules,
-    rng: StdRng,
     pub(crate) slots: Slots,
-    lease: Option<Epoch>,
-    only_trials: bool,
+    pub(crate) sources: Sources,
     pub(crate) holds: Holds,
-    version: ClusterVersion,
-    pub(super) sources: Sources,
-    blocks: Blocks,
-    targets: Targets,
-    outbox: Outbox,
-    /// Chooses executors; `None`: this agent runs everything.
-    assigner: Option<Assigner>,
+    pub(crate) scheduler: Scheduler,
+    pub(crate) outbox: Outbox,
     /// The last ticket that was given out.
     tickets: u64,
     /// The last reading of the clocks.
@@ -125,20 +97,12 @@ impl Tasks {
     /// Takes the tasks in order of configuration. `seed` makes run ids and jitter: it must differ between processes.
     pub fn new(specs: Vec<TaskSpec>, settings: Settings, seed: [u8; 32]) -> Self {
         let mut tasks = Self {
-            settings,
             rules: Rules::default(),
-            rng: StdRng::from_seed(seed),
             slots: Slots::default(),
-            lease: None,
-            only_trials: false,
-            holds: Holds::default(),
-            version: ClusterVersion::default(),
-
             sources: Sources::default(),
-            blocks: Blocks::default(),
-            targets: Targets::default(),
+            holds: Holds::default(),
+            scheduler: Scheduler::new(settings, seed),
             outbox: Outbox::default(),
-            assigner: None,
             tickets: 0,
             last: None,
         };
@@ -148,8 +112,8 @@ impl Tasks {
 
     /// Sets the cluster version, whether this agent leads or not. Tasks that waited for it keep their triggers.
     pub fn handle_version(&mut self, version: &ClusterVersion) {
-        if self.version != *version {
-            self.version = version.clone();
+        if self.scheduler.version != *version {
+            self.scheduler.version = version.clone();
             self.slots.touch_all();
             self.slots.request_review();
         }
@@ -162,7 +126,7 @@ impl Tasks {
 
     /// When `handle_timeout` is due, and why.
     pub fn poll_timeout(&self) -> Option<(Duration, &'static str)> {
-        self.lease?;
+        self.scheduler.lease?;
         let last = self.last?;
         let ticks = self.slots.next_tick().map(|next| {
             let wait = (next - last.wall).to_std().unwrap_or_default();
@@ -173,11 +137,9 @@ impl Tasks {
             }
         });
         let ticks = ticks.map(|(wait, why)| (last.mono.saturating_add(wait), why));
-        let place = self.assigner.as_ref().and_then(|it| it.poll_timeout(last.mono));
-        let place = place.map(|at| (at, "full for too long"));
-        let target = self.targets.poll_timeout().map(|at| (at, "min_interval over"));
+        let capacity = self.scheduler.poll_timeout(last.mono);
         let order = self.sources.order.poll_timeout().map(|at| (at, "all answers have come"));
-        self.slots.next_timer().into_iter().chain(ticks).chain(place).chain(target).chain(order).min()
+        self.slots.next_timer().into_iter().chain(ticks).chain(capacity).chain(order).min()
     }
 
     /// The next output.

@@ -6,6 +6,7 @@ use chrono::{DateTime, Local, TimeDelta};
 
 use super::Moment;
 use crate::definition::cron::Cron;
+use crate::task::Trigger;
 
 /// A step back of the wall clock beyond this is a correction, not a repeated hour (as in Vixie's cron).
 pub(in crate::task) const CLOCK_STEP_MAX: TimeDelta = TimeDelta::hours(3);
@@ -60,5 +61,13 @@ impl Schedule {
     pub(super) fn find_next(&mut self, at: Moment) {
         let after = self.last_tick.map_or(at.wall, |tick| tick.max(at.wall));
         self.next = self.cron.as_ref().and_then(|cron| cron.next_after(&after));
+    }
+
+    /// The start time of a run with this trigger. It says which tick the run serves, also if the clock was set back since.
+    pub(in crate::task) fn start_time(&self, trigger: Trigger, at: Moment) -> DateTime<Local> {
+        match self.last_tick {
+            Some(tick) if trigger == Trigger::Schedule => tick.max(at.wall),
+            _ => at.wall,
+        }
     }
 }

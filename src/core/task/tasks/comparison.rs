@@ -31,7 +31,7 @@ impl Tasks {
 
     /// Finds out whether a task is in sync, and otherwise since when it is behind.
     pub(super) fn compare(&mut self, id: SlotId, at: Moment) {
-        if self.lease.is_none() || self.slots[id].definition.removed {
+        if !self.scheduler.leads() || self.slots[id].definition.removed {
             return;
         }
         self.slots.review(id, |slot| slot.note_missed_tick(at.wall));

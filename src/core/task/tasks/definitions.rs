@@ -114,7 +114,7 @@ impl Tasks {
         self.holds.forget_placed(slot.name());
         self.sources.versions.remove(slot.name());
         self.sources.order.undefine();
-        self.targets.leave_queue(slot.name());
+        self.scheduler.targets.leave_queue(slot.name());
         slot.requests.refuse("the task is gone");
         if let Some(trial) = slot.trial.take() {
             let outcome = Outcome::Interrupted("the task is gone".to_owned());
@@ -135,7 +135,7 @@ impl Tasks {
         let asked = self.queries();
         self.sources.data.retain(|query, _| asked.contains(query));
         self.sources.waits.retain(&asked);
-        if let Some(assigner) = &mut self.assigner {
+        if let Some(assigner) = &mut self.scheduler.assigner {
             assigner.forget(|task| self.slots.named(task).is_some());
         }
     }
@@ -155,7 +155,7 @@ impl Tasks {
     /// Triggers tasks whose configuration is new or has changed. They do not wait because of the failures of the old one. A
     /// command with a schedule waits for its next time.
     pub fn handle_reload<'a>(&mut self, tasks: impl IntoIterator<Item = &'a TaskName>, at: Moment) {
-        if self.lease.is_none() {
+        if !self.scheduler.leads() {
             return;
         }
         for task in tasks {

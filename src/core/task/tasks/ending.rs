@@ -5,15 +5,13 @@
 
 use std::time::Duration;
 
-use quorate_proto::Epoch;
-use rand::RngExt;
-use rand::rngs::StdRng;
-
-use crate::definition::spec::{Buffer, Retry};
+use crate::definition::spec::Buffer;
+use crate::rollout::{Effect, Order};
 use crate::task::outbox::Outbox;
 use crate::task::report::RunResult;
+use crate::task::scheduler::Scheduler;
 use crate::task::slot::{Approval, Former, Moment, Run, Slot, Step};
-use crate::task::{Assigner, Level, Outcome, Output, RunId, RunKind, Trigger};
+use crate::task::{Level, Outcome, Output, RunId, RunKind, Trigger};
 
 /// Pause before an interrupted run starts again under the same lease, so that the cause has time to disappear.
 const INTERRUPTED_PAUSE: Duration = Duration::from_secs(1);
@@ -24,13 +22,30 @@ pub(super) struct Ending<'a> {
     pub(super) is_held: bool,
     pub(super) run: RunId,
     pub(super) at: Moment,
-    pub(super) lease: Option<Epoch>,
-    pub(super) assigner: Option<&'a Assigner>,
-    pub(super) rng: &'a mut StdRng,
+    pub(super) scheduler: &'a mut Scheduler,
     pub(super) outbox: &'a mut Outbox,
 }
 
 impl Ending<'_> {
+    /// Frees the targets of the attempt, and tells the chain of its task what the attempt has done.
+    pub(super) fn end_rollout(&mut self, outcome: &Outcome, order: &mut Order) {
+        self.scheduler.targets.release(self.run);
+        let Some(run) = &self.slot.run else { return };
+        if self.scheduler.lease != Some(run.epoch) {
+            return;
+        }
+        let effect = match outcome {
+            Outcome::Success if run.kind.applies() => Effect::Applied,
+            Outcome::Success => Effect::Confirmed,
+            Outcome::Unchanged if run.kind.applies() && !self.slot.history.has_only_planned() => Effect::Confirmed,
+            Outcome::Planned(_) | Outcome::Unchanged => Effect::Untouched,
+            _ if run.attempt.ended.is_some() => Effect::Partial,
+            Outcome::Interrupted(_) => Effect::None,
+            _ => Effect::Untouched,
+        };
+        order.end(self.slot.name(), run.id, effect);
+    }
+
     /// Ends the run or schedules its next attempt, as the outcome of this attempt requires.
     pub(super) fn handle(&mut self, outcome: Outcome) {
         let is_check = self.slot.run.as_ref().is_some_and(|run| run.trigger == Trigger::DriftCheck);
@@ -40,14 +55,14 @@ impl Ending<'_> {
         match self.after_cancel(outcome) {
             outcome if self.slot.own_run().is_none() => self.tried(outcome),
             outcome if former == Some(Former::Task) => self.of_former_task(&outcome),
-            Outcome::Cancelled(by) => self.cut_short(RunResult::Cancelled, &by),
+            Outcome::Cancelled(by) => cut_short(self.slot, RunResult::Cancelled, &by, self.outbox, self.at),
             outcome if is_check => self.checked(outcome),
             Outcome::Success | Outcome::Drifted(_) => self.succeeded(RunResult::Success, "run succeeded".to_owned()),
             Outcome::Planned(text) => self.planned(text),
             Outcome::Unchanged => self.unchanged(),
             Outcome::Interrupted(why) => self.interrupted(&why),
             Outcome::Failure(cause) => self.failed(&cause),
-            Outcome::TimedOut(text) => self.cut_short(RunResult::TimedOut, &text),
+            Outcome::TimedOut(text) => cut_short(self.slot, RunResult::TimedOut, &text, self.outbox, self.at),
         }
         if skips_ticks
             && self.slot.run.is_none()
@@ -87,7 +102,7 @@ impl Ending<'_> {
         {
             run.attempt.exit_code = exit_code;
             self.log(Level::Info, text);
-            return self.give_up();
+            return give_up(self.slot, self.outbox, self.at);
         }
         self.succeeded(RunResult::Planned, text);
     }
@@ -114,11 +129,11 @@ impl Ending<'_> {
 
     /// Ends a run that has lost its authority, and triggers the task again. Its requests wait for that repeat.
     fn interrupted(&mut self, why: &str) {
-        let leads = self.lease.is_some();
+        let leads = self.scheduler.leads();
         let slot = &mut *self.slot;
         let at = self.at;
         // There is no pause if the executor is gone or refuses the run, because another member takes it.
-        let is_gone = self.assigner.zip(slot.last_run.home.as_ref()).is_some_and(|(assigner, home)| {
+        let is_gone = self.scheduler.assigner().zip(slot.last_run.home.as_ref()).is_some_and(|(assigner, home)| {
             !assigner.is_here(home) || assigner.refusal(slot.name(), home, at.mono).is_some()
         });
         let pause = if is_gone { None } else { Some(Buffer { min: INTERRUPTED_PAUSE, max: INTERRUPTED_PAUSE }) };
@@ -143,50 +158,31 @@ impl Ending<'_> {
 
     /// Schedules a retry after a failed attempt, or ends the run as a failure.
     fn failed(&mut self, cause: &str) {
-        let lease = self.lease;
         let slot = &mut *self.slot;
         let at = self.at;
         let retry = slot.definition.spec.retry;
         let is_wanted = slot.definition.is_wanted();
-        let Some(here) = &mut slot.run else { return };
-        here.causes.push(cause.to_owned());
-        slot.history.attempts_mut().add_partial(here.began, here.attempt.basis.answers.clone());
-        if here.approval == Approval::Used {
-            here.approval = Approval::Failed { exit_code: here.attempt.exit_code };
+        let Some(run) = &mut slot.run else { return };
+        run.causes.push(cause.to_owned());
+        slot.history.attempts_mut().add_partial(run.began, run.attempt.basis.answers.clone());
+        if run.approval == Approval::Used {
+            run.approval = Approval::Failed { exit_code: run.attempt.exit_code };
         }
-        if !self.is_held && !here.is_marked && is_tried_again(lease, is_wanted, here, retry) {
-            let wait = pause(retry, here.attempt.number, self.rng);
-            here.step = Step::Pausing(at.plus(wait));
-            here.attempt.number += 1;
+        let may_go_on = self.scheduler.lease == Some(run.epoch) && is_wanted && run.former.is_none();
+        if may_go_on && !self.is_held && !run.is_marked && run.attempt.number < retry.retries {
+            let wait = self.scheduler.back_off(retry, run.attempt.number);
+            run.step = Step::Pausing(at.plus(wait));
+            run.attempt.number += 1;
             let text = format!("run failed, tries again in {:.1} s: {cause}", wait.as_secs_f64());
             self.log(Level::Warn, text);
         } else {
-            self.give_up();
+            give_up(self.slot, self.outbox, self.at);
         }
-    }
-
-    /// Ends the run as a failure, with the causes of its attempts.
-    pub(super) fn give_up(&mut self) {
-        let error = self.slot.conclude(RunResult::Failure, self.at).unwrap_or_default();
-        let text = format!("could not apply changes for task {}: {error}", self.slot.name());
-        self.log(Level::Error, text);
-    }
-
-    /// Ends the run here, with an event and without another attempt.
-    pub(super) fn cut_short(&mut self, how: RunResult, text: &str) {
-        let slot = &mut *self.slot;
-        let at = self.at;
-        if let Some(run) = &mut slot.run {
-            run.causes = vec![text.to_owned()];
-        }
-        slot.conclude(how, at);
-        let level = if how == RunResult::Cancelled { Level::Warn } else { Level::Error };
-        self.log(level, format!("run was stopped early: {text}"));
     }
 
     /// Stores the result of a drift check, which is no event, and triggers a task that corrects drift.
     fn checked(&mut self, outcome: Outcome) {
-        let leads = self.lease.is_some();
+        let leads = self.scheduler.leads();
         let slot = &mut *self.slot;
         let at = self.at;
         let knew = slot.history.has_drifted();
@@ -235,7 +231,7 @@ impl Ending<'_> {
                 }
             }
             Outcome::Unchanged => slot.run = None,
-            _ if let (Some(RunKind::Destroy), Some(run)) = (kind, &mut slot.run) => {
+            _ if let Some(run @ Run { kind: RunKind::Destroy, .. }) = &mut slot.run => {
                 // The resources match no inputs any more, so no later run is skipped.
                 run.attempt.basis.fingerprint = None;
                 run.causes.extend(error);
@@ -254,16 +250,27 @@ impl Ending<'_> {
     }
 }
 
-/// Whether another attempt follows a failed one.
-fn is_tried_again(lease: Option<Epoch>, is_wanted: bool, run: &Run, retry: Retry) -> bool {
-    lease == Some(run.epoch) && is_wanted && run.former.is_none() && run.attempt.number < retry.retries
+/// Ends the run of a task as a failure, with the causes of its attempts.
+fn give_up(slot: &mut Slot, outbox: &mut Outbox, at: Moment) {
+    let run = slot.run.as_ref().map(|run| run.id);
+    let error = slot.conclude(RunResult::Failure, at).unwrap_or_default();
+    let text = format!("could not apply changes for task {}: {error}", slot.name());
+    outbox.log(Level::Error, slot.name(), run, text);
 }
 
-/// CTS's back-off before retry `n`, from 0: a doubling step plus up to half of it at random, never above the cap.
-fn pause(retry: Retry, n: u32, rng: &mut StdRng) -> Duration {
-    let step = retry.base.saturating_mul(2_u32.saturating_pow(n));
-    if step >= retry.cap {
-        return retry.cap;
-    }
-    (step + (step / 2).mul_f64(rng.random::<f64>())).min(retry.cap)
+/// Ends a run that is between two attempts as a failure. The task stays due, because it still owes the next attempt.
+pub(super) fn end_retries(slot: &mut Slot, outbox: &mut Outbox, at: Moment) {
+    let Some(trigger) = slot.own_run().map(|run| run.trigger) else { return };
+    give_up(slot, outbox, at);
+    slot.ask(trigger, None, at);
+}
+
+/// Ends the run of a task with this result and this error, and without another attempt.
+pub(super) fn cut_short(slot: &mut Slot, result: RunResult, error: &str, outbox: &mut Outbox, at: Moment) {
+    let Some(run) = &mut slot.run else { return };
+    let id = run.id;
+    run.causes = vec![error.to_owned()];
+    slot.conclude(result, at);
+    let level = if result == RunResult::Cancelled { Level::Warn } else { Level::Error };
+    outbox.log(level, slot.name(), Some(id), format!("run was stopped early: {error}"));
 }

@@ -10,7 +10,7 @@ use crate::definition::Fingerprint;
 use crate::definition::spec::Executor;
 use crate::task::applied::Basis;
 use crate::task::slot::{Attempt, BufferState, Moment, PendingTrigger, Run, RunRequest};
-use crate::task::{Assigner, Level, Outcome, RunId, TaskName, Trigger};
+use crate::task::{Assigner, Level, RunId, TaskName, Trigger};
 
 /// A run of a former leader that goes on under this one.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -38,7 +38,7 @@ pub struct AdoptedRun {
 impl Tasks {
     /// Lets this assigner choose a member for each run from now on.
     pub fn delegate_with(&mut self, assigner: Assigner) {
-        self.assigner = Some(assigner);
+        self.scheduler.assigner = Some(assigner);
         self.slots.touch_all();
     }
 
@@ -53,55 +53,12 @@ impl Tasks {
         here: BTreeMap<MemberId, Executor>,
         at: Moment,
     ) {
-        let Some(assigner) = &mut self.assigner else { return };
+        let Some(assigner) = &mut self.scheduler.assigner else { return };
         for slot in self.slots.iter_mut() {
             slot.last_run.home = homes.get(slot.name()).cloned();
         }
         assigner.begin(homes, drained, alive, at.mono);
         assigner.handle_members(here);
-    }
-
-    /// Sets the list of other members that execute runs.
-    pub fn handle_executors(&mut self, here: BTreeMap<MemberId, Executor>) {
-        let Some(assigner) = &mut self.assigner else { return };
-        if assigner.handle_members(here) {
-            self.slots.request_review();
-        }
-    }
-
-    /// A member refuses a run of this task; the reason is for people. Other members are asked, and this one again
-    /// later.
-    pub fn handle_refusal(&mut self, task: &str, member: &MemberId, why: String, at: Moment) {
-        let Some(assigner) = &mut self.assigner else { return };
-        assigner.refused(task, member, why, at.mono);
-        self.slots.request_review();
-    }
-
-    /// Sets the tasks for which each of these members lacks something. Their runs go to other members where possible.
-    pub fn handle_unfit_executors(&mut self, unfit: BTreeMap<MemberId, BTreeSet<TaskName>>) {
-        let Some(assigner) = &mut self.assigner else { return };
-        if assigner.set_unfit(unfit) {
-            self.slots.request_review();
-        }
-    }
-
-    /// Sets whether a member is drained, and so gets no new runs. Runs under way come to their end.
-    pub fn drain(&mut self, id: &MemberId, drained: bool) {
-        let Some(assigner) = &mut self.assigner else { return };
-        assigner.drain(id, drained);
-        self.slots.request_review();
-    }
-
-    /// Gives the capacity of a run that is over back to its member.
-    pub(super) fn release_capacity(&mut self, run: RunId, outcome: &Outcome) {
-        let Some(assigner) = &mut self.assigner else { return };
-        let slot = self.slots.of_run(run).map(|id| &self.slots[id]);
-        if let Some(slot) = slot
-            && !matches!(outcome, Outcome::Interrupted(_))
-        {
-            assigner.taken(slot.name(), run);
-        }
-        assigner.finished(run);
     }
 
     /// Takes over a run of a former leader, until its end is reported. False: the task is gone or has another run.
@@ -134,7 +91,7 @@ impl Tasks {
         slot.last_run.home = Some(executor.clone());
         let text = format!("continues on {executor} under epoch {epoch}");
         self.outbox.log(Level::Info, &task, Some(run), text);
-        if let Some(assigner) = &mut self.assigner {
+        if let Some(assigner) = &mut self.scheduler.assigner {
             assigner.assign(&task, run, executor);
         }
         self.slots.reindex(id);

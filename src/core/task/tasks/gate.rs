@@ -22,11 +22,11 @@ impl Tasks {
         let found = [
             (!slot.definition.enabled)
                 .then(|| Disabled.by_person(format!("quorate task enable {task}"), "the task is disabled")),
-            self.check_version(spec).err().map(|why| ClusterVersion.by_itself(why.to_string())),
+            self.scheduler.check_version(spec).err().map(|why| ClusterVersion.by_itself(why.to_string())),
             slot.former_run.as_ref().map(|wait| wait.obstacle.clone()),
             self.sources.lacks(slot),
             self.sources.guarded(slot),
-            slot.parked.filter(|until| self.lease.is_some() && until.mono > at.mono).map(|until| {
+            slot.parked.filter(|until| self.scheduler.leads() && until.mono > at.mono).map(|until| {
                 Parked
                     .until(until.wall, format!("the task is parked: its last {} runs failed", slot.history.failures()))
             }),
@@ -46,7 +46,11 @@ impl Tasks {
     pub(super) fn note_obstacles(&mut self, id: SlotId, at: Moment) -> bool {
         let changed = self.store_obstacles(id, at);
         // Only a task without other obstacles waits for its targets.
-        if self.queue_for_targets(id) { self.store_obstacles(id, at) || changed } else { changed }
+        if self.scheduler.queue_for_targets(&self.slots[id]) {
+            self.store_obstacles(id, at) || changed
+        } else {
+            changed
+        }
     }
 
     /// Finds the obstacles of a slot, and the next time at which one ends. Returns whether they have changed.

@@ -32,7 +32,7 @@ impl Tasks {
             }
             let watches =
                 matches!(slot.definition.spec.condition, Condition::Members { .. }) && slot.definition.enabled;
-            if watches && before.is_some() && self.lease.is_some() {
+            if watches && before.is_some() && self.scheduler.leads() {
                 slot.ask(Trigger::Members, slot.definition.spec.buffer, at);
             }
         }
@@ -62,7 +62,7 @@ impl Tasks {
             let slot = &mut self.slots[id];
             self.sources.count_change(slot.name());
             if slot.definition.enabled
-                && self.lease.is_some()
+                && self.scheduler.leads()
                 && let Some(trigger) = trigger_for_change(&slot.definition.spec.condition, query, before, data)
             {
                 slot.ask(

@@ -27,7 +27,7 @@ impl Tasks {
     /// with a schedule does not. A task that was due while there was no leader runs in any case.
     pub fn handle_lease(&mut self, epoch: Epoch, unfinished: Vec<Unfinished>, at: Moment) {
         self.forget_lease();
-        self.lease = Some(epoch);
+        self.scheduler.lease = Some(epoch);
         // Every leader gives different tickets.
         self.tickets = self.tickets.max(epoch.0.wrapping_shl(32));
         for Unfinished { task, until, text } in unfinished {
@@ -43,7 +43,7 @@ impl Tasks {
             }
         }
         self.slots.request_review();
-        if self.only_trials {
+        if self.scheduler.only_trials {
             return;
         }
         for slot in self.slots.iter_mut() {
@@ -133,7 +133,7 @@ impl Tasks {
 
     /// Drops the triggers, timers and provisional tasks of the last lease.
     fn forget_lease(&mut self) {
-        self.lease = None;
+        self.scheduler.lease = None;
         self.holds.end_hand_over();
         self.slots.iter_mut().for_each(Slot::forget);
         let provisional = self.slots.iter().filter(|slot| slot.definition.provisional);
@@ -141,11 +141,6 @@ impl Tasks {
             self.undefine(&task);
         }
         self.outbox.changed();
-    }
-
-    /// Nothing but trial runs starts from now on, and they start on this agent.
-    pub fn start_only_trials(&mut self) {
-        self.only_trials = true;
     }
 
     /// Ends the wait of a task for a former leader's run, which is known to be over.

@@ -1,6 +1,6 @@
 //! What people ask of a task: to enable or disable it, to run it, or to cancel its run.
 
-use super::{TaskError, Tasks};
+use super::{TaskError, Tasks, ending};
 use crate::definition::Fingerprint;
 use crate::definition::fingerprint::digest;
 use crate::task::report::{Activity, RunEvent, RunResult};
@@ -31,7 +31,7 @@ impl Tasks {
     /// Enables or disables a task. Disabling drops a pending trigger, but a current process goes on to its end.
     /// Enabling starts nothing until the next trigger.
     pub fn set_enabled(&mut self, task: &str, enabled: bool, at: Moment) -> Result<(), TaskError> {
-        self.lease.ok_or(TaskError::NotLeading)?;
+        self.scheduler.lease.ok_or(TaskError::NotLeading)?;
         let id = self.slots.existing(task)?;
         let slot = &mut self.slots[id];
         if slot.definition.enabled == enabled {
@@ -86,7 +86,7 @@ impl Tasks {
         accepts: impl FnOnce(u64) -> bool,
         at: Moment,
     ) -> Result<u64, TaskError> {
-        self.lease.ok_or(TaskError::NotLeading)?;
+        self.scheduler.lease.ok_or(TaskError::NotLeading)?;
         let id = self.slots.existing(task)?;
         let slot = &mut self.slots[id];
         if !slot.definition.enabled {
@@ -110,7 +110,7 @@ impl Tasks {
     /// Ends the run of a task. `by`: who asks, for people. The caller stops the process, if there is one, and reports
     /// its end as usual. A second call changes nothing.
     pub fn cancel(&mut self, task: &str, by: &str, at: Moment) -> Result<Cancelling, TaskError> {
-        self.lease.ok_or(TaskError::NotLeading)?;
+        self.scheduler.lease.ok_or(TaskError::NotLeading)?;
         let id = self.slots.named(task).ok_or_else(|| TaskError::Unknown(task.into()))?;
         let watched = self.sources.watched(&self.slots[id].definition.spec);
         let slot = &mut self.slots[id];
@@ -133,8 +133,7 @@ impl Tasks {
             deleted: slot.definition.removed || run.former == Some(Former::Task),
         };
         if !cancelling.started {
-            let run = run.id;
-            self.ending(id, run, at).cut_short(RunResult::Cancelled, &by);
+            ending::cut_short(slot, RunResult::Cancelled, &by, &mut self.outbox, at);
         }
         self.slots.request_review();
         Ok(cancelling)

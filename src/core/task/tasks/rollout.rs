@@ -9,14 +9,12 @@ use super::Tasks;
 use crate::cluster::Feature;
 use crate::definition::spec::Condition;
 use crate::definition::{Instance, duration, hashed_name};
-use crate::rollout::{
-    Blocks, Changed, Closed, Effect, HeldBack, Order, Outputs, Progress, TargetWait, Targets, WaitingSince,
-};
+use crate::rollout::{Blocks, Changed, Closed, Effect, HeldBack, Order, Outputs, Progress, TargetWait, Targets};
 use crate::task::report::RunResult;
 use crate::task::slot::{Moment, Slot};
 use crate::task::slots::SlotId;
 use crate::task::sources::Sources;
-use crate::task::{Obstacle, ObstacleKind, Outcome, RunId, RunKind, TaskName, Trigger};
+use crate::task::{Obstacle, ObstacleKind, RunId, RunKind, TaskName, Trigger};
 
 /// The longest time for which a task lets others go first. It bounds the harm of a run that hangs.
 const YIELD_MAX: Duration = Duration::from_mins(10);
@@ -24,29 +22,17 @@ const YIELD_MAX: Duration = Duration::from_mins(10);
 impl Tasks {
     /// Sets the targets and windows of this agent's files.
     pub fn set_blocks(&mut self, blocks: Blocks) {
-        if self.blocks != blocks {
-            self.blocks = blocks;
+        if self.scheduler.blocks != blocks {
+            self.scheduler.blocks = blocks;
             self.slots.request_review();
             self.slots.touch_all();
         }
     }
 
-    /// The targets and windows of this agent's files.
-    pub fn blocks(&self) -> &Blocks {
-        &self.blocks
-    }
-
     /// Takes over what former leaders have stored. Call it before [`Tasks::handle_lease`].
     pub fn restore_rollout(&mut self, order: Order, targets: Targets) {
         self.sources.order = order;
-        self.targets = targets;
-    }
-
-    /// The journal gets the present attempt of this run.
-    pub fn note_begun(&mut self, run: RunId, at: Moment) {
-        if self.targets.note_begun(run, at.mono) {
-            self.slots.request_review();
-        }
+        self.scheduler.targets = targets;
     }
 
     /// The present attempt of a run has read these outputs. They count if it succeeds.
@@ -58,7 +44,7 @@ impl Tasks {
 
     /// The run of a former leader is certainly over.
     pub fn release_former_run(&mut self, task: &TaskName, run: RunId, has_succeeded: bool) {
-        if self.targets.release(run) || has_succeeded {
+        if self.scheduler.targets.release(run) || has_succeeded {
             self.slots.request_review();
         }
         if has_succeeded {
@@ -89,32 +75,6 @@ impl Tasks {
         self.sources.order.exports(task)
     }
 
-    /// An attempt starts with the inputs that are chosen now.
-    pub(super) fn begin_rollout(&mut self, task: &TaskName, run: RunId, kind: RunKind) {
-        self.targets.take(task, run);
-        if kind.applies() || kind == RunKind::Destroy {
-            self.sources.order.begin(task, run, kind == RunKind::Destroy);
-        }
-    }
-
-    /// No process is left of an attempt.
-    pub(super) fn end_rollout(&mut self, id: SlotId, outcome: &Outcome) {
-        let slot = &self.slots[id];
-        let Some(run) = &slot.run else { return };
-        self.targets.release(run.id);
-        let effect = match (outcome, run.kind.applies()) {
-            _ if self.lease != Some(run.epoch) => return,
-            (Outcome::Success, true) => Effect::Applied,
-            (Outcome::Unchanged, true) if slot.history.has_only_planned() => Effect::Untouched,
-            (Outcome::Success, false) | (Outcome::Unchanged, true) => Effect::Confirmed,
-            (Outcome::Planned(_) | Outcome::Unchanged, _) => Effect::Untouched,
-            _ if run.attempt.ended.is_some() => Effect::Partial,
-            (Outcome::Interrupted(_), _) => Effect::None,
-            _ => Effect::Untouched,
-        };
-        self.sources.order.end(slot.name(), run.id, effect);
-    }
-
     /// Brings the inputs and the obstacles up to date that a start or the queue of a target has changed.
     pub(super) fn follow_rollout(&mut self, at: Moment) {
         let mut affected = self.choose_inputs(false, at);
@@ -122,7 +82,7 @@ impl Tasks {
             self.slots.request_review();
         }
         loop {
-            let waiting = self.targets.take_affected(&self.blocks.targets, at.mono);
+            let waiting = self.scheduler.targets.take_affected(&self.scheduler.blocks.targets, at.mono);
             affected.extend(waiting.iter().filter_map(|task| self.slots.named(task)));
             affected.extend(self.with_outdated_yield(at));
             if affected.is_empty() {
@@ -139,7 +99,7 @@ impl Tasks {
     /// Chooses the inputs of the tasks in chains, and triggers them. Returns those that it has touched. `by_source`: the
     /// cause is a new answer, so buffer periods apply. A change that another task passes on has waited already.
     pub(super) fn choose_inputs(&mut self, by_source: bool, at: Moment) -> Vec<SlotId> {
-        if self.lease.is_none() || !self.version.allows(Feature::Rollout) {
+        if !self.scheduler.leads() || !self.scheduler.version.allows(Feature::Rollout) {
             return Vec::new();
         }
         if !self.sources.order.is_defined() {
@@ -175,7 +135,7 @@ impl Tasks {
         let specs = linked.map(|slot| &*slot.definition.spec).collect::<Vec<_>>();
         let before = order.unreported();
         order.define(&specs);
-        if self.only_trials {
+        if self.scheduler.only_trials {
             return;
         }
         for task in order.unreported().difference(&before) {
@@ -185,29 +145,12 @@ impl Tasks {
         }
     }
 
-    /// Lets a due task wait in the queues of its targets, unless it has another obstacle. Returns whether that has changed.
-    pub(super) fn queue_for_targets(&mut self, id: SlotId) -> bool {
-        let slot = &self.slots[id];
-        let targets = &slot.next_spec().run.rollout.targets;
-        let is_free = |kind| slot.stopped_by(kind).all(|it| it.kind == ObstacleKind::Target);
-        let is_placed = slot.lacks_executor().is_none();
-        let may_start = is_placed && (slot.trial.is_some() || !self.only_trials);
-        match slot.due().filter(|(kind, _)| !targets.is_empty() && ObstacleKind::Target.stops(*kind)) {
-            Some((kind, due)) if may_start && is_free(kind) => {
-                let behind =
-                    slot.history.kept().sync.differs_since.map_or(i64::MAX, |since| since.time().timestamp_micros());
-                self.targets.join_queue(slot.name(), targets, WaitingSince { due, behind })
-            }
-            _ => self.targets.leave_queue(slot.name()),
-        }
-    }
-
     /// The obstacles that come from the targets, the windows and the chain of a task.
     pub(super) fn rollout_obstacles(&self, slot: &Slot, at: Moment) -> impl Iterator<Item = Obstacle> {
         let task = slot.name();
         let spec = slot.next_spec();
         let order = &self.sources.order;
-        let mut missing = self.blocks.missing(&spec.run.rollout);
+        let mut missing = self.scheduler.blocks.missing(&spec.run.rollout);
         missing
             .extend(spec.depends_on().filter(|it| self.slots.existing(it).is_err()).map(|it| format!("task {it:?}")));
         let first = |what: &str, other: &TaskName| format!("the task waits for the first {what} of task '{other}'");
@@ -218,10 +161,13 @@ impl Tasks {
                 let text = format!("the leader's files must define {}, which the task names", missing.join(" and "));
                 ObstacleKind::Undefined.by_person("quorate reload", text)
             }),
-            self.blocks.hours(&spec.run.rollout).closed(at.wall.to_utc()).map(|closed| outside(task, closed)),
+            self.scheduler.blocks.hours(&spec.run.rollout).closed(at.wall.to_utc()).map(|closed| outside(task, closed)),
             self.lacks_outputs(slot).map(|other| ObstacleKind::NoOutputs.by_itself(first("outputs", other))),
             awaited.map(|text| ObstacleKind::EarlierTask.by_itself(text)),
-            self.targets.wait(task, &self.blocks.targets, at.mono).map(|(wait, target)| waiting(target, wait, at)),
+            self.scheduler
+                .targets
+                .wait(task, &self.scheduler.blocks.targets, at.mono)
+                .map(|(wait, target)| waiting(target, wait, at)),
             self.yield_to_supplier(slot, at),
             held_back(order.held_back(task), spec.run.rollout.remove_within),
         ]
@@ -269,7 +215,7 @@ impl Tasks {
 
     /// When one of the windows of a task next opens or closes.
     pub(super) fn next_window(&self, slot: &Slot, at: Moment) -> Option<DateTime<Local>> {
-        self.blocks.hours(&slot.next_spec().run.rollout).next_change(at.wall.to_utc()).map(Into::into)
+        self.scheduler.blocks.hours(&slot.next_spec().run.rollout).next_change(at.wall.to_utc()).map(Into::into)
     }
 
     /// Why the trial run of a task would wait for ever for another task.
@@ -285,7 +231,7 @@ impl Tasks {
             None => return None,
         };
         let will_run = |it: &Slot| (it.run.is_some() || it.pending.is_some()) && it.stuck_at().is_none();
-        let is_coming = self.slots.named_if(other, will_run).is_some() && !self.only_trials;
+        let is_coming = self.slots.named_if(other, will_run).is_some() && !self.scheduler.only_trials;
         (!is_coming).then(|| format!("task '{other}' {lacks} yet, and must run first"))
     }
 

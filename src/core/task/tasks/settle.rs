@@ -1,25 +1,17 @@
 //! What follows the inputs of [`Tasks`]: timers expire, pending triggers become runs, and changes are reported.
 //! It looks only at the slots that the inputs have touched, and at those whose time has come.
 
-use std::sync::Arc;
-
 use chrono::{DateTime, Local};
 use quorate_proto::MemberId;
-use rand::Rng;
-use rand::rngs::StdRng;
 
-use super::{CLOCK_CHECK_INTERVAL, Tasks};
+use super::{CLOCK_CHECK_INTERVAL, Tasks, ending};
 use crate::cluster::Feature;
-use crate::definition::fingerprint::digest;
-use crate::definition::spec::Guards;
 use crate::rules::Rule;
-use crate::task::applied::Basis;
 use crate::task::holds::Affected;
-use crate::task::input_changes::RunInputs;
 use crate::task::report::{RunEvent, RunResult};
-use crate::task::slot::{Attempt, CLOCK_STEP_MAX, Moment, PendingTrigger, Run, RunRequest, Step, Trial};
+use crate::task::slot::{CLOCK_STEP_MAX, Moment};
 use crate::task::slots::SlotId;
-use crate::task::{Level, ObstacleKind, Outcome, Output, RunId, RunKind, Start, Trigger, skip};
+use crate::task::{Level, ObstacleKind, Outcome, Output, RunKind, Trigger, skip};
 
 impl Tasks {
     /// Acts on the inputs so far. Call it before [`Self::poll_output`].
@@ -42,16 +34,16 @@ impl Tasks {
             changed |= self.end_guarded_run(id, at);
             self.compare(id, at);
         }
-        if self.lease.is_some() {
+        if self.scheduler.leads() {
             self.follow_rollout(at);
-            while let Some((id, place)) = self.next_to_start(at) {
+            while let Some((id, place)) = self.scheduler.next_to_start(&mut self.slots, at) {
                 // An earlier start of this round may be in its way.
                 self.note_obstacles(id, at);
-                if self.slots[id].ready().is_some() && !self.stays_cancelled(id) {
+                if self.slots[id].ready().is_some() {
                     self.start(id, place, at);
                 }
                 self.slots.reindex(id);
-                self.queue_for_targets(id);
+                self.scheduler.queue_for_targets(&self.slots[id]);
                 self.follow_rollout(at);
                 changed = true;
             }
@@ -70,8 +62,11 @@ impl Tasks {
         }
     }
 
-    /// Asks for a review of the tasks whose holds have changed.
+    /// Asks for a review of the tasks whose holds have changed, or that may have got capacity.
     fn collect_changes(&mut self) {
+        if self.scheduler.take_change() {
+            self.slots.request_review();
+        }
         match self.holds.take_affected() {
             Affected::Tasks(tasks) => tasks.iter().for_each(|task| self.slots.request_review_of(task)),
             Affected::All => self.slots.request_review_of_all(),
@@ -83,7 +78,7 @@ impl Tasks {
         if self.last.replace(at).is_some_and(|last| is_set_back(last, at)) {
             self.slots.iter_mut().for_each(|slot| slot.schedule.restart());
         }
-        if self.lease.is_none() {
+        if !self.scheduler.leads() {
             return false;
         }
         self.slots.touch_due(at);
@@ -119,8 +114,8 @@ impl Tasks {
             slot.note_tick(tick);
             slot.ask(Trigger::Schedule, None, at);
         } else {
-            let epoch = self.lease.unwrap_or_default();
-            let run = run_id(&mut self.rng);
+            let epoch = self.scheduler.lease.unwrap_or_default();
+            let run = self.scheduler.new_run_id();
             slot.history.record_skipped(RunEvent::new(
                 run,
                 RunResult::Success,
@@ -163,202 +158,34 @@ impl Tasks {
     /// Ends a run whose next attempt a guard prevents. Returns whether there was one.
     fn end_guarded_run(&mut self, id: SlotId, at: Moment) -> bool {
         let slot = &self.slots[id];
-        let is_guarded = |_: &&Run| slot.stuck_at().is_some_and(|it| it.kind == ObstacleKind::Guard);
-        let Some((run, trigger)) = slot.own_run().filter(is_guarded).map(|run| (run.id, run.trigger)) else {
+        let is_guarded = slot.stuck_at().is_some_and(|it| it.kind == ObstacleKind::Guard);
+        if !is_guarded || slot.own_run().is_none() {
             return false;
-        };
-        self.ending(id, run, at).give_up();
-        // The task still owes that attempt.
-        self.slots[id].ask(trigger, None, at);
+        }
+        ending::end_retries(&mut self.slots[id], &mut self.outbox, at);
         self.note_obstacles(id, at);
         true
     }
 
-    /// The next task to start, with its executor. A task without an executor does not block others.
-    fn next_to_start(&mut self, at: Moment) -> Option<(SlotId, Option<MemberId>)> {
-        let trial = self.next_local_trial();
-        if trial.is_some() || self.only_trials {
-            return trial.map(|id| (id, None));
-        }
-        let Some(assigner) = &mut self.assigner else {
-            if self.slots.process_count() >= self.settings.max_parallel.max(1) {
-                return None;
-            }
-            return self.slots.next_turn(None, false).map(|turn| (turn.id, None));
-        };
-        let is_full = assigner.is_full();
-        let mut last = None;
-        while let Some(turn) = self.slots.next_turn(last, is_full) {
-            last = Some(turn);
-            let slot = &self.slots[turn.id];
-            let task = slot.name();
-            let run_on = &slot.next_spec().run.run_on;
-            let found = if slot.trial.as_ref().is_some_and(|trial| !trial.kind.applies()) {
-                match assigner.find_for_plan(task, run_on, at.mono) {
-                    Err(why) if why.is_for_good() => return Some((turn.id, None)),
-                    found => found,
-                }
-            } else {
-                assigner.find(task, run_on, at.mono)
-            };
-            let unplaced = found.clone().err();
-            if unplaced != slot.unplaced {
-                self.slots[turn.id].unplaced = unplaced;
-                self.slots.reindex(turn.id);
-                // Its targets may be free for others now.
-                if !self.slots[turn.id].next_spec().run.rollout.targets.is_empty() {
-                    self.slots.request_review();
-                }
-            }
-            if let Ok(place) = found {
-                return Some((turn.id, Some(place)));
-            }
-        }
-        assigner.tried_all();
-        None
-    }
-
-    /// A trial run that needs no executor and can start. Its caller waits, so it does not count against `max_parallel`.
-    fn next_local_trial(&self) -> Option<SlotId> {
-        let is_local = |trial: &Trial| !self.needs_executor(trial);
-        self.slots
-            .tried()
-            .find(|id| self.slots[*id].trial.as_ref().is_some_and(is_local) && self.slots[*id].ready().is_some())
-    }
-
-    /// Whether the assigner chooses the agent for a trial run. It does for an apply, and for a plan of a module that this leader
-    /// may not run: the leader may lack its providers or the way to its devices.
-    fn needs_executor(&self, trial: &Trial) -> bool {
-        let Some(assigner) = &self.assigner else { return false };
-        if self.only_trials {
-            return false;
-        }
-        let plans = trial.kind == RunKind::Inspect && trial.manual.is_none() && trial.spec.module().is_some();
-        trial.kind.applies()
-            || plans
-                && self.version.allows(Feature::DelegatedInspection)
-                && !assigner.may_run_here(&trial.spec.run.run_on)
-    }
-
-    /// Whether a task that could start stays cancelled: its only trigger is the take-over, and nothing has triggered it
-    /// since its newest run was cancelled. Then its trigger is dropped.
-    fn stays_cancelled(&mut self, id: SlotId) -> bool {
-        let slot = &self.slots[id];
-        let is_take_over = slot.pending.as_ref().is_some_and(|pending| pending.trigger == Trigger::TakeOver);
-        if !is_take_over || slot.run.is_some() || slot.trial.is_some() {
-            return false;
-        }
-        let Some(cancelled) = slot.history.cancelled() else { return false };
-        let wanted = slot.is_requested()
-            || slot.history.attempts().needs_repeat
-            || cancelled.queued
-            || self.sources.order.is_owed(slot.name());
-        if wanted || cancelled.watched != self.sources.watched(&slot.definition.spec) {
-            return false;
-        }
-        let by = cancelled.event.error.clone().unwrap_or_default();
-        let name = slot.name().clone();
-        self.slots[id].pending = None;
-        self.outbox.log(Level::Info, &name, None, format!("not run at the take-over: its newest run was {by}"));
-        true
-    }
-
-    /// Starts the next attempt of a task with the newest inputs: its trial run, a retry, or a new run for its trigger.
-    fn start(&mut self, id: SlotId, place: Option<MemberId>, at: Moment) {
-        let Some(epoch) = self.lease else { return };
-        let mut basis = self.basis(&self.slots[id], self.slots[id].next_spec(), at);
+    /// Has the scheduler start a ready task, unless that would only repeat a cancelled run. Then its trigger is dropped.
+    fn start(&mut self, id: SlotId, executor: Option<MemberId>, at: Moment) {
+        let basis = self.basis(&self.slots[id], self.slots[id].next_spec(), at);
         let slot = &mut self.slots[id];
-        let mut trial = slot.trial.take();
-        let manual = trial.as_mut().and_then(|trial| trial.manual.take());
-        // Each attempt has the newest inputs, so it serves all triggers so far, unless it only looks for a caller.
-        let serves = trial.as_ref().is_none_or(|trial| trial.kind.applies());
-        let pending = if serves { slot.pending.take() } else { None };
-        slot.last_run.adopted_inputs = None;
-        let asked = pending.as_ref().map(PendingTrigger::times);
-        let trigger = pending.map_or(Trigger::Request, |pending| pending.trigger);
-        let spec = trial.as_ref().map_or(&slot.definition.spec, |trial| &trial.spec).clone();
-        // The start says which tick a run serves, and the clock may have been set back since that tick.
-        let began = slot.schedule.last_tick.filter(|tick| trigger == Trigger::Schedule && *tick > at.wall);
-        let run = slot.run.get_or_insert_with(|| match trial {
-            Some(trial) => Run {
-                kind: trial.kind,
-                request: RunRequest { tickets: Vec::new(), asked_by: trial.by },
-                ..Run::new(trial.id, trial.trigger, epoch, at.wall)
-            },
-            None => Run::new(run_id(&mut self.rng), trigger, epoch, began.unwrap_or(at.wall)),
-        });
-        run.step = Step::Started;
-        if run.kind == RunKind::Destroy {
-            // It leaves no instances, and its result matches no desired state.
-            basis = Basis { answers: Some(Vec::new()), ..Basis::default() };
-        }
-        if run.kind == RunKind::Inspect && spec.guards != Guards::default() {
-            slot.history.sync().inspected = basis.instances.as_ref().map(digest);
-        }
-        run.attempt = Attempt { number: run.attempt.number, basis, ..Attempt::default() };
-        if !run.kind.is_trial() {
-            run.request.tickets.append(&mut slot.requests.tickets);
-            run.request.asked_by = slot.requests.asked_by.take().or(run.request.asked_by.take());
-        }
-        let kind = run.kind;
-        slot.schedule.next_check = None;
-        slot.schedule.next_retry = None;
-        let trigger = run.trigger;
-        let attempt = run.attempt.number;
-        let tickets = run.request.tickets.clone();
-        let run = run.id;
-        if kind.applies() {
-            slot.history.sync().inspected = None;
-        }
-        let task = slot.name().clone();
-        let skip_if_fingerprint = skip::fingerprint(&self.slots[id], &self.sources.order, self.settings);
-        let mut inputs = self.inputs_for(&spec);
-        if kind == RunKind::Terraform {
-            inputs.own_outputs = self.outputs(&task).cloned();
-        }
-        self.begin_rollout(&task, run, kind);
-        let executor = self.assign(id, run, place);
-        if kind.applies() {
-            self.note_inputs(id, RunInputs { spec: spec.clone(), inputs: inputs.clone() });
-        }
-        let start = Start {
-            task,
-            run,
-            epoch,
-            trigger,
-            kind,
-            manual,
-            tick: None,
-            workspace: None,
-            attempt,
-            spec,
-            inputs,
-            skip_if_fingerprint,
-            executor,
-            leeway: crate::task::Leeway::default(),
-            asked,
-            tickets,
-        };
-        self.outbox.push(Output::Start(start));
-    }
-
-    /// Notes the executor of a run. Returns it if it is another member.
-    fn assign(&mut self, id: SlotId, run: RunId, place: Option<MemberId>) -> Option<MemberId> {
-        let assigner = self.assigner.as_mut()?;
-        let place = place?;
-        let slot = &mut self.slots[id];
-        assigner.assign(slot.name(), run, place.clone());
-        slot.last_run.home = Some(place.clone());
-        Some(place).filter(|place| place != assigner.me())
-    }
-
-    /// Notes the inputs of an attempt. Every attempt is compared with the run before.
-    fn note_inputs(&mut self, id: SlotId, now: RunInputs) {
-        let slot = &mut self.slots[id];
-        if let Some(run) = &mut slot.run {
-            run.attempt.basis.input_hashes = Some(Arc::new(now.hashes()));
-            let version = self.sources.version(&now.spec.name);
-            run.changed = slot.history.attempts_mut().newest.begin(now, version, run.attempt.number).map(Arc::new);
+        if let Some(cancelled) = skip::cancellation_in_force(slot, &self.sources) {
+            let by = cancelled.error.as_deref().unwrap_or_default();
+            self.outbox.log(
+                Level::Info,
+                slot.name(),
+                None,
+                format!("not run at the take-over: its newest run was {by}"),
+            );
+            slot.pending = None;
+        } else if let Some(start) = self.scheduler.start(slot, basis, executor, &self.sources, at) {
+            let destroys = start.kind == RunKind::Destroy;
+            if start.kind.applies() || destroys {
+                self.sources.order.begin(&start.task, start.run, destroys);
+            }
+            self.outbox.push(Output::Start(start));
         }
     }
 
@@ -380,25 +207,28 @@ impl Tasks {
 
     /// Finds the next times of a task, and reports what has happened to it. Returns whether its report has changed.
     fn reschedule_and_report(&mut self, id: SlotId, at: Moment) -> bool {
-        let leads = self.lease.is_some();
+        let leads = self.scheduler.leads();
         // An older member refuses a run with a trigger that it does not know.
-        let may_retry = self.assigner.is_none() || self.version.allows(Feature::RetryLater);
+        let may_retry = self.scheduler.assigner.is_none() || self.scheduler.version.allows(Feature::RetryLater);
         self.slots.review(id, |slot| {
             if slot.ready().is_none() {
                 slot.unplaced = None;
             }
             let mut changed = self.outbox.log_obstacle(slot);
-            if leads && !self.only_trials {
+            if leads && !self.scheduler.only_trials {
                 let before = slot.schedule.next;
                 changed |= slot.update_retry(may_retry, at);
                 slot.update_schedule(at);
                 changed |= slot.schedule.next != before;
             }
             let before = slot.behind.clone();
-            let is_watched = leads && !self.only_trials && slot.definition.exists();
+            let is_watched = leads && !self.scheduler.only_trials && slot.definition.exists();
             slot.review_at = None;
             let told = if is_watched { slot.review_behind(at.wall) } else { None };
-            if is_watched && self.version.allows(Feature::ExtensibleRecords) && slot.history.take_sync_change() {
+            if is_watched
+                && self.scheduler.version.allows(Feature::ExtensibleRecords)
+                && slot.history.take_sync_change()
+            {
                 self.outbox.push(Output::SyncChanged(slot.name().clone()));
             }
             self.outbox.report_served(slot);
@@ -413,11 +243,4 @@ impl Tasks {
 /// Whether the wall clock went back by more than a repeated hour could explain.
 fn is_set_back(last: Moment, at: Moment) -> bool {
     last.plus(at.mono.saturating_sub(last.mono)).wall - at.wall > CLOCK_STEP_MAX
-}
-
-/// Draws the id of a new run.
-pub(super) fn run_id(rng: &mut StdRng) -> RunId {
-    let mut bytes = [0; 16];
-    rng.fill_bytes(&mut bytes);
-    uuid::Builder::from_random_bytes(bytes).into_uuid().into()
 }

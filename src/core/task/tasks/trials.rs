@@ -1,6 +1,5 @@
 //! Trial runs: inspections, first runs and manual runs, each for one caller.
 
-use super::settle::run_id;
 use super::{TaskError, Tasks};
 use crate::definition::TaskSpec;
 use crate::rules::Rule;
@@ -35,12 +34,12 @@ impl Tasks {
         by: Option<String>,
         at: Moment,
     ) -> Result<RunId, TaskError> {
-        if self.lease.is_none() || self.holds.is_handing_over() {
+        if !self.scheduler.leads() || self.holds.is_handing_over() {
             return Err(TaskError::NotLeading);
         }
         let is_busy = |slot: &Slot| match slot.name() {
             name if *name == spec.name => {
-                slot.run.is_some() || slot.trial.is_some() || slot.former_run.is_some() && !self.only_trials
+                slot.run.is_some() || slot.trial.is_some() || slot.former_run.is_some() && !self.scheduler.only_trials
             }
             name => slot.definition.provisional && name.eq_ignore_ascii_case(&spec.name),
         };
@@ -52,8 +51,8 @@ impl Tasks {
             self.slots[id].definition.provisional = true;
             id
         });
-        let run = run_id(&mut self.rng);
-        let trigger = if self.only_trials { Trigger::TakeOver } else { Trigger::Request };
+        let run = self.scheduler.new_run_id();
+        let trigger = if self.scheduler.only_trials { Trigger::TakeOver } else { Trigger::Request };
         let trigger = manual.as_ref().map_or(trigger, ManualRun::trigger);
         // The request was admitted, so it passes what is in its way now.
         let forced = self.forceable(&spec.name, at);

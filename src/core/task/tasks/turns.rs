@@ -1,21 +1,14 @@
 //! Lets the coordinator decide what the next turn of a task is for.
 
-use super::Tasks;
+use super::{Tasks, ending};
 use crate::task::slot::{Moment, Slot};
 use crate::task::{ObstacleKind, Trigger};
 
 impl Tasks {
-    /// Whether the result of a trial run is among the outputs that were not polled yet.
-    pub fn has_trial_result(&self) -> bool {
-        self.outbox.has_trial_result()
-    }
-
     /// Ends a run that is between two attempts as a failure, so that a trial run can start. The task stays due.
     pub fn end_retries(&mut self, task: &str, at: Moment) {
-        let Some(id) = self.slots.named_if(task, |slot| !slot.is_started()) else { return };
-        let Some((run, trigger)) = self.slots[id].own_run().map(|run| (run.id, run.trigger)) else { return };
-        self.ending(id, run, at).give_up();
-        self.slots[id].ask(trigger, None, at);
+        let Some(id) = self.slots.named_if(task, |slot| slot.own_run().is_some() && !slot.is_started()) else { return };
+        ending::end_retries(&mut self.slots[id], &mut self.outbox, at);
         self.slots.request_review();
     }
 

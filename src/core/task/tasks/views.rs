@@ -4,13 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::Tasks;
-use crate::cluster::Feature;
-use crate::cluster::version::TooOld;
 use crate::definition::TaskSpec;
-use crate::definition::spec::Condition;
 use crate::hold::Hold;
 use crate::task::report::TaskReport;
-use crate::task::{Assigner, Obstacle, SavedHistory, Settings, TaskName};
+use crate::task::{Obstacle, SavedHistory, Settings, TaskName};
 
 impl Tasks {
     /// The reports about all tasks, in the order of the configuration. Removed tasks come last, until their process has
@@ -38,24 +35,6 @@ impl Tasks {
     #[cfg(test)]
     pub(in crate::task) fn uncached_reports(&self) -> Vec<TaskReport> {
         self.slots.iter().map(|slot| slot.report(self.holds.of(slot.name()))).collect()
-    }
-
-    /// The assigner, with delegation.
-    pub fn assigner(&self) -> Option<&Assigner> {
-        self.assigner.as_ref()
-    }
-
-    /// Checks that the cluster version allows the runs of this task.
-    pub fn check_version(&self, spec: &TaskSpec) -> Result<(), TooOld> {
-        let needs_member = self.assigner.as_ref().is_some_and(|it| !it.may_run_here(&spec.run.run_on));
-        let needs = [
-            (matches!(spec.condition, Condition::Schedule { timezone: Some(_), .. }), Feature::TimeZone),
-            (!spec.run.rollout.is_default() || spec.depends_on().next().is_some(), Feature::Rollout),
-            (spec.run.review.is_on(), Feature::Approval),
-            (spec.uses_inventory(), Feature::Inventory),
-            (needs_member, Feature::Delegation),
-        ];
-        needs.into_iter().filter(|(is_needed, _)| *is_needed).try_for_each(|(_, feature)| self.version.require(feature))
     }
 
     /// Why its guards refuse the present inputs of this task, also if nothing has triggered it.

@@ -68,8 +68,8 @@ fn apply(world: &mut World, (input, a, b): (u8, usize, usize), epoch: u64) {
         19 => drop(tasks.begin_trial(spec, if yes { RunKind::FirstApply } else { RunKind::Inspect }, None, at)),
         20 if yes => tasks.confirm(&task),
         20 => drop(tasks.cancel_trial(&task, "me")),
-        21 => tasks.handle_executors(yes.then(|| (other, executor())).into_iter().collect()),
-        22 => tasks.handle_refusal(&task, &other, why(), at),
+        21 => tasks.scheduler.handle_executors(yes.then(|| (other, executor())).into_iter().collect()),
+        22 => tasks.scheduler.handle_refusal(&task, &other, why(), at),
         23 => {
             tasks.handle_version(&ClusterVersion { number: if yes { 6 } else { 4 }, ..Default::default() });
         }

@@ -161,7 +161,7 @@ impl Model {
             self.running.insert(start.run, start);
         }
         assert_eq!(self.world.tasks.slots.process_count(), self.running.len());
-        assert!(self.running.len() <= self.world.tasks.settings.max_parallel);
+        assert!(self.running.len() <= self.world.tasks.scheduler.settings.max_parallel);
         let looked = self.world.tasks.uncached_reports();
         for report in &looked {
             assert!(report.events.len() <= report::EVENTS_SHOWN);

@@ -270,7 +270,7 @@ impl World {
     /// The attempt of a task is journalled and ends. Returns the task with the instances that it had.
     fn end(&mut self, task: &str, outcome: Outcome) -> String {
         let start = self.starts.remove(self.active().iter().position(|name| *name == task).expect(task));
-        self.tasks.note_begun(start.run, self.moment());
+        self.tasks.scheduler.note_begun(start.run, self.moment());
         self.note_end(&start, None);
         self.finish(&start, outcome);
         let instances = start.inputs.data.values().flat_map(|data| data.instances());

@@ -58,7 +58,7 @@ fn a_refused_run_goes_to_another_member_and_is_offered_again_later() {
     let refuse = |world: &mut World, start: &Start| {
         let member = start.executor.clone().unwrap_or_else(|| id("a1"));
         let why = format!("{member} refuses the run: no provider");
-        world.tasks.handle_refusal(&start.task, &member, why.clone(), world.moment());
+        world.tasks.scheduler.handle_refusal(&start.task, &member, why.clone(), world.moment());
         world.finish(start, Outcome::Interrupted(why));
         member
     };
@@ -238,7 +238,7 @@ fn an_inspection_goes_to_its_member_even_if_that_is_full_and_to_the_leader_if_it
     let mut world = shared(vec![on("one", "a2"), on("two", "a2")], &["a2", "a3"]);
     world.lead(1);
     assert_eq!(world.take_starts().len(), 2);
-    world.tasks.handle_refusal("refused", &id("a2"), "it lacks a provider".to_owned(), world.moment());
+    world.tasks.scheduler.handle_refusal("refused", &id("a2"), "it lacks a provider".to_owned(), world.moment());
     for (task, executor) in [("taken", Some(id("a2"))), ("refused", None)] {
         world.tasks.begin_trial(module(on(task, "a2")), RunKind::Inspect, None, world.moment()).unwrap();
         world.drain();

@@ -1,0 +1,332 @@
+//! Decides which of the ready tasks starts next and on which agent, and starts it. No run starts elsewhere.
+//!
+//! Tasks start in the order in which they became due. The scheduler hands out what runs compete for: the `max_parallel`
+//! processes of this agent, the capacity of members, and targets. Whether a task is ready is for the [`gate`](super::gate).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use quorate_proto::{Epoch, MemberId};
+use rand::rngs::StdRng;
+use rand::{Rng, RngExt, SeedableRng};
+
+use super::applied::Basis;
+use super::input_changes::RunInputs;
+use super::slot::{Moment, PendingTrigger, Run, Slot, Trial};
+use super::slots::{SlotId, Slots};
+use super::sources::Sources;
+use super::{Assigner, Leeway, ObstacleKind, Outcome, RunId, RunKind, Start, TaskName, Trigger, skip};
+use crate::cluster::version::TooOld;
+use crate::cluster::{ClusterVersion, Feature};
+use crate::definition::TaskSpec;
+use crate::definition::spec::{Condition, Executor, Retry};
+use crate::rollout::{Blocks, Targets, WaitingSince};
+
+/// Settings of the scheduler.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Settings {
+    /// The most processes at the same time. With more, a new leader is ready sooner, but the load on the machine and on
+    /// the used APIs is higher. 0 counts as 1.
+    pub max_parallel: usize,
+    /// Run every task when a new leader begins, also if nothing has changed (CTS's behaviour).
+    pub take_over_all: bool,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Self { max_parallel: 8, take_over_all: false }
+    }
+}
+
+/// The authority to start runs, and the capacity for them.
+#[derive(Debug)]
+pub(crate) struct Scheduler {
+    pub(super) settings: Settings,
+    /// Without a lease nothing starts.
+    pub(super) lease: Option<Epoch>,
+    /// Nothing but trial runs starts, as with `-once` and `-inspect`.
+    pub(super) only_trials: bool,
+    pub(super) version: ClusterVersion,
+    /// The targets and windows of this agent's files.
+    pub(super) blocks: Blocks,
+    /// Which runs use these targets, and which tasks wait for them.
+    pub(super) targets: Targets,
+    /// Chooses executors. `None`: this agent runs everything.
+    pub(super) assigner: Option<Assigner>,
+    /// Members or targets have changed since [`Self::take_change`], so a waiting task may be able to start.
+    has_changed: bool,
+    rng: StdRng,
+}
+
+impl Scheduler {
+    pub(super) fn new(settings: Settings, seed: [u8; 32]) -> Self {
+        Self {
+            settings,
+            lease: None,
+            only_trials: false,
+            version: ClusterVersion::default(),
+            blocks: Blocks::default(),
+            targets: Targets::default(),
+            assigner: None,
+            has_changed: false,
+            rng: StdRng::from_seed(seed),
+        }
+    }
+
+    /// Whether this agent has a lease.
+    pub(super) fn leads(&self) -> bool {
+        self.lease.is_some()
+    }
+
+    /// Nothing but trial runs starts from now on, and they start on this agent.
+    pub(crate) fn start_only_trials(&mut self) {
+        self.only_trials = true;
+    }
+
+    /// Checks that the cluster version allows the runs of this task.
+    pub(crate) fn check_version(&self, spec: &TaskSpec) -> Result<(), TooOld> {
+        let needs_member = self.assigner.as_ref().is_some_and(|it| !it.may_run_here(&spec.run.run_on));
+        let needs = [
+            (matches!(spec.condition, Condition::Schedule { timezone: Some(_), .. }), Feature::TimeZone),
+            (!spec.run.rollout.is_default() || spec.depends_on().next().is_some(), Feature::Rollout),
+            (spec.run.review.is_on(), Feature::Approval),
+            (spec.uses_inventory(), Feature::Inventory),
+            (needs_member, Feature::Delegation),
+        ];
+        needs.into_iter().filter(|(is_needed, _)| *is_needed).try_for_each(|(_, feature)| self.version.require(feature))
+    }
+
+    /// The assigner, with delegation.
+    pub(crate) fn assigner(&self) -> Option<&Assigner> {
+        self.assigner.as_ref()
+    }
+
+    /// The targets and windows of this agent's files.
+    pub(crate) fn blocks(&self) -> &Blocks {
+        &self.blocks
+    }
+
+    /// Draws the id of a new run.
+    pub(super) fn new_run_id(&mut self) -> RunId {
+        let mut bytes = [0; 16];
+        self.rng.fill_bytes(&mut bytes);
+        uuid::Builder::from_random_bytes(bytes).into_uuid().into()
+    }
+
+    /// CTS's back-off before retry `n`, from 0: a doubling step plus up to half of it at random, never above the cap.
+    pub(super) fn back_off(&mut self, retry: Retry, n: u32) -> Duration {
+        let step = retry.base.saturating_mul(2_u32.saturating_pow(n));
+        if step >= retry.cap {
+            return retry.cap;
+        }
+        (step + (step / 2).mul_f64(self.rng.random::<f64>())).min(retry.cap)
+    }
+
+    // Capacity.
+
+    /// Sets the list of other members that execute runs.
+    pub(crate) fn handle_executors(&mut self, here: BTreeMap<MemberId, Executor>) {
+        let Some(assigner) = &mut self.assigner else { return };
+        self.has_changed |= assigner.handle_members(here);
+    }
+
+    /// Notes that a member refuses a run of this task. Other members are asked, and this one again later.
+    pub(crate) fn handle_refusal(&mut self, task: &str, member: &MemberId, why: String, at: Moment) {
+        let Some(assigner) = &mut self.assigner else { return };
+        assigner.refused(task, member, why, at.mono);
+        self.has_changed = true;
+    }
+
+    /// Sets the tasks for which each of these members lacks something. Their runs go to other members where possible.
+    pub(crate) fn handle_unfit_executors(&mut self, unfit: BTreeMap<MemberId, BTreeSet<TaskName>>) {
+        let Some(assigner) = &mut self.assigner else { return };
+        self.has_changed |= assigner.set_unfit(unfit);
+    }
+
+    /// Sets whether a member is drained, and so gets no new runs. Runs under way come to their end.
+    pub(crate) fn drain(&mut self, id: &MemberId, drained: bool) {
+        let Some(assigner) = &mut self.assigner else { return };
+        assigner.drain(id, drained);
+        self.has_changed = true;
+    }
+
+    /// Starts the `min_interval` of a run's targets, because the run enters the journal.
+    pub(crate) fn note_begun(&mut self, run: RunId, at: Moment) {
+        self.has_changed |= self.targets.note_begun(run, at.mono);
+    }
+
+    /// Gives the capacity of an attempt that is over back to its member. `task`: `None` if it is gone.
+    pub(super) fn release_executor(&mut self, run: RunId, task: Option<&TaskName>, outcome: &Outcome) {
+        let Some(assigner) = &mut self.assigner else { return };
+        if let Some(task) = task
+            && !matches!(outcome, Outcome::Interrupted(_))
+        {
+            assigner.taken(task, run);
+        }
+        assigner.finished(run);
+    }
+
+    /// Lets a due task wait in the queues of its targets, unless it has another obstacle. Returns whether that has changed.
+    pub(super) fn queue_for_targets(&mut self, slot: &Slot) -> bool {
+        let targets = &slot.next_spec().run.rollout.targets;
+        let may_start = slot.lacks_executor().is_none() && (slot.trial.is_some() || !self.only_trials);
+        if may_start
+            && !targets.is_empty()
+            && let Some((kind, due)) = slot.due()
+            && ObstacleKind::Target.stops(kind)
+            && slot.stopped_by(kind).all(|it| it.kind == ObstacleKind::Target)
+        {
+            let behind =
+                slot.history.kept().sync.differs_since.map_or(i64::MAX, |since| since.time().timestamp_micros());
+            self.targets.join_queue(slot.name(), targets, WaitingSince { due, behind })
+        } else {
+            self.targets.leave_queue(slot.name())
+        }
+    }
+
+    /// Returns whether the capacity has changed since the last call.
+    pub(super) fn take_change(&mut self) -> bool {
+        std::mem::take(&mut self.has_changed)
+    }
+
+    /// When a waiting task may get an executor or a target without any other input, and why.
+    pub(super) fn poll_timeout(&self, now: Duration) -> Option<(Duration, &'static str)> {
+        let executor = self.assigner.as_ref().and_then(|assigner| assigner.poll_timeout(now));
+        let executor = executor.map(|at| (at, "full for too long"));
+        let target = self.targets.poll_timeout().map(|at| (at, "min_interval over"));
+        executor.into_iter().chain(target).min()
+    }
+
+    // Starts.
+
+    /// The next task to start, and its executor if the assigner has chosen one.
+    pub(super) fn next_to_start(&mut self, slots: &mut Slots, at: Moment) -> Option<(SlotId, Option<MemberId>)> {
+        if let Some(id) = self.next_local_trial(slots) {
+            return Some((id, None));
+        }
+        if self.only_trials {
+            return None;
+        }
+        match &mut self.assigner {
+            Some(assigner) => next_with_executor(assigner, slots, at),
+            None if slots.process_count() >= self.settings.max_parallel.max(1) => None,
+            None => slots.next_turn(None, false).map(|turn| (turn.id, None)),
+        }
+    }
+
+    /// A trial run that needs no executor and can start. Its caller waits, so it does not count against `max_parallel`.
+    fn next_local_trial(&self, slots: &Slots) -> Option<SlotId> {
+        let is_local = |trial: &Trial| !self.needs_executor(trial);
+        slots.tried().find(|id| slots[*id].trial.as_ref().is_some_and(is_local) && slots[*id].ready().is_some())
+    }
+
+    /// Whether the assigner chooses the agent for a trial run. It does for an apply, and for a plan of a module that this leader
+    /// may not run: the leader may lack its providers or the way to its devices.
+    fn needs_executor(&self, trial: &Trial) -> bool {
+        let Some(assigner) = &self.assigner else { return false };
+        if self.only_trials {
+            return false;
+        }
+        let plans = trial.kind == RunKind::Inspect && trial.manual.is_none() && trial.spec.module().is_some();
+        trial.kind.applies()
+            || plans
+                && self.version.allows(Feature::DelegatedInspection)
+                && !assigner.may_run_here(&trial.spec.run.run_on)
+    }
+
+    /// Starts the next attempt of a task with the newest inputs: its trial run, a retry, or a new run for its trigger.
+    /// `basis`: what it applies. `None`: there is no lease.
+    pub(super) fn start(
+        &mut self,
+        slot: &mut Slot,
+        basis: Basis,
+        executor: Option<MemberId>,
+        sources: &Sources,
+        at: Moment,
+    ) -> Option<Start> {
+        let epoch = self.lease?;
+        let mut trial = slot.trial.take();
+        let manual = trial.as_mut().and_then(|trial| trial.manual.take());
+        let spec = trial.as_ref().map_or(&slot.definition.spec, |trial| &trial.spec).clone();
+        // Each attempt has the newest inputs, so it serves all triggers so far, unless it only looks for a caller.
+        let serves_triggers = trial.as_ref().is_none_or(|trial| trial.kind.applies());
+        let pending = if serves_triggers { slot.pending.take() } else { None };
+        let run = match (slot.run.take(), trial) {
+            (Some(retried), _) => retried,
+            (None, Some(trial)) => trial.into_run(epoch, at),
+            (None, None) => {
+                let trigger = pending.as_ref().map_or(Trigger::Request, |pending| pending.trigger);
+                Run::new(self.new_run_id(), trigger, epoch, slot.schedule.start_time(trigger, at))
+            }
+        };
+        let mut inputs = sources.inputs_for(&spec);
+        if run.kind == RunKind::Terraform {
+            inputs.own_outputs = sources.order.outputs(&spec.name).cloned();
+        }
+        self.targets.take(&spec.name, run.id);
+        let executor = executor.and_then(|member| self.assign(slot, run.id, member));
+        let run_inputs = RunInputs { spec: spec.clone(), inputs: inputs.clone() };
+        slot.begin_attempt(run, basis, run_inputs, sources.version(&spec.name));
+        let run = slot.run.as_ref()?;
+        Some(Start {
+            task: spec.name.clone(),
+            run: run.id,
+            epoch,
+            trigger: run.trigger,
+            kind: run.kind,
+            manual,
+            tick: None,
+            workspace: None,
+            attempt: run.attempt.number,
+            spec,
+            inputs,
+            skip_if_fingerprint: skip::fingerprint(slot, &sources.order, self.settings),
+            executor,
+            leeway: Leeway::default(),
+            asked: pending.as_ref().map(PendingTrigger::times),
+            tickets: run.request.tickets.clone(),
+        })
+    }
+
+    /// Gives a run to a member. Returns that member, unless it is this agent.
+    fn assign(&mut self, slot: &mut Slot, run: RunId, member: MemberId) -> Option<MemberId> {
+        let assigner = self.assigner.as_mut()?;
+        assigner.assign(slot.name(), run, member.clone());
+        slot.last_run.home = Some(member.clone());
+        (member != *assigner.me()).then_some(member)
+    }
+}
+
+/// The first ready task that a member can take. Each task before it learns why none takes it, and blocks no other.
+fn next_with_executor(assigner: &mut Assigner, slots: &mut Slots, at: Moment) -> Option<(SlotId, Option<MemberId>)> {
+    let is_full = assigner.is_full();
+    let mut last = None;
+    while let Some(turn) = slots.next_turn(last, is_full) {
+        last = Some(turn);
+        let slot = &slots[turn.id];
+        let run_on = &slot.next_spec().run.run_on;
+        let found = if slot.trial.as_ref().is_some_and(|trial| !trial.kind.applies()) {
+            match assigner.find_for_plan(slot.name(), run_on, at.mono) {
+                // The leader itself tries a plan that no member can make.
+                Err(why) if why.is_for_good() => return Some((turn.id, None)),
+                found => found,
+            }
+        } else {
+            assigner.find(slot.name(), run_on, at.mono)
+        };
+        let unplaced = found.clone().err();
+        if unplaced != slot.unplaced {
+            // Its targets may be free for others now.
+            if !slot.next_spec().run.rollout.targets.is_empty() {
+                slots.request_review();
+            }
+            slots[turn.id].unplaced = unplaced;
+            slots.reindex(turn.id);
+        }
+        if let Ok(member) = found {
+            return Some((turn.id, Some(member)));
+        }
+    }
+    assigner.tried_all();
+    None
+}
