@@ -73,7 +73,7 @@ pub(super) fn record_sync(task: &TaskName, state: &mut State) {
 
 /// Stores the changed progress of the tasks in chains. That must happen before any process starts.
 pub(super) fn record_progress(state: &mut State) {
-    while let Some((task, progress)) = state.tasks.poll_progress() {
+    while let Some((task, progress)) = state.tasks.sources.order.poll_unsaved() {
         let entry = records::applied::progress(&task, progress);
         if may_write(&task, state) {
             state.recorder.write([entry]);

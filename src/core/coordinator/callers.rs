@@ -313,7 +313,7 @@ impl Waiter {
             return obstacle;
         }
         let no_executor = state.tasks.slots.get(&self.task).and_then(Slot::lacks_executor).map(ToString::to_string);
-        no_executor.or_else(|| state.tasks.waits_for_idle_task(&self.task))
+        no_executor.or_else(|| state.tasks.gate().waits_for_idle_task(&self.task))
     }
 
     /// Tells the caller what has become of its run.

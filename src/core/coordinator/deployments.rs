@@ -284,7 +284,7 @@ fn store_and_run(
         ["rollback", "deploy"].iter().any(|verb| cx.state.tasks.slots.get(task).is_some_and(|slot| slot.advises(verb)));
     if not_run.is_none() && !is_advised {
         // A new revision may be what ends another obstacle, so only a pause refuses it. Advice works also in a pause.
-        let refusals = cx.state.tasks.refusals(&spec, RunKind::Apply, cx.force, at);
+        let refusals = cx.state.tasks.gate().refusals(&spec, RunKind::Apply, cx.force, at);
         if let Some(pause) = refusals.iter().find(|it| it.kind == ObstacleKind::Paused) {
             return Err(ChangeError::stopped(task, pause));
         }

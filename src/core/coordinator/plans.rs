@@ -18,7 +18,7 @@ use crate::records::PLAN_BASIS;
 use crate::records::plans::{self, Basis, PlanView, Record};
 use crate::rules::Rule;
 use crate::task::report::RunResult;
-use crate::task::{Inputs, Outcome, RunId, RunKind, Start, TaskName, Trigger};
+use crate::task::{Inputs, Outcome, RunId, RunKind, Start, TaskName, Trigger, guards};
 
 /// The plan that a run must apply.
 #[derive(Debug, Clone)]
@@ -150,7 +150,8 @@ pub(super) fn approved(task: &TaskName, now: Option<&Basis>, state: &State) -> O
 /// Refuses an approval that would overrule the guards of a task for other inputs than those of its plan.
 pub(super) fn check_guards(spec: &TaskSpec, state: &State) -> Result<(), ChangeError> {
     let task = &spec.name;
-    let Some(guard) = state.tasks.refusal(task) else { return Ok(()) };
+    let refusal = state.tasks.slots.get(task).and_then(|slot| guards::refusal(slot, &state.tasks.sources));
+    let Some(guard) = refusal else { return Ok(()) };
     if is_current(spec, state) {
         return Ok(());
     }

@@ -51,10 +51,10 @@ pub(super) fn ask_wait(question: &Question, state: &mut State) -> Answer {
 /// The outputs of a task as people may see them. The secrets in `unmarked` stay, so that the API can hide them in other texts.
 pub(super) fn outputs(task: &TaskSpec, state: &State) -> Result<Outputs, ChangeError> {
     let name = &task.name;
-    let why = match state.tasks.outputs(name) {
+    let why = match state.tasks.sources.order.outputs(name) {
         Some(outputs) => return Ok(Outputs { unmarked: outputs.unmarked.clone(), ..outputs.hidden() }),
         None if task.module().is_none() => "runs a command, and only a module has outputs",
-        None if state.tasks.exports(name) => "has no outputs yet: its next successful run stores them",
+        None if state.tasks.sources.order.exports(name) => "has no outputs yet: its next successful run stores them",
         None => "does not store its outputs: set `outputs = true` in it",
     };
     Err(ChangeError::Conflict(format!("task '{name}' {why}")))
@@ -62,7 +62,7 @@ pub(super) fn outputs(task: &TaskSpec, state: &State) -> Result<Outputs, ChangeE
 
 /// Whether a closed window, and nothing else, would refuse the first run of a task that is created or enabled.
 pub(super) fn waits_for_window(spec: &TaskSpec, state: &State) -> bool {
-    let refusals = || state.tasks.refusals(spec, RunKind::FirstApply, false, state.time.moment());
+    let refusals = || state.tasks.gate().refusals(spec, RunKind::FirstApply, false, state.time.moment());
     spec.run.rollout.windows().next().is_some() && refusals().iter().map(|it| it.kind).eq([ObstacleKind::Window])
 }
 

@@ -227,7 +227,7 @@ impl Runs {
                 }
             }
             Call::Outputs { outputs, .. } => match serde_json::from_slice(&outputs) {
-                Ok(outputs) => state.tasks.note_outputs(run, outputs),
+                Ok(outputs) => state.tasks.sources.order.note_outputs(&task, run, outputs),
                 Err(_) => {
                     return state.emit(Output::Reply(id, Reply::Refused("the outputs cannot be read".to_owned())));
                 }

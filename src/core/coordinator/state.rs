@@ -379,7 +379,7 @@ impl State {
 
     /// Refuses a request for a run that a lasting obstacle would stop.
     pub(super) fn admit(&self, spec: &TaskSpec, run: RunKind, force: bool) -> Result<(), ChangeError> {
-        let refusals = self.tasks.refusals(spec, run, force, self.time.moment());
+        let refusals = self.tasks.gate().refusals(spec, run, force, self.time.moment());
         refusals.first().map_or(Ok(()), |obstacle| Err(ChangeError::stopped(&spec.name, obstacle)))
     }
 

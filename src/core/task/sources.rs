@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::definition::spec::{Buffer, Condition, Guards};
+use crate::definition::spec::{Buffer, Condition};
 use crate::definition::{Answer, Data, Fingerprint, Query, TaskSpec};
 use crate::rollout::Order;
 use crate::rollout::wait::Waits;
 use crate::task::slot::Slot;
-use crate::task::{Accepted, Inputs, Obstacle, ObstacleKind, TaskName, Trigger};
+use crate::task::{Inputs, Obstacle, ObstacleKind, TaskName, Trigger};
 
 /// A new service appears in two answers on two connections: in that of the catalog and in that about its instances. The
 /// run that the first answer triggers should have the second one too. CTS sleeps a second before each answer of the
@@ -26,9 +26,9 @@ pub(crate) struct Sources {
     /// A hash of the members.
     pub(super) members_digest: u64,
     /// Chooses the instances and outputs of the tasks in chains.
-    pub(super) order: Order,
+    pub(crate) order: Order,
     /// The callers that wait until these answers are applied.
-    pub(super) waits: Waits,
+    pub(crate) waits: Waits,
     /// The last answer to each query.
     pub(super) data: BTreeMap<Query, Answer>,
     /// Queries that fail at the moment, and why.
@@ -41,6 +41,11 @@ impl Sources {
     /// The answer that runs, guards and the comparison with the last success get.
     fn answer(&self, task: &str, query: &Query) -> Option<&Answer> {
         self.data.get(query).map(|answer| self.order.answer(task, query).unwrap_or(answer))
+    }
+
+    /// The newest answer of the source itself, whatever a chain has chosen from it.
+    pub(super) fn newest(&self, query: &Query) -> Option<&Answer> {
+        self.data.get(query)
     }
 
     /// A number that grows with each change of a task's inputs, also with one that undoes the change before.
@@ -114,59 +119,6 @@ impl Sources {
         })
     }
 
-    /// Why the guards of a task prevent its start. They do not, if an operator has overruled them.
-    pub(super) fn guarded(&self, slot: &Slot) -> Option<Obstacle> {
-        match slot.accepted() {
-            Accepted::Nothing => self.refusal(slot),
-            Accepted::Instances(left) if self.has_lost_more(&slot.definition.spec, left) => self.refusal(slot),
-            Accepted::Instances(_) | Accepted::Everything => None,
-        }
-    }
-
-    /// Whether the guards refuse the change since a person has accepted that only these instances are left.
-    fn has_lost_more(&self, spec: &TaskSpec, left: &BTreeSet<u64>) -> bool {
-        let Guards { min_instances, max_change_percent } = spec.guards;
-        let now = self.instances(spec);
-        let is_too_few = |min| now.len() < left.len().min(usize::try_from(min).unwrap_or(usize::MAX));
-        min_instances.is_some_and(is_too_few)
-            || max_change_percent.is_some_and(|percent| too_many_gone(left, &now, percent).is_some())
-    }
-
-    /// Why the guards of a task refuse its present inputs. They cannot say while one is missing.
-    pub(super) fn refusal(&self, slot: &Slot) -> Option<Obstacle> {
-        let Guards { min_instances, max_change_percent } = slot.definition.spec.guards;
-        if min_instances.is_none() && max_change_percent.is_none() || self.lacks(slot).is_some() {
-            return None;
-        }
-        let chosen = self.instances(&slot.definition.spec);
-        let held_back = self.order.held_back(slot.name());
-        // Only a loss at the source needs a person. What the order withholds comes by itself.
-        let listed = slot.definition.queries.iter().filter_map(|query| self.data.get(query)).flat_map(|it| &it.hashes);
-        let mut expected = chosen.clone();
-        if !held_back.is_empty() {
-            expected.extend(listed.map(|(name, _)| *name));
-        }
-        let min = min_instances.map_or(0, |min| usize::try_from(min).unwrap_or(usize::MAX));
-        // An accepted loss flows back to the earlier task, whose success triggers this one again.
-        let is_later = !slot.definition.spec.run.rollout.after.is_empty();
-        let is_too_few = |it: &BTreeSet<u64>| it.len() < min && !(is_later && slot.history.applied() == Some(it));
-        let text = if is_too_few(&chosen) {
-            let text = format!("only {} instances are there and min_instances is {min}", chosen.len());
-            if !is_too_few(&expected) {
-                let first: Vec<String> = held_back.iter().map(ToString::to_string).collect();
-                return Some(ObstacleKind::Guard.by_itself(format!("{text}: {}", first.join(", and "))));
-            }
-            text
-        } else {
-            let percent = max_change_percent?;
-            let applied = slot.history.kept().last_success.baseline()?;
-            let gone = too_many_gone(applied, &expected, percent)?;
-            let all = applied.len();
-            format!("{gone} of the {all} instances that were applied last are gone and max_change_percent is {percent}")
-        };
-        Some(ObstacleKind::Guard.by_person(format!("quorate task run {}", slot.name()), text))
-    }
-
     /// A hash of what its condition sees. Other inputs trigger nothing, so they do not count.
     pub(super) fn watched(&self, spec: &TaskSpec) -> Fingerprint {
         let mut hasher = blake3::Hasher::new();
@@ -188,11 +140,6 @@ impl Sources {
             .map(|(name, _)| *name)
             .collect()
     }
-}
-
-/// The number of instances that are gone, if that is more than this share.
-fn too_many_gone(before: &BTreeSet<u64>, now: &BTreeSet<u64>, percent: u8) -> Option<usize> {
-    Some(before.difference(now).count()).filter(|gone| gone * 100 > before.len() * usize::from(percent))
 }
 
 /// Time for which a task without a buffer period waits for related data.

@@ -44,6 +44,7 @@ use std::time::Duration;
 pub use self::executors::AdoptedRun;
 pub use self::lease::Unfinished;
 pub use self::requests::Cancelling;
+use super::gate::Gate;
 use super::holds::Holds;
 use super::outbox::Outbox;
 use super::scheduler::Scheduler;
@@ -108,6 +109,11 @@ impl Tasks {
         };
         tasks.define_all(specs);
         tasks
+    }
+
+    /// Answers what is in the way of a run.
+    pub(crate) fn gate(&self) -> Gate<'_> {
+        Gate { slots: &self.slots, sources: &self.sources, holds: &self.holds, scheduler: &self.scheduler }
     }
 
     /// Sets the cluster version, whether this agent leads or not. Tasks that waited for it keep their triggers.

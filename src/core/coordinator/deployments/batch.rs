@@ -15,7 +15,7 @@ use crate::task::report::RunEvent;
 /// this key stays as it is.
 pub(super) fn store_outputs(spec: &mut TaskSpec, state: &State) {
     let has_key = state.roster.revision(&spec.name).is_some_and(|it| it.spec.run.rollout.outputs);
-    if has_key || !state.tasks.exports(&spec.name) {
+    if has_key || !state.tasks.sources.order.exports(&spec.name) {
         spec.run.rollout.outputs = true;
     }
 }
@@ -63,7 +63,7 @@ pub(super) fn missing_dependency(spec: &TaskSpec, state: &State) -> Option<Strin
     if let Some(task) = spec.depends_on().find(|task| !state.roster.has(task)) {
         return Some(format!("task '{task}' does not exist yet"));
     }
-    let task = spec.takes_outputs_of().find(|task| state.tasks.outputs(task).is_none())?;
+    let task = spec.takes_outputs_of().find(|task| state.tasks.sources.order.outputs(task).is_none())?;
     Some(format!("task '{task}' has no outputs yet"))
 }
 

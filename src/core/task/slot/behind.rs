@@ -4,11 +4,10 @@ use chrono::{DateTime, Local, TimeDelta};
 
 use super::Slot;
 use crate::definition::retry_later;
-use crate::task::applied::Triggers;
 use crate::task::obstacle::{Wait, Waiver};
 use crate::task::report::RunResult;
 use crate::task::sync::{Behind, Timestamp, WARN_BEHIND, Warning};
-use crate::task::{Applied, Difference, Obstacle, ObstacleKind, Output, RunKind};
+use crate::task::{Applied, Obstacle, ObstacleKind, Output, RunKind};
 
 impl Slot {
     /// The last success of the task and its attempts since.
@@ -19,33 +18,6 @@ impl Slot {
             attempts: self.history.attempts(),
             running: changing.map(|run| &run.attempt.basis),
             difference: self.history.kept().sync.difference,
-        }
-    }
-
-    /// Compares the task with what it has applied, and notes since when it differs or has an obstacle that puts it behind.
-    pub(in crate::task) fn compare(&mut self, triggers: &Triggers, now: DateTime<Local>) {
-        let difference = self.applied().compare(triggers);
-        let began = match difference {
-            Some(Difference::Attempt) => self.history.attempts().first().map(Timestamp::of),
-            Some(Difference::Tick) => triggers.desired.tick,
-            _ => None,
-        };
-        let now = Timestamp::of(now);
-        let is_obstructed = self.obstacles.iter().any(|it| it.kind.wait() == Wait::Behind);
-        // Until the sources have answered, a new leader cannot know that a difference or a failure of a source has ended.
-        let has_answers = triggers.desired.watched.is_some();
-        let sync = self.history.sync();
-        if difference.is_some() {
-            sync.difference = difference;
-            sync.differs_since.get_or_insert(began.unwrap_or(now));
-        } else if has_answers {
-            sync.difference = None;
-            sync.differs_since = None;
-        }
-        if is_obstructed {
-            sync.obstructed.get_or_insert(sync.differs_since.unwrap_or(now));
-        } else if has_answers {
-            sync.obstructed = None;
         }
     }
 

@@ -6,7 +6,7 @@ use crate::definition::fingerprint::digest;
 use crate::task::report::{Activity, RunEvent, RunResult};
 use crate::task::slot::{Former, Moment, Step};
 use crate::task::slots::SlotId;
-use crate::task::{Accepted, Level, RunId, Trigger};
+use crate::task::{Accepted, Level, RunId, Trigger, guards};
 
 /// A run that ends because it was cancelled.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -95,7 +95,7 @@ impl Tasks {
         self.tickets += 1;
         slot.requests.add([self.tickets], by);
         // A person who asks while all is well has not accepted a loss that comes before a later attempt.
-        if self.sources.refusal(slot).is_some() {
+        if guards::refusal(slot, &self.sources).is_some() {
             let left = self.sources.instances(&slot.definition.spec);
             slot.requests.overruling = accepts(digest(&left)).then_some((self.tickets, Accepted::Instances(left)));
         }

@@ -1,23 +1,15 @@
 //! Connects the tasks with [`crate::rollout`]: it gets their starts and ends, and its waits become obstacles.
 
-use std::sync::Arc;
-use std::time::Duration;
-
-use chrono::{DateTime, Local};
-
 use super::Tasks;
 use crate::cluster::Feature;
 use crate::definition::spec::Condition;
-use crate::definition::{Instance, duration, hashed_name};
-use crate::rollout::{Blocks, Changed, Closed, Effect, HeldBack, Order, Outputs, Progress, TargetWait, Targets};
+use crate::definition::{Instance, hashed_name};
+use crate::rollout::{Blocks, Changed, Effect, Order, Targets};
 use crate::task::report::RunResult;
 use crate::task::slot::{Moment, Slot};
 use crate::task::slots::SlotId;
 use crate::task::sources::Sources;
-use crate::task::{Obstacle, ObstacleKind, RunId, RunKind, TaskName, Trigger};
-
-/// The longest time for which a task lets others go first. It bounds the harm of a run that hangs.
-const YIELD_MAX: Duration = Duration::from_mins(10);
+use crate::task::{RunId, TaskName, Trigger};
 
 impl Tasks {
     /// Sets the targets and windows of this agent's files.
@@ -33,13 +25,6 @@ impl Tasks {
     pub fn restore_rollout(&mut self, order: Order, targets: Targets) {
         self.sources.order = order;
         self.scheduler.targets = targets;
-    }
-
-    /// The present attempt of a run has read these outputs. They count if it succeeds.
-    pub fn note_outputs(&mut self, run: RunId, outputs: Outputs) {
-        if let Some(id) = self.slots.started(run) {
-            self.sources.order.note_outputs(self.slots[id].name(), run, outputs);
-        }
     }
 
     /// The run of a former leader is certainly over.
@@ -60,21 +45,6 @@ impl Tasks {
         }
     }
 
-    /// The next record that must be written before any process starts. Without a value it is deleted.
-    pub fn poll_progress(&mut self) -> Option<(TaskName, Option<&Progress>)> {
-        self.sources.order.poll_unsaved()
-    }
-
-    /// The outputs of the last success of a task.
-    pub fn outputs(&self, task: &str) -> Option<&Arc<Outputs>> {
-        self.sources.order.outputs(task)
-    }
-
-    /// Whether the next success of a task stores its outputs.
-    pub fn exports(&self, task: &str) -> bool {
-        self.sources.order.exports(task)
-    }
-
     /// Brings the inputs and the obstacles up to date that a start or the queue of a target has changed.
     pub(super) fn follow_rollout(&mut self, at: Moment) {
         let mut affected = self.choose_inputs(false, at);
@@ -84,7 +54,7 @@ impl Tasks {
         loop {
             let waiting = self.scheduler.targets.take_affected(&self.scheduler.blocks.targets, at.mono);
             affected.extend(waiting.iter().filter_map(|task| self.slots.named(task)));
-            affected.extend(self.with_outdated_yield(at));
+            affected.extend(self.gate().with_outdated_yield(at));
             if affected.is_empty() {
                 return;
             }
@@ -144,130 +114,6 @@ impl Tasks {
             }
         }
     }
-
-    /// The obstacles that come from the targets, the windows and the chain of a task.
-    pub(super) fn rollout_obstacles(&self, slot: &Slot, at: Moment) -> impl Iterator<Item = Obstacle> {
-        let task = slot.name();
-        let spec = slot.next_spec();
-        let order = &self.sources.order;
-        let mut missing = self.scheduler.blocks.missing(&spec.run.rollout);
-        missing
-            .extend(spec.depends_on().filter(|it| self.slots.existing(it).is_err()).map(|it| format!("task {it:?}")));
-        let first = |what: &str, other: &TaskName| format!("the task waits for the first {what} of task '{other}'");
-        let awaited = order.waits_for(task).map(|other| first("success", other));
-        let awaited = awaited.or_else(|| order.undecided(task).map(|other| first("instances", other)));
-        [
-            (!missing.is_empty()).then(|| {
-                let text = format!("the leader's files must define {}, which the task names", missing.join(" and "));
-                ObstacleKind::Undefined.by_person("quorate reload", text)
-            }),
-            self.scheduler.blocks.hours(&spec.run.rollout).closed(at.wall.to_utc()).map(|closed| outside(task, closed)),
-            self.lacks_outputs(slot).map(|other| ObstacleKind::NoOutputs.by_itself(first("outputs", other))),
-            awaited.map(|text| ObstacleKind::EarlierTask.by_itself(text)),
-            self.scheduler
-                .targets
-                .wait(task, &self.scheduler.blocks.targets, at.mono)
-                .map(|(wait, target)| waiting(target, wait, at)),
-            self.yield_to_supplier(slot, at),
-            held_back(order.held_back(task), spec.run.rollout.remove_within),
-        ]
-        .into_iter()
-        .flatten()
-    }
-
-    /// Lets a task wait for one whose outputs it takes, if that is about to serve the same change.
-    fn yield_to_supplier(&self, slot: &Slot, at: Moment) -> Option<Obstacle> {
-        let pending = slot.pending.as_ref()?;
-        let left = (pending.first + YIELD_MAX).saturating_sub(at.mono);
-        if slot.is_requested() || slot.run.is_some() || left.is_zero() {
-            return None;
-        }
-        let order = &self.sources.order;
-        let serves_the_same = |other: &Slot| {
-            let has_same_trigger = next_triggers(other).any(|trigger| trigger == pending.trigger);
-            let shares_a_query = || {
-                let watched = other.definition.spec.condition.queries();
-                slot.definition.spec.condition.queries().iter().any(|query| watched.contains(query))
-            };
-            let is_same_cause = match pending.trigger {
-                Trigger::Reload | Trigger::Members => has_same_trigger,
-                Trigger::TakeOver => has_same_trigger && other.applied().difference().is_some(),
-                trigger => trigger.is_of_condition() && shares_a_query(),
-            };
-            is_same_cause || order.owe_the_same_run(slot.name(), other.name())
-        };
-        let mut suppliers = order.may_go_first(slot.name(), pending.first);
-        let first =
-            suppliers.find(|it| self.slots.named_if(it, |it| is_about_to_run(it) && serves_the_same(it)).is_some())?;
-        let text = format!("task '{first}' serves the same change first, so that this task gets the new outputs");
-        // A time that is computed again differs a little, and would count as a change.
-        let until = present_yield(slot).and_then(Obstacle::until).filter(|until| *until > at.wall);
-        Some(ObstacleKind::EarlierTask.until(until.unwrap_or(at.plus(left).wall), text))
-    }
-
-    /// The tasks that must begin or cease to yield, because the state of another task has changed.
-    fn with_outdated_yield(&self, at: Moment) -> impl Iterator<Item = SlotId> {
-        let is_outdated = move |slot: &Slot| {
-            !slot.definition.removed && self.yield_to_supplier(slot, at).as_ref() != present_yield(slot)
-        };
-        self.sources.order.takers().filter_map(move |task| self.slots.named_if(task, is_outdated))
-    }
-
-    /// When one of the windows of a task next opens or closes.
-    pub(super) fn next_window(&self, slot: &Slot, at: Moment) -> Option<DateTime<Local>> {
-        self.scheduler.blocks.hours(&slot.next_spec().run.rollout).next_change(at.wall.to_utc()).map(Into::into)
-    }
-
-    /// Why the trial run of a task would wait for ever for another task.
-    pub(super) fn waits_in_vain(&self, slot: &Slot) -> Option<String> {
-        let kind = slot.trial.as_ref()?.kind;
-        let without_outputs = if ObstacleKind::NoOutputs.stops(kind) { self.lacks_outputs(slot) } else { None };
-        let (other, lacks) = match without_outputs {
-            Some(other) if !self.exports(other) => {
-                return Some(format!("task '{other}' does not store its outputs yet: set `outputs = true` in it"));
-            }
-            Some(other) => (other, "has no outputs"),
-            None if kind.applies() => (self.sources.order.waits_for(slot.name())?, "has not succeeded"),
-            None => return None,
-        };
-        let will_run = |it: &Slot| (it.run.is_some() || it.pending.is_some()) && it.stuck_at().is_none();
-        let is_coming = self.slots.named_if(other, will_run).is_some() && !self.scheduler.only_trials;
-        (!is_coming).then(|| format!("task '{other}' {lacks} yet, and must run first"))
-    }
-
-    fn lacks_outputs<'a>(&self, slot: &'a Slot) -> Option<&'a TaskName> {
-        slot.next_spec().takes_outputs_of().find(|task| self.outputs(task).is_none())
-    }
-}
-
-/// The triggers of the present and of the next run of a task.
-fn next_triggers(slot: &Slot) -> impl Iterator<Item = Trigger> {
-    slot.own_run().map(|run| run.trigger).into_iter().chain(slot.pending.as_ref().map(|pending| pending.trigger))
-}
-
-/// Whether a task makes its first attempt now, or waits for nothing but its turn.
-fn is_about_to_run(slot: &Slot) -> bool {
-    let is_brief = |it: &Obstacle| {
-        matches!(it.kind, ObstacleKind::Target | ObstacleKind::FormerRun) || Some(it) == present_yield(slot)
-    };
-    next_triggers(slot).any(|trigger| trigger != Trigger::DriftCheck)
-        && slot.own_run().is_none_or(|run| run.causes.is_empty())
-        && slot.lacks_executor().is_none()
-        && slot.stopped_by(RunKind::Apply).all(is_brief)
-}
-
-/// The obstacle from [`Tasks::yield_to_supplier`]. The other one of its kind has no end.
-fn present_yield(slot: &Slot) -> Option<&Obstacle> {
-    slot.obstacles.iter().find(|it| it.kind == ObstacleKind::EarlierTask && it.until().is_some())
-}
-
-fn held_back(changes: &[HeldBack], remove_within: Option<Duration>) -> Option<Obstacle> {
-    let text = changes.iter().map(ToString::to_string).reduce(|all, next| format!("{all}, and {next}"))?;
-    Some(ObstacleKind::Order.by_itself(match remove_within {
-        _ if !changes.iter().any(|it| it.removes) => text,
-        Some(limit) => format!("{text}; `remove_within` ends that wait after {}", duration::show(limit)),
-        None => format!("{text}; `remove_within` in the task that carries the traffic limits such a wait"),
-    }))
 }
 
 fn trigger(slot: &mut Slot, changed: &Changed, by_source: bool, at: Moment) {
@@ -292,26 +138,5 @@ fn trigger(slot: &mut Slot, changed: &Changed, by_source: bool, at: Moment) {
     } else if changed.has_other_instances && !is_scheduled {
         // Its instances are only a `module_input`, but other tasks wait until it has applied them.
         slot.ask(Trigger::After, buffer, at);
-    }
-}
-
-fn outside(task: &TaskName, Closed { why, until, opens }: Closed) -> Obstacle {
-    match until {
-        Some(until) if opens => ObstacleKind::Window.until(until.into(), why),
-        _ => {
-            ObstacleKind::Window.by_person(format!("quorate task run -force {task}"), why + ", and no opening is near")
-        }
-    }
-}
-
-fn waiting(target: &str, wait: TargetWait, at: Moment) -> Obstacle {
-    let kind = ObstacleKind::Target;
-    match wait {
-        TargetWait::Queued => kind.by_itself(format!("other tasks have waited longer for target '{target}'")),
-        TargetWait::Busy(tasks) => kind.by_itself(format!("target '{target}' is in use by {}", tasks.join(", "))),
-        TargetWait::Interval(until) => {
-            let text = format!("the min_interval of target '{target}' has not passed since its last run began");
-            kind.until(at.plus(until.saturating_sub(at.mono)).wall, text)
-        }
     }
 }

@@ -7,11 +7,12 @@ use quorate_proto::MemberId;
 use super::{CLOCK_CHECK_INTERVAL, Tasks, ending};
 use crate::cluster::Feature;
 use crate::rules::Rule;
+use crate::task::comparison::Comparison;
 use crate::task::holds::Affected;
 use crate::task::report::{RunEvent, RunResult};
 use crate::task::slot::{CLOCK_STEP_MAX, Moment};
 use crate::task::slots::SlotId;
-use crate::task::{Level, ObstacleKind, Outcome, Output, RunKind, Trigger, skip};
+use crate::task::{Level, ObstacleKind, Output, RunKind, Trigger, skip};
 
 impl Tasks {
     /// Acts on the inputs so far. Call it before [`Self::poll_output`].
@@ -94,7 +95,8 @@ impl Tasks {
             if let Some(tick) = ticked {
                 self.tick(id, tick, at);
             }
-            changed |= self.compare_adopted(id, at);
+            changed |=
+                Comparison { sources: &self.sources, rules: self.rules }.compare_adopted(&mut self.slots[id], at);
         }
         changed
     }
@@ -132,29 +134,6 @@ impl Tasks {
         }
     }
 
-    /// Compares the inputs of an adopted run with the present ones, once they are known. If they are the same, that run serves
-    /// the take-over, whatever its result will be. Otherwise the task runs again. Returns whether the take-over was dropped.
-    fn compare_adopted(&mut self, id: SlotId, at: Moment) -> bool {
-        let slot = &self.slots[id];
-        let Some(adopted) = slot.last_run.adopted_inputs else { return false };
-        if self.sources.lacks(slot).is_some() {
-            return false;
-        }
-        let spec = &slot.definition.spec;
-        let is_same = self.inputs_for(spec).hash(spec) == adopted;
-        let is_served = is_same && slot.requests.tickets.is_empty() && !self.sources.order.is_owed(slot.name());
-        let basis = is_same.then(|| self.basis(slot, spec, at));
-        let slot = &mut self.slots[id];
-        match (basis, &mut slot.run) {
-            (Some(basis), Some(run)) => run.attempt.basis = basis,
-            (Some(basis), None) => slot.history.confirm(basis),
-
-            (None, _) => {}
-        }
-        slot.last_run.adopted_inputs = None;
-        slot.pending.take_if(|pending| is_served && pending.trigger == Trigger::TakeOver).is_some()
-    }
-
     /// Ends a run whose next attempt a guard prevents. Returns whether there was one.
     fn end_guarded_run(&mut self, id: SlotId, at: Moment) -> bool {
         let slot = &self.slots[id];
@@ -167,10 +146,18 @@ impl Tasks {
         true
     }
 
+    /// Brings "in sync" up to date for one task. Only a leader knows that.
+    fn compare(&mut self, id: SlotId, at: Moment) {
+        if self.scheduler.leads() && !self.slots[id].definition.removed {
+            let comparison = Comparison { sources: &self.sources, rules: self.rules };
+            self.slots.review(id, |slot| comparison.update(slot, at));
+        }
+    }
+
     /// Has the scheduler start a ready task, unless that would only repeat a cancelled run. Then its trigger is dropped.
     fn start(&mut self, id: SlotId, executor: Option<MemberId>, at: Moment) {
-        let basis = self.basis(&self.slots[id], self.slots[id].next_spec(), at);
         let slot = &mut self.slots[id];
+        let basis = Comparison { sources: &self.sources, rules: self.rules }.basis(slot, slot.next_spec(), at);
         if let Some(cancelled) = skip::cancellation_in_force(slot, &self.sources) {
             let by = cancelled.error.as_deref().unwrap_or_default();
             self.outbox.log(
@@ -189,20 +176,19 @@ impl Tasks {
         }
     }
 
-    /// Fails the trial runs that might wait for ever: for a person, a failing source or an executor.
+    /// Ends the trial runs that might wait for ever, because their callers wait too.
     fn fail_stuck_trials(&mut self) {
-        for id in self.slots.tried().filter(|id| self.slots[*id].trial.is_some()).collect::<Vec<_>>() {
-            let slot = &self.slots[id];
-            let unplaced = slot.lacks_executor();
-            let unplaced = unplaced.map(|why| format!("no member takes the run: {why}"));
-            let refused = slot.stuck_at().map(|it| Outcome::Cancelled(format!("the run has not begun: {it}")));
-            if let Some(outcome) =
-                refused.or(self.sources.fault(slot).or(unplaced).or(self.waits_in_vain(slot)).map(Outcome::Failure))
-            {
+        for id in self.slots.tried().collect::<Vec<_>>() {
+            if let Some(outcome) = self.gate().refuse_trial(&self.slots[id]) {
                 self.outbox.drop_trial(&mut self.slots[id], outcome);
                 self.slots.request_review();
             }
         }
+    }
+
+    /// Brings the obstacles of one task up to date. Returns whether they have changed.
+    pub(super) fn note_obstacles(&mut self, id: SlotId, at: Moment) -> bool {
+        crate::task::gate::update(id, &mut self.slots, &self.sources, &self.holds, &mut self.scheduler, at)
     }
 
     /// Finds the next times of a task, and reports what has happened to it. Returns whether its report has changed.

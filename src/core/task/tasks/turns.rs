@@ -1,8 +1,8 @@
 //! Lets the coordinator decide what the next turn of a task is for.
 
 use super::{Tasks, ending};
-use crate::task::slot::{Moment, Slot};
-use crate::task::{ObstacleKind, Trigger};
+use crate::task::Trigger;
+use crate::task::slot::Moment;
 
 impl Tasks {
     /// Ends a run that is between two attempts as a failure, so that a trial run can start. The task stays due.
@@ -23,13 +23,5 @@ impl Tasks {
             slot.requests.add(served.into_iter().map(|(ticket, _)| ticket), by);
             slot.ask(Trigger::Request, None, at);
         }
-    }
-
-    /// Says why the first apply of a task waits, if that is for an earlier task that is not about to run.
-    pub fn waits_for_idle_task(&self, task: &str) -> Option<String> {
-        let slot = &self.slots[self.slots.named(task)?];
-        let obstacle = slot.obstacles.iter().find(|it| it.kind == ObstacleKind::EarlierTask)?;
-        let earlier = self.sources.order.waits_for(slot.name())?;
-        (!self.slots.get(earlier).is_some_and(Slot::is_busy)).then(|| obstacle.to_string())
     }
 }

@@ -7,7 +7,7 @@ use super::Tasks;
 use crate::definition::TaskSpec;
 use crate::hold::Hold;
 use crate::task::report::TaskReport;
-use crate::task::{Obstacle, SavedHistory, Settings, TaskName};
+use crate::task::{SavedHistory, Settings, TaskName};
 
 impl Tasks {
     /// The reports about all tasks, in the order of the configuration. Removed tasks come last, until their process has
@@ -35,10 +35,5 @@ impl Tasks {
     #[cfg(test)]
     pub(in crate::task) fn uncached_reports(&self) -> Vec<TaskReport> {
         self.slots.iter().map(|slot| slot.report(self.holds.of(slot.name()))).collect()
-    }
-
-    /// Why its guards refuse the present inputs of this task, also if nothing has triggered it.
-    pub fn refusal(&self, task: &str) -> Option<Obstacle> {
-        self.sources.refusal(&self.slots[self.slots.named(task)?])
     }
 }

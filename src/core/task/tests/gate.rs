@@ -70,7 +70,7 @@ fn a_held_name_refuses_a_creation_and_a_destruction_also_with_force() {
     for (task, run) in [("old", RunKind::Destroy), ("new", RunKind::FirstApply)] {
         let hold = Hold::new(task, Reason::UnsavedState, "not saved".to_owned());
         world.tasks.handle_holds(task, &[hold], world.moment());
-        let refusals = |run| world.tasks.refusals(&module(command(task)), run, true, world.moment());
+        let refusals = |run| world.tasks.gate().refusals(&module(command(task)), run, true, world.moment());
         assert_eq!(refusals(run)[0].command(), Some(&*format!("quorate state dismiss {task}")));
         assert_eq!(refusals(RunKind::Terraform), []);
     }

@@ -154,7 +154,7 @@ fn a_new_firewall_does_not_empty_a_working_balancer() {
 fn after_a_restore_nothing_is_added_before_the_firewall_and_nothing_removed_before_the_balancer() {
     let mut world = chain(&["fw", "lb"]);
     let mut stored = BTreeMap::new();
-    while let Some((task, progress)) = world.tasks.poll_progress() {
+    while let Some((task, progress)) = world.tasks.sources.order.poll_unsaved() {
         stored.insert(task, progress.unwrap().clone());
     }
     world.lose();
@@ -195,7 +195,7 @@ fn a_later_task_waits_for_the_first_outputs_and_runs_after_each_success_under_st
     for (member, succeeds) in [("b", false), ("c", true), ("d", false), ("e", true)] {
         let outputs = Outputs { values: [("last".to_owned(), member.into())].into(), ..Outputs::default() };
         assert!(world.active() == ["fw"] && world.starts[0].inputs.exports);
-        world.tasks.note_outputs(world.starts[0].run, outputs.clone());
+        world.tasks.sources.order.note_outputs(&world.starts[0].task, world.starts[0].run, outputs.clone());
         world.members(&[member]);
         world.end("fw", if succeeds { Outcome::Success } else { failure() });
         if succeeds {

@@ -152,7 +152,7 @@ fn diamond() -> World {
 impl World {
     fn export(&mut self, task: &str, outcome: Outcome) {
         let run = self.starts.iter().find(|start| start.task == task).unwrap().run;
-        self.tasks.note_outputs(run, Outputs::default());
+        self.tasks.sources.order.note_outputs(&task.into(), run, Outputs::default());
         self.end(task, outcome);
     }
 }

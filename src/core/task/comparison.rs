@@ -1,0 +1,153 @@
+//! Gathers what triggers a task, and has it compared with what the task has applied.
+
+use chrono::{DateTime, Local};
+
+use super::applied::{Answers, Basis, Triggers};
+use super::obstacle::Wait;
+use super::slot::{Moment, Slot};
+use super::sources::Sources;
+use super::sync::Timestamp;
+use super::{Desired, Difference, Trigger};
+use crate::definition::spec::Condition;
+use crate::definition::{Query, TaskSpec};
+use crate::rules::{Rule, Rules};
+
+/// Reads the desired state of tasks from the present inputs.
+#[derive(Clone, Copy)]
+pub(super) struct Comparison<'a> {
+    pub(super) sources: &'a Sources,
+    pub(super) rules: Rules,
+}
+
+impl Comparison<'_> {
+    /// Finds out whether a task is in sync, and otherwise since when it is behind.
+    pub(super) fn update(&self, slot: &mut Slot, at: Moment) {
+        slot.note_missed_tick(at.wall);
+        let triggers = Triggers {
+            desired: self.desired(slot, &slot.definition.spec),
+            runs_only_on_schedule: slot.definition.spec.runs_only_on_schedule(),
+            demand: self.demand(slot),
+        };
+        if let Some(answers) = self.recognise_applied_answers(slot, triggers.desired) {
+            slot.history.last_success_mut().answers = Some(answers);
+        }
+        let has_new_earlier_success = self.sources.order.is_owed(slot.name());
+        if let Some(run) = &mut slot.run {
+            let basis = &mut run.attempt.basis;
+            if has_new_earlier_success || triggers.changed_since(basis.desired).is_some() {
+                basis.outdated_since.get_or_insert(Timestamp::of(at.wall));
+            } else {
+                basis.outdated_since = None;
+            }
+        }
+        note_difference(slot, &triggers, at.wall);
+    }
+
+    /// Compares the inputs of an adopted run with the present ones, once they are known. If they are the same, that run serves
+    /// the take-over, whatever its result will be. Otherwise the task runs again. Returns whether the take-over was dropped.
+    pub(super) fn compare_adopted(&self, slot: &mut Slot, at: Moment) -> bool {
+        let Some(adopted) = slot.last_run.adopted_inputs else { return false };
+        if self.sources.lacks(slot).is_some() {
+            return false;
+        }
+        let spec = &slot.definition.spec;
+        let is_same = self.sources.inputs_for(spec).hash(spec) == adopted;
+        let is_served = is_same && slot.requests.tickets.is_empty() && !self.sources.order.is_owed(slot.name());
+        if is_same {
+            let basis = self.basis(slot, spec, at);
+            match &mut slot.run {
+                Some(run) => run.attempt.basis = basis,
+                None => slot.history.confirm(basis),
+            }
+        }
+        slot.last_run.adopted_inputs = None;
+        slot.pending.take_if(|pending| is_served && pending.trigger == Trigger::TakeOver).is_some()
+    }
+
+    /// What an attempt with this definition applies if it starts now.
+    pub(super) fn basis(&self, slot: &Slot, spec: &TaskSpec, at: Moment) -> Basis {
+        let takes_instances = spec.queries().iter().any(Query::lists_instances);
+        Basis {
+            desired: Some(self.desired(slot, spec)),
+            instances: takes_instances.then(|| self.sources.instances(spec)),
+            answers: Some(self.answers_with_instances(spec)),
+            taken_at: Some(at.mono),
+            ..Basis::default()
+        }
+    }
+
+    /// The state that a task with this definition should have now.
+    fn desired(&self, slot: &Slot, spec: &TaskSpec) -> Desired {
+        let mut desired = Desired { tick: slot.history.kept().sync.tick, ..Desired::default() };
+        if self.rules.keep(Rule::CompareRevision) {
+            desired.revision = slot.definition.revision;
+        }
+        if self.sources.lacks(slot).is_none() {
+            desired.watched = Some(if self.rules.keep(Rule::CompareInputs) { self.sources.digest(spec) } else { 0 });
+        }
+        if !matches!(spec.condition, Condition::Schedule { .. }) {
+            desired.chain_instances = self.sources.order.shared_instances_digest(&spec.name);
+        }
+        desired
+    }
+
+    /// What asks for a run of a task, whatever its desired state is.
+    fn demand(&self, slot: &Slot) -> Option<Difference> {
+        if slot.must_correct_drift() {
+            Some(Difference::Drift)
+        } else if self.sources.order.must_run(slot.name()) {
+            Some(Difference::Chain)
+        } else if slot.has_confirmed_plan() {
+            Some(Difference::ConfirmedPlan)
+        } else {
+            None
+        }
+    }
+
+    /// The instances of a former leader's success, if they are not known yet and the hashes show that they are the present ones.
+    fn recognise_applied_answers(&self, slot: &Slot, now: Desired) -> Option<Answers> {
+        let success = &slot.history.kept().last_success;
+        if success.answers.is_some() || now.watched.is_none() {
+            return None;
+        }
+        let then = success.desired?;
+        let spec = &slot.definition.spec;
+        let watched = spec.condition.queries();
+        let watches_all =
+            slot.definition.queries.iter().all(|query| !query.lists_instances() || watched.contains(query));
+        let is_same = then.watched == now.watched && then.revision == now.revision;
+        (watches_all && is_same).then(|| self.answers_with_instances(spec))
+    }
+
+    fn answers_with_instances(&self, spec: &TaskSpec) -> Answers {
+        let answers = self.sources.inputs_for(spec).data.into_iter();
+        answers.filter(|(query, _)| query.lists_instances()).map(|(_, data)| data).collect()
+    }
+}
+
+/// Compares the task with what it has applied, and notes since when it differs or has an obstacle that puts it behind.
+fn note_difference(slot: &mut Slot, triggers: &Triggers, now: DateTime<Local>) {
+    let difference = slot.applied().compare(triggers);
+    let began = match difference {
+        Some(Difference::Attempt) => slot.history.attempts().first().map(Timestamp::of),
+        Some(Difference::Tick) => triggers.desired.tick,
+        _ => None,
+    };
+    let now = Timestamp::of(now);
+    let is_obstructed = slot.obstacles.iter().any(|it| it.kind.wait() == Wait::Behind);
+    // Until the sources have answered, a new leader cannot know that a difference or a failure of a source has ended.
+    let has_answers = triggers.desired.watched.is_some();
+    let sync = slot.history.sync();
+    if difference.is_some() {
+        sync.difference = difference;
+        sync.differs_since.get_or_insert(began.unwrap_or(now));
+    } else if has_answers {
+        sync.difference = None;
+        sync.differs_since = None;
+    }
+    if is_obstructed {
+        sync.obstructed.get_or_insert(sync.differs_since.unwrap_or(now));
+    } else if has_answers {
+        sync.obstructed = None;
+    }
+}

@@ -1,0 +1,292 @@
+//! The gate: the one place that finds the obstacles of a task. Scheduler, requests and reports read what it has found.
+
+use std::time::Duration;
+
+use chrono::{DateTime, Local};
+
+use super::holds::Holds;
+use super::obstacle::Waiver;
+use super::scheduler::Scheduler;
+use super::slot::{Moment, Slot};
+use super::slots::{SlotId, Slots};
+use super::sources::Sources;
+use super::{Obstacle, ObstacleKind, Outcome, RunKind, TaskName, Trigger, guards};
+use crate::definition::{TaskSpec, duration};
+use crate::rollout::{Closed, HeldBack, TargetWait};
+
+/// The longest time for which a task lets others go first. It bounds the harm of a run that hangs.
+const YIELD_MAX: Duration = Duration::from_mins(10);
+
+/// Everything that an obstacle can come from. A change of it must touch the slots that it concerns.
+#[derive(Clone, Copy)]
+pub(crate) struct Gate<'a> {
+    pub(super) slots: &'a Slots,
+    pub(super) sources: &'a Sources,
+    pub(super) holds: &'a Holds,
+    pub(super) scheduler: &'a Scheduler,
+}
+
+/// Brings the obstacles of a task up to date, and its place in the queues of its targets. Returns whether they have changed.
+pub(super) fn update(
+    id: SlotId,
+    slots: &mut Slots,
+    sources: &Sources,
+    holds: &Holds,
+    scheduler: &mut Scheduler,
+    at: Moment,
+) -> bool {
+    let find_and_store = |slots: &mut Slots, scheduler: &Scheduler| {
+        let gate = Gate { slots, sources, holds, scheduler };
+        let found = gate.find_obstacles(&slots[id], at);
+        let next_window = gate.next_window(&slots[id], at);
+        slots.review(id, |slot| store(slot, found, next_window, at.wall))
+    };
+    let mut has_changed = find_and_store(slots, scheduler);
+    // Only a task without other obstacles waits for its targets, and that wait is an obstacle too.
+    if scheduler.queue_for_targets(&slots[id]) {
+        has_changed |= find_and_store(slots, scheduler);
+    }
+    has_changed
+}
+
+impl Gate<'_> {
+    /// The obstacles of a task, in the order of their kinds.
+    fn find_obstacles(&self, slot: &Slot, at: Moment) -> Vec<Obstacle> {
+        let mut all = Vec::new();
+        if slot.definition.removed {
+            return all;
+        }
+        let task = slot.name();
+        if !slot.definition.enabled {
+            all.push(ObstacleKind::Disabled.by_person(format!("quorate task enable {task}"), "the task is disabled"));
+        }
+        if let Err(why) = self.scheduler.check_version(&slot.definition.spec) {
+            all.push(ObstacleKind::ClusterVersion.by_itself(why.to_string()));
+        }
+        if let Some(wait) = &slot.former_run {
+            all.push(wait.obstacle.clone());
+        }
+        if let Some(until) = slot.parked
+            && until.mono > at.mono
+            && self.scheduler.leads()
+        {
+            let text = format!("the task is parked: its last {} runs failed", slot.history.failures());
+            all.push(ObstacleKind::Parked.until(until.wall, text));
+        }
+        all.extend(self.sources.lacks(slot));
+        all.extend(self.sources.failing(slot));
+        all.extend(guards::obstacle(slot, self.sources));
+        all.extend(self.rollout_obstacles(slot, at));
+        all.extend(self.holds.obstacles(task));
+        all.sort_by_key(|obstacle| obstacle.kind);
+        all
+    }
+
+    /// The obstacles that refuse a request for a run of this task, which need not exist.
+    pub(crate) fn refusals(&self, spec: &TaskSpec, run: RunKind, force: bool, at: Moment) -> Vec<Obstacle> {
+        let mut found = match self.slots.existing(&spec.name) {
+            Ok(id) => self.find_obstacles(&self.slots[id], at),
+            Err(_) => self.find_obstacles(&Slot::new(spec.clone(), None), at),
+        };
+        let is_waived = |kind: ObstacleKind| match kind.waiver() {
+            // The request may be the one that enables the task.
+            Waiver::None => kind == ObstacleKind::Disabled && spec.enabled,
+            Waiver::Request | Waiver::Loss => true,
+            Waiver::Force => force,
+        };
+        found.retain(|it| it.kind.stops(run) && it.is_lasting() && !is_waived(it.kind));
+        found
+    }
+
+    /// Says why the first apply of a task waits, if that is for an earlier task that is not about to run.
+    pub(crate) fn waits_for_idle_task(&self, task: &str) -> Option<String> {
+        let slot = &self.slots[self.slots.named(task)?];
+        let obstacle = slot.obstacles.iter().find(|it| it.kind == ObstacleKind::EarlierTask)?;
+        let earlier = self.sources.order.waits_for(slot.name())?;
+        (!self.slots.get(earlier).is_some_and(Slot::is_busy)).then(|| obstacle.to_string())
+    }
+
+    /// The outcome of a waiting trial run that might wait for ever: for a person, a failing source, an executor or a task.
+    pub(super) fn refuse_trial(&self, slot: &Slot) -> Option<Outcome> {
+        slot.trial.as_ref()?;
+        if let Some(obstacle) = slot.stuck_at() {
+            return Some(Outcome::Cancelled(format!("the run has not begun: {obstacle}")));
+        }
+        let no_executor = slot.lacks_executor().map(|why| format!("no member takes the run: {why}"));
+        self.sources.fault(slot).or(no_executor).or_else(|| self.waits_in_vain(slot)).map(Outcome::Failure)
+    }
+
+    /// The tasks that must begin or cease to yield, because the state of another task has changed.
+    pub(super) fn with_outdated_yield(&self, at: Moment) -> impl Iterator<Item = SlotId> {
+        let is_outdated = move |slot: &Slot| {
+            !slot.definition.removed && self.yield_to_supplier(slot, at).as_ref() != present_yield(slot)
+        };
+        self.sources.order.takers().filter_map(move |task| self.slots.named_if(task, is_outdated))
+    }
+
+    /// The obstacles that come from the targets, the windows and the chain of a task.
+    fn rollout_obstacles(&self, slot: &Slot, at: Moment) -> impl Iterator<Item = Obstacle> {
+        let task = slot.name();
+        let spec = slot.next_spec();
+        let order = &self.sources.order;
+        let mut missing = self.scheduler.blocks.missing(&spec.run.rollout);
+        missing
+            .extend(spec.depends_on().filter(|it| self.slots.existing(it).is_err()).map(|it| format!("task {it:?}")));
+        let first = |what: &str, other: &TaskName| format!("the task waits for the first {what} of task '{other}'");
+        let awaited = order.waits_for(task).map(|other| first("success", other));
+        let awaited = awaited.or_else(|| order.undecided(task).map(|other| first("instances", other)));
+        [
+            (!missing.is_empty()).then(|| {
+                let text = format!("the leader's files must define {}, which the task names", missing.join(" and "));
+                ObstacleKind::Undefined.by_person("quorate reload", text)
+            }),
+            self.scheduler.blocks.hours(&spec.run.rollout).closed(at.wall.to_utc()).map(|closed| outside(task, closed)),
+            self.lacks_outputs(slot).map(|other| ObstacleKind::NoOutputs.by_itself(first("outputs", other))),
+            awaited.map(|text| ObstacleKind::EarlierTask.by_itself(text)),
+            self.scheduler
+                .targets
+                .wait(task, &self.scheduler.blocks.targets, at.mono)
+                .map(|(wait, target)| waiting(target, wait, at)),
+            self.yield_to_supplier(slot, at),
+            held_back(order.held_back(task), spec.run.rollout.remove_within),
+        ]
+        .into_iter()
+        .flatten()
+    }
+
+    /// Lets a task wait for one whose outputs it takes, if that is about to serve the same change.
+    fn yield_to_supplier(&self, slot: &Slot, at: Moment) -> Option<Obstacle> {
+        let pending = slot.pending.as_ref()?;
+        let left = (pending.first + YIELD_MAX).saturating_sub(at.mono);
+        if slot.is_requested() || slot.run.is_some() || left.is_zero() {
+            return None;
+        }
+        let order = &self.sources.order;
+        let serves_the_same = |other: &Slot| {
+            let has_same_trigger = next_triggers(other).any(|trigger| trigger == pending.trigger);
+            let shares_a_query = || {
+                let watched = other.definition.spec.condition.queries();
+                slot.definition.spec.condition.queries().iter().any(|query| watched.contains(query))
+            };
+            let is_same_cause = match pending.trigger {
+                Trigger::Reload | Trigger::Members => has_same_trigger,
+                Trigger::TakeOver => has_same_trigger && other.applied().difference().is_some(),
+                trigger => trigger.is_of_condition() && shares_a_query(),
+            };
+            is_same_cause || order.owe_the_same_run(slot.name(), other.name())
+        };
+        let mut suppliers = order.may_go_first(slot.name(), pending.first);
+        let first =
+            suppliers.find(|it| self.slots.named_if(it, |it| is_about_to_run(it) && serves_the_same(it)).is_some())?;
+        let text = format!("task '{first}' serves the same change first, so that this task gets the new outputs");
+        // A time that is computed again differs a little, and would count as a change.
+        let until = present_yield(slot).and_then(Obstacle::until).filter(|until| *until > at.wall);
+        Some(ObstacleKind::EarlierTask.until(until.unwrap_or(at.plus(left).wall), text))
+    }
+
+    /// When one of the windows of a task next opens or closes.
+    fn next_window(&self, slot: &Slot, at: Moment) -> Option<DateTime<Local>> {
+        self.scheduler.blocks.hours(&slot.next_spec().run.rollout).next_change(at.wall.to_utc()).map(Into::into)
+    }
+
+    /// Why the trial run of a task would wait for ever for another task.
+    fn waits_in_vain(&self, slot: &Slot) -> Option<String> {
+        let kind = slot.trial.as_ref()?.kind;
+        let without_outputs = if ObstacleKind::NoOutputs.stops(kind) { self.lacks_outputs(slot) } else { None };
+        let (other, lacks) = match without_outputs {
+            Some(other) if !self.sources.order.exports(other) => {
+                return Some(format!("task '{other}' does not store its outputs yet: set `outputs = true` in it"));
+            }
+            Some(other) => (other, "has no outputs"),
+            None if kind.applies() => (self.sources.order.waits_for(slot.name())?, "has not succeeded"),
+            None => return None,
+        };
+        let will_run = |it: &Slot| (it.run.is_some() || it.pending.is_some()) && it.stuck_at().is_none();
+        let is_coming = self.slots.named_if(other, will_run).is_some() && !self.scheduler.only_trials;
+        (!is_coming).then(|| format!("task '{other}' {lacks} yet, and must run first"))
+    }
+
+    /// The first task whose outputs this one takes, and which has stored none.
+    fn lacks_outputs<'a>(&self, slot: &'a Slot) -> Option<&'a TaskName> {
+        slot.next_spec().takes_outputs_of().find(|task| self.sources.order.outputs(task).is_none())
+    }
+}
+
+/// Gives a slot its obstacles, and the next time at which one begins or ends. Returns whether they have changed.
+fn store(slot: &mut Slot, found: Vec<Obstacle>, next_window: Option<DateTime<Local>>, now: DateTime<Local>) -> bool {
+    slot.obstacle_ends = found.iter().filter_map(Obstacle::until).chain(next_window).filter(|end| *end > now).min();
+    let has_ended = |kind: &ObstacleKind| found.iter().all(|it| it.kind != *kind);
+    if slot.forceable().iter().any(has_ended) {
+        catch_up_tick(slot, now);
+    }
+    let has_changed = slot.obstacles != found;
+    slot.obstacles = found;
+    has_changed
+}
+
+/// Turns a waiting trigger into the tick that its task has missed in a pause or outside of its window. The run of the
+/// former trigger could be skipped, and the tick would be lost.
+fn catch_up_tick(slot: &mut Slot, now: DateTime<Local>) {
+    if let Some(tick) = slot.missed_tick(now)
+        && let Some(pending) = &mut slot.pending
+        && matches!(pending.trigger, Trigger::TakeOver | Trigger::Reload | Trigger::DriftCheck)
+    {
+        pending.trigger = Trigger::Schedule;
+        slot.schedule.last_tick = Some(tick);
+        slot.note_tick(tick);
+    }
+}
+
+/// The triggers of the present and of the next run of a task.
+fn next_triggers(slot: &Slot) -> impl Iterator<Item = Trigger> {
+    slot.own_run().map(|run| run.trigger).into_iter().chain(slot.pending.as_ref().map(|pending| pending.trigger))
+}
+
+/// Whether a task makes its first attempt now, or waits for nothing but its turn.
+fn is_about_to_run(slot: &Slot) -> bool {
+    let is_brief = |it: &Obstacle| {
+        matches!(it.kind, ObstacleKind::Target | ObstacleKind::FormerRun) || Some(it) == present_yield(slot)
+    };
+    next_triggers(slot).any(|trigger| trigger != Trigger::DriftCheck)
+        && slot.own_run().is_none_or(|run| run.causes.is_empty())
+        && slot.lacks_executor().is_none()
+        && slot.stopped_by(RunKind::Apply).all(is_brief)
+}
+
+/// The obstacle from [`Gate::yield_to_supplier`]. The other one of its kind has no end.
+fn present_yield(slot: &Slot) -> Option<&Obstacle> {
+    slot.obstacles.iter().find(|it| it.kind == ObstacleKind::EarlierTask && it.until().is_some())
+}
+
+/// The obstacle of a task that may not add or remove some instances before other tasks of its chain have.
+fn held_back(changes: &[HeldBack], remove_within: Option<Duration>) -> Option<Obstacle> {
+    let text = changes.iter().map(ToString::to_string).reduce(|all, next| format!("{all}, and {next}"))?;
+    Some(ObstacleKind::Order.by_itself(match remove_within {
+        _ if !changes.iter().any(|it| it.removes) => text,
+        Some(limit) => format!("{text}; `remove_within` ends that wait after {}", duration::show(limit)),
+        None => format!("{text}; `remove_within` in the task that carries the traffic limits such a wait"),
+    }))
+}
+
+/// The obstacle of a task whose windows are closed.
+fn outside(task: &TaskName, Closed { why, until, opens }: Closed) -> Obstacle {
+    match until {
+        Some(until) if opens => ObstacleKind::Window.until(until.into(), why),
+        _ => {
+            ObstacleKind::Window.by_person(format!("quorate task run -force {task}"), why + ", and no opening is near")
+        }
+    }
+}
+
+/// The obstacle of a task that waits for this target.
+fn waiting(target: &str, wait: TargetWait, at: Moment) -> Obstacle {
+    let kind = ObstacleKind::Target;
+    match wait {
+        TargetWait::Queued => kind.by_itself(format!("other tasks have waited longer for target '{target}'")),
+        TargetWait::Busy(tasks) => kind.by_itself(format!("target '{target}' is in use by {}", tasks.join(", "))),
+        TargetWait::Interval(until) => {
+            let text = format!("the min_interval of target '{target}' has not passed since its last run began");
+            kind.until(at.plus(until.saturating_sub(at.mono)).wall, text)
+        }
+    }
+}

@@ -1,0 +1,72 @@
+//! `min_instances` and `max_change_percent`: compares the present instances of a task with those of its last success.
+
+use std::collections::BTreeSet;
+
+use super::slot::Slot;
+use super::sources::Sources;
+use super::{Accepted, Obstacle, ObstacleKind};
+use crate::definition::TaskSpec;
+use crate::definition::spec::Guards;
+
+/// Why the guards of a task prevent its start. They do not, if an operator has accepted the loss.
+pub(super) fn obstacle(slot: &Slot, sources: &Sources) -> Option<Obstacle> {
+    match slot.accepted() {
+        Accepted::Nothing => refusal(slot, sources),
+        Accepted::Instances(left) if has_lost_more(&slot.definition.spec, left, sources) => refusal(slot, sources),
+        Accepted::Instances(_) | Accepted::Everything => None,
+    }
+}
+
+/// Why the guards of a task refuse its present inputs, whether a run is due or not. They cannot say while one is missing.
+pub(crate) fn refusal(slot: &Slot, sources: &Sources) -> Option<Obstacle> {
+    let spec = &slot.definition.spec;
+    if spec.guards == Guards::default() || sources.lacks(slot).is_some() {
+        return None;
+    }
+    let success = &slot.history.kept().last_success;
+    let chosen = sources.instances(spec);
+    let held_back = sources.order.held_back(slot.name());
+    // Only a loss at the source needs a person. What the order withholds comes by itself.
+    let mut expected = chosen.clone();
+    if !held_back.is_empty() {
+        let answers = slot.definition.queries.iter().filter_map(|query| sources.newest(query));
+        expected.extend(answers.flat_map(|answer| &answer.hashes).map(|(name, _)| *name));
+    }
+    let min = min_instances(spec);
+    // An accepted loss flows back to the earlier task, whose success triggers this one again.
+    let was_accepted =
+        |it: &BTreeSet<u64>| !spec.run.rollout.after.is_empty() && success.instances.as_ref() == Some(it);
+    let is_too_few = |it: &BTreeSet<u64>| it.len() < min && !was_accepted(it);
+    let text = if is_too_few(&chosen) {
+        let text = format!("only {} instances are there and min_instances is {min}", chosen.len());
+        if !is_too_few(&expected) {
+            let first: Vec<String> = held_back.iter().map(ToString::to_string).collect();
+            return Some(ObstacleKind::Guard.by_itself(format!("{text}: {}", first.join(", and "))));
+        }
+        text
+    } else {
+        let percent = spec.guards.max_change_percent?;
+        let baseline = success.baseline()?;
+        let gone = too_many_gone(baseline, &expected, percent)?;
+        let all = baseline.len();
+        format!("{gone} of the {all} instances that were applied last are gone and max_change_percent is {percent}")
+    };
+    Some(ObstacleKind::Guard.by_person(format!("quorate task run {}", slot.name()), text))
+}
+
+/// Whether the guards refuse the change since a person has accepted that only these instances are left.
+fn has_lost_more(spec: &TaskSpec, left: &BTreeSet<u64>, sources: &Sources) -> bool {
+    let now = sources.instances(spec);
+    now.len() < left.len().min(min_instances(spec))
+        || spec.guards.max_change_percent.is_some_and(|percent| too_many_gone(left, &now, percent).is_some())
+}
+
+fn min_instances(spec: &TaskSpec) -> usize {
+    spec.guards.min_instances.map_or(0, |min| usize::try_from(min).unwrap_or(usize::MAX))
+}
+
+/// The number of instances that are gone, if that is more than this share.
+fn too_many_gone(before: &BTreeSet<u64>, now: &BTreeSet<u64>, percent: u8) -> Option<usize> {
+    let gone = before.difference(now).count();
+    (gone * 100 > before.len() * usize::from(percent)).then_some(gone)
+}
