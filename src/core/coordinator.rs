@@ -231,7 +231,7 @@ impl Coordinator {
             definitions::handle_view(&mut self.state);
         }
         if let Some(members) = members {
-            self.state.tasks.handle_members(members, time.moment());
+            self.state.tasks.inputs().handle_members(members, time.moment());
         }
     }
 
@@ -261,18 +261,18 @@ impl Coordinator {
     /// A complete new answer to a query of [`Output::Watch`].
     pub fn handle_data(&mut self, query: &Query, data: &Arc<Data>, time: Time) {
         self.state.time = time;
-        self.state.tasks.handle_data(query, data, time.moment());
+        self.state.tasks.inputs().handle_data(query, data, time.moment());
     }
 
     /// The data of this query is no older than the [`Output::Refresh`] with this time.
     pub fn handle_fresh(&mut self, query: &Query, asked: Duration) {
-        self.state.tasks.waits().note_fresh(query, asked);
+        self.state.tasks.sources.waits.note_fresh(query, asked);
     }
 
     /// The queries that fail at the moment, and why, for people.
     pub fn handle_faults(&mut self, faults: BTreeMap<Query, Fault>, time: Time) {
         self.state.time = time;
-        self.state.tasks.handle_faults(faults);
+        self.state.tasks.inputs().handle_faults(faults);
     }
 
     // People.

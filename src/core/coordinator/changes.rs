@@ -68,7 +68,7 @@ pub(super) fn serve(request: Request, cx: &mut Context<'_>) -> Result<Progress, 
             Ok(Unchanged(Answer::Outputs(super::rollout::outputs(&cx.task(&task)?, cx.state)?)))
         }
         Request::Wait(question) => Ok(Unchanged(super::rollout::ask_wait(&question, cx.state))),
-        Request::Locate(name, roles) => Ok(Unchanged(Answer::Locations(cx.state.tasks.locate(&name, &roles)))),
+        Request::Locate(name, roles) => Ok(Unchanged(Answer::Locations(cx.state.tasks.waits().locate(&name, &roles)))),
         Request::ShowInputs { task } => Ok(Unchanged(Answer::Inputs(cx.inputs(&task)?))),
         Request::Reload(..) | Request::StepDown | Request::Leave | Request::ForceLeave { .. } => {
             unreachable!("other machines handle these")

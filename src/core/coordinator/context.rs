@@ -153,7 +153,7 @@ impl<'a> Context<'a> {
     /// Rights were taken from Consul's token on purpose, so the next answers count although they lack something.
     pub(super) fn accept_hidden(&mut self, task: &TaskName, by: &Caller) -> Result<(), ChangeError> {
         let mut queries = self.task(task)?.queries();
-        queries.retain(|query| self.state.tasks.is_hidden(query));
+        queries.retain(|query| self.state.tasks.sources.is_hidden(query));
         if queries.is_empty() {
             return Err(ChangeError::Conflict(format!(
                 "no answer for task '{task}' is held back for lack of rights, so there is nothing to accept"
@@ -255,7 +255,7 @@ impl<'a> Context<'a> {
     /// The inputs of a run that would start now.
     pub(super) fn inputs(&self, task: &TaskName) -> Result<InputsView, ChangeError> {
         let spec = self.task(task)?;
-        let inputs = self.state.tasks.inputs_for(&spec);
+        let inputs = self.state.tasks.sources.inputs_for(&spec);
         let missing = spec.queries().into_iter().filter(|query| !inputs.data.contains_key(query));
         Ok(InputsView {
             missing: missing.map(|query| query.to_string()).collect(),

@@ -88,7 +88,7 @@ fn compare(task: &TaskName, now: &Basis, state: &State) -> Comparison {
 
 /// Whether the plan of a task is known to be for its present revision, inputs and state.
 pub(super) fn is_current(spec: &TaskSpec, state: &State) -> bool {
-    let now = |plan: &Arc<PlanView>| basis_of(plan.id, spec, &state.tasks.inputs_for(spec));
+    let now = |plan: &Arc<PlanView>| basis_of(plan.id, spec, &state.tasks.sources.inputs_for(spec));
     state.leading.plan(&spec.name).is_some_and(|plan| compare(&spec.name, &now(plan), state) == Comparison::Same)
 }
 

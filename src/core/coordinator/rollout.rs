@@ -40,8 +40,8 @@ pub(super) fn take_over(mut stored: BTreeMap<TaskName, Progress>, journal: &Jour
 
 /// Answers a caller that waits, and has the sources read again for it.
 pub(super) fn ask_wait(question: &Question, state: &mut State) -> Answer {
-    let status = state.tasks.ask_wait(question, state.time.moment());
-    let queries = state.tasks.waits().poll_refresh();
+    let status = state.tasks.waits().ask(question, state.time.moment());
+    let queries = state.tasks.sources.waits.poll_refresh();
     if !queries.is_empty() {
         state.emit(Output::Refresh(queries, state.time.now.mono));
     }

@@ -104,7 +104,7 @@ impl State {
         self.abilities.end();
         self.tasks.handle_lease_lost();
         // Without a watch the data would become outdated unnoticed.
-        self.tasks.forget_data();
+        self.tasks.inputs().forget_data();
         self.emit(Output::Watch(BTreeSet::new()));
         self.recorder.end()
     }
@@ -174,7 +174,7 @@ impl State {
     /// Watches exactly the queries of the tasks. To be called after every change of them.
     pub(super) fn watch(&mut self) {
         self.tasks.forget_removed();
-        let queries: BTreeSet<Query> = self.tasks.queries();
+        let queries: BTreeSet<Query> = self.tasks.slots.queries();
         self.emit(Output::Watch(queries));
     }
 

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::sync::Timestamp;
 use super::{Attempts, InputHashes, RunId};
-use crate::definition::{Data, Fingerprint, Instance, Presence};
+use crate::definition::{Data, Fingerprint, Instance, Presence, hashed_name};
 use crate::revision::RevisionId;
 
 /// The answers with instances that one attempt got.
@@ -137,6 +137,11 @@ impl LastSuccess {
     /// The hashed names of the instances that the resources in the task's state were made for. Guards compare with them.
     pub(crate) fn baseline(&self) -> Option<&BTreeSet<u64>> {
         self.inherited.as_ref().or(self.instances.as_ref())
+    }
+
+    /// Whether it has applied this instance, or its instances are unknown.
+    pub(super) fn may_have(&self, instance: &Instance) -> bool {
+        self.instances.as_ref().is_none_or(|applied| applied.contains(&hashed_name(instance)))
     }
 }
 

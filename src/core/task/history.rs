@@ -238,11 +238,6 @@ impl History {
         self.kept.attempts.includes_manual_edit = true;
     }
 
-    /// The hashed names of the instances of the last success, if they are stored.
-    pub(super) fn applied(&self) -> Option<&BTreeSet<u64>> {
-        self.kept.last_success.instances.as_ref()
-    }
-
     /// Notes that the newest run has applied this basis too, as a skipped run shows.
     pub(super) fn confirm(&mut self, basis: Basis) {
         if self.kept.has_just_applied() {

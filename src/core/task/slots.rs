@@ -267,8 +267,11 @@ impl Slots {
         self.tried().filter_map(|id| self[id].trial_run())
     }
 
-    pub(super) fn queries(&self) -> impl Iterator<Item = &Query> {
-        self.by_query.keys()
+    /// All queries that the tasks need, each once. Also those of disabled tasks, so that they can start at
+    /// once.
+    pub(crate) fn queries(&self) -> BTreeSet<Query> {
+        let tried = self.tried().flat_map(|id| self[id].next_queries().into_owned());
+        self.by_query.keys().cloned().chain(tried).collect()
     }
 
     /// The slots that need the answer to this query.

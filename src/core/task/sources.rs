@@ -1,5 +1,6 @@
-//! The newest inputs from the cluster and from Consul: which tasks a change triggers, what a task lacks, and which
-//! changes are too suspicious to use.
+//! The newest inputs of all tasks: the members, the answers of the sources, and what chains have chosen from those.
+//!
+//! It says what a task gets and what it still lacks. Which tasks a change triggers is in `tasks/inputs.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -7,37 +8,121 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::definition::spec::{Buffer, Condition};
-use crate::definition::{Answer, Data, Fingerprint, Query, TaskSpec};
-use crate::rollout::Order;
+use super::report::RunResult;
+use super::slots::Slots;
+use crate::definition::fingerprint::digest;
+use crate::definition::spec::Condition;
+use crate::definition::{Answer, Data, Fault, Fingerprint, Instance, Query, TaskSpec};
 use crate::rollout::wait::Waits;
+use crate::rollout::{Changed, Order};
 use crate::task::slot::Slot;
-use crate::task::{Inputs, Obstacle, ObstacleKind, TaskName, Trigger};
-
-/// A new service appears in two answers on two connections: in that of the catalog and in that about its instances. The
-/// run that the first answer triggers should have the second one too. CTS sleeps a second before each answer of the
-/// catalog. This time is longer than the shortest time between two answers of a query.
-const INPUTS_DELAY: Duration = Duration::from_millis(500);
+use crate::task::{Inputs, MemberInput, Obstacle, ObstacleKind, TaskName};
 
 /// The newest inputs of all tasks.
 #[derive(Debug, Default)]
 pub(crate) struct Sources {
-    pub(super) members: Option<Value>,
+    members: Option<Value>,
     /// A hash of the members.
-    pub(super) members_digest: u64,
+    members_digest: u64,
     /// Chooses the instances and outputs of the tasks in chains.
     pub(crate) order: Order,
     /// The callers that wait until these answers are applied.
     pub(crate) waits: Waits,
     /// The last answer to each query.
-    pub(super) data: BTreeMap<Query, Answer>,
+    data: BTreeMap<Query, Answer>,
     /// Queries that fail at the moment, and why.
-    pub(super) faults: BTreeMap<Query, crate::definition::Fault>,
+    faults: BTreeMap<Query, Fault>,
     /// How often the inputs of each task have changed.
-    pub(super) versions: BTreeMap<TaskName, u64>,
+    versions: BTreeMap<TaskName, u64>,
+}
+
+/// What a new value has done to an input.
+pub(super) enum Update<T> {
+    Same,
+    /// It is the first one. That triggers nothing, and only lets the tasks start that wait for it.
+    First,
+    /// It has replaced this one.
+    Changed(T),
 }
 
 impl Sources {
+    // Changes.
+
+    /// Stores the present members.
+    pub(super) fn set_members(&mut self, members: &[MemberInput]) -> Update<Value> {
+        let before = self.members.replace(super::members::render(members));
+        if before == self.members {
+            return Update::Same;
+        }
+        self.members_digest = digest(&self.members);
+        before.map_or(Update::First, Update::Changed)
+    }
+
+    /// Stores a complete answer to a query.
+    pub(super) fn set_answer(&mut self, query: &Query, data: &Arc<Data>, now: Duration) -> Update<Arc<Data>> {
+        let known = self.data.get(query);
+        if known.is_some_and(|known| known.data == *data) {
+            return Update::Same;
+        }
+        let answer = Answer::new(Arc::clone(data), known);
+        let before = self.data.insert(query.clone(), answer).map(|it| it.data);
+        self.waits.note_answer(query, before.as_deref(), data, now);
+        before.map_or(Update::First, Update::Changed)
+    }
+
+    /// Stores which queries fail. Returns those that fail now or did so before.
+    pub(super) fn set_faults(&mut self, faults: BTreeMap<Query, Fault>) -> Vec<Query> {
+        let before = std::mem::replace(&mut self.faults, faults);
+        before.into_keys().chain(self.faults.keys().cloned()).collect()
+    }
+
+    /// Chooses the inputs of the tasks in chains again. `slots` has what each task had applied before it joined its chain.
+    pub(super) fn choose(&mut self, slots: &Slots, now: Duration) -> Vec<Changed> {
+        let may_have = |task: &TaskName| {
+            let history = slots.get(task)?.history.kept();
+            let has_succeeded = history.events.iter().any(|event| event.result == RunResult::Success);
+            has_succeeded.then_some(|instance: &Instance| history.last_success.may_have(instance))
+        };
+        let changes = self.order.choose(&self.data, &|query| self.faults.contains_key(query), may_have, now);
+        for changed in &changes {
+            if !changed.queries.is_empty() || changed.has_other_outputs {
+                self.count_change(&changed.task);
+            }
+        }
+        changes
+    }
+
+    /// Gives the inputs of a task their next version.
+    pub(super) fn count_change(&mut self, task: &TaskName) {
+        *self.versions.entry(task.clone()).or_default() += 1;
+    }
+
+    /// Forgets a removed task, and has the chains built again without it.
+    pub(super) fn forget_task(&mut self, task: &str) {
+        self.versions.remove(task);
+        self.order.undefine();
+    }
+
+    /// Drops the answers to all other queries.
+    pub(super) fn retain(&mut self, queries: &BTreeSet<Query>) {
+        self.data.retain(|query, _| queries.contains(query));
+        self.waits.retain(queries);
+    }
+
+    /// Drops all answers and faults, and the callers that wait for them.
+    pub(super) fn forget_answers(&mut self) {
+        self.data.clear();
+        self.faults.clear();
+        self.waits = Waits::default();
+    }
+
+    // Questions.
+
+    /// Whether the answer to this query is held back, because its source may hide data.
+    pub(crate) fn is_hidden(&self, query: &Query) -> bool {
+        self.faults.get(query).is_some_and(|fault| fault.is_hidden)
+    }
+
     /// The answer that runs, guards and the comparison with the last success get.
     fn answer(&self, task: &str, query: &Query) -> Option<&Answer> {
         self.data.get(query).map(|answer| self.order.answer(task, query).unwrap_or(answer))
@@ -53,11 +138,6 @@ impl Sources {
         self.versions.get(task).copied().unwrap_or_default()
     }
 
-    /// Gives the inputs of a task their next version.
-    pub(super) fn count_change(&mut self, task: &TaskName) {
-        *self.versions.entry(task.clone()).or_default() += 1;
-    }
-
     /// A hash of the present data that the condition of a task watches.
     pub(super) fn digest(&self, spec: &TaskSpec) -> u64 {
         let members = if matches!(spec.condition, Condition::Members { .. }) { self.members_digest } else { 0 };
@@ -70,7 +150,7 @@ impl Sources {
     }
 
     /// The newest inputs of a task with this definition, as far as they are known.
-    pub(super) fn inputs_for(&self, spec: &TaskSpec) -> Inputs {
+    pub(crate) fn inputs_for(&self, spec: &TaskSpec) -> Inputs {
         let data = spec.queries().into_iter().filter_map(|query| {
             let data = Arc::clone(&self.answer(&spec.name, &query)?.data);
             Some((query, data))
@@ -139,26 +219,5 @@ impl Sources {
             .flat_map(|it| &it.hashes)
             .map(|(name, _)| *name)
             .collect()
-    }
-}
-
-/// Time for which a task without a buffer period waits for related data.
-pub(super) fn buffer_for_related_answers(spec: &TaskSpec) -> Option<Buffer> {
-    let waits = matches!(spec.condition, Condition::CatalogServices { .. }) && spec.queries().len() > 1;
-    waits.then_some(Buffer { min: INPUTS_DELAY, max: INPUTS_DELAY })
-}
-
-/// Whether this change makes tasks with this condition run, as in CTS.
-pub(super) fn trigger_for_change(condition: &Condition, query: &Query, before: &Data, after: &Data) -> Option<Trigger> {
-    if !condition.queries().contains(query) {
-        return None;
-    }
-    match (condition, before, after) {
-        // Only names count, not their tags.
-        (Condition::CatalogServices { .. }, Data::Catalog(before), Data::Catalog(after)) => {
-            (!before.keys().eq(after.keys())).then_some(Trigger::CatalogServices)
-        }
-        (Condition::ConsulKv { .. }, ..) => Some(Trigger::ConsulKv),
-        _ => Some(Trigger::Services),
     }
 }

@@ -42,8 +42,10 @@ mod wait;
 use std::time::Duration;
 
 pub use self::executors::AdoptedRun;
+use self::inputs::InputHandler;
 pub use self::lease::Unfinished;
 pub use self::requests::Cancelling;
+use self::wait::WaitHandler;
 use super::gate::Gate;
 use super::holds::Holds;
 use super::outbox::Outbox;
@@ -114,6 +116,16 @@ impl Tasks {
     /// Answers what is in the way of a run.
     pub(crate) fn gate(&self) -> Gate<'_> {
         Gate { slots: &self.slots, sources: &self.sources, holds: &self.holds, scheduler: &self.scheduler }
+    }
+
+    /// Takes new inputs from the cluster and the sources.
+    pub(crate) fn inputs(&mut self) -> InputHandler<'_> {
+        InputHandler { slots: &mut self.slots, sources: &mut self.sources, scheduler: &self.scheduler }
+    }
+
+    /// Answers the callers that wait for tasks.
+    pub(crate) fn waits(&mut self) -> WaitHandler<'_> {
+        WaitHandler { slots: &self.slots, sources: &mut self.sources }
     }
 
     /// Sets the cluster version, whether this agent leads or not. Tasks that waited for it keep their triggers.

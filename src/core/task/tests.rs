@@ -82,8 +82,7 @@ fn member(id: &str) -> MemberInput {
 /// The tasks, a clock, and all outputs.
 struct World {
     tasks: Tasks,
-    mono: Duration,
-    wall: DateTime<Local>,
+    now: Moment,
     starts: Vec<Start>,
     logs: Vec<Log>,
     served: Vec<(u64, Option<String>)>,
@@ -100,9 +99,11 @@ impl World {
     fn with(specs: Vec<TaskSpec>, settings: Settings) -> Self {
         let mut world = Self {
             tasks: Tasks::new(specs, settings, [7; 32]),
-            mono: Duration::from_secs(1000),
-            // 1 November 2026, 00:00 UTC: a whole minute in every time zone.
-            wall: DateTime::from_timestamp(1_793_491_200, 0).unwrap().with_timezone(&Local),
+            now: Moment {
+                mono: Duration::from_secs(1000),
+                // 1 November 2026, 00:00 UTC: a whole minute in every time zone.
+                wall: DateTime::from_timestamp(1_793_491_200, 0).unwrap().with_timezone(&Local),
+            },
             starts: Vec::new(),
             logs: Vec::new(),
             served: Vec::new(),
@@ -125,21 +126,17 @@ impl World {
         world
     }
 
-    fn moment(&self) -> Moment {
-        Moment { mono: self.mono, wall: self.wall }
-    }
-
     fn lead(&mut self, epoch: u64) {
         self.lead_after(epoch, Vec::new());
     }
 
     fn lead_after(&mut self, epoch: u64, unfinished: Vec<Unfinished>) {
-        self.tasks.handle_lease(Epoch(epoch), unfinished, self.moment());
+        self.tasks.handle_lease(Epoch(epoch), unfinished, self.now);
         self.drain();
     }
 
     fn replace(&mut self, specs: Vec<TaskSpec>) {
-        self.tasks.replace(specs, self.moment());
+        self.tasks.replace(specs, self.now);
     }
 
     /// The process of this attempt had begun, and has ended now.
@@ -148,7 +145,7 @@ impl World {
             quorate_proto::MemberId::new("a").unwrap(),
             None,
             fingerprint,
-            self.wall,
+            self.now.wall,
         );
     }
 
@@ -159,12 +156,12 @@ impl World {
 
     fn members(&mut self, ids: &[&str]) {
         let members: Vec<_> = ids.iter().map(|id| member(id)).collect();
-        self.tasks.handle_members(&members, self.moment());
+        self.tasks.inputs().handle_members(&members, self.now);
         self.drain();
     }
 
     fn finish(&mut self, start: &Start, outcome: Outcome) {
-        self.tasks.handle_run_finished(start.run, outcome, self.moment());
+        self.tasks.handle_run_finished(start.run, outcome, self.now);
         self.drain();
     }
 
@@ -173,13 +170,13 @@ impl World {
     }
 
     fn request(&mut self, task: &str) -> Result<u64, TaskError> {
-        let answer = self.tasks.trigger(task, None, self.moment());
+        let answer = self.tasks.trigger(task, None, self.now);
         self.drain();
         answer
     }
 
     fn enable(&mut self, task: &str, enabled: bool) -> Result<(), TaskError> {
-        let answer = self.tasks.set_enabled(task, enabled, self.moment());
+        let answer = self.tasks.set_enabled(task, enabled, self.now);
         self.drain();
         answer
     }
@@ -187,24 +184,24 @@ impl World {
     /// Lets time pass, stopping at each timer.
     fn pass(&mut self, seconds: f64) {
         self.drain();
-        let end = self.mono + Duration::from_secs_f64(seconds);
+        let end = self.now.mono + Duration::from_secs_f64(seconds);
         while let Some((at, _)) = self.tasks.poll_timeout().filter(|(at, _)| *at <= end) {
-            self.go_to(at.max(self.mono));
-            self.tasks.handle_timeout(self.moment());
+            self.go_to(at.max(self.now.mono));
+            self.tasks.handle_timeout(self.now);
             self.drain();
             let next = self.tasks.poll_timeout();
-            assert!(next.is_none_or(|(next, _)| next > self.mono), "a timer that is over stays: {next:?}");
+            assert!(next.is_none_or(|(next, _)| next > self.now.mono), "a timer that is over stays: {next:?}");
         }
         self.go_to(end);
     }
 
     fn go_to(&mut self, mono: Duration) {
-        self.wall += TimeDelta::from_std(mono.checked_sub(self.mono).unwrap()).unwrap();
-        self.mono = mono;
+        self.now.wall += TimeDelta::from_std(mono.checked_sub(self.now.mono).unwrap()).unwrap();
+        self.now.mono = mono;
     }
 
     fn drain(&mut self) {
-        self.tasks.settle(self.moment());
+        self.tasks.settle(self.now);
         while let Some(output) = self.tasks.poll_output() {
             match output {
                 Output::Start(start) => self.starts.push(start),
@@ -251,7 +248,7 @@ impl World {
 
     /// The time this many seconds from now, as shown to people.
     fn in_seconds(&self, seconds: f64) -> DateTime<Local> {
-        self.wall + TimeDelta::from_std(Duration::from_secs_f64(seconds)).unwrap()
+        self.now.wall + TimeDelta::from_std(Duration::from_secs_f64(seconds)).unwrap()
     }
 
     fn logged(&self, text: &str) -> bool {

@@ -112,8 +112,7 @@ impl Tasks {
     /// Refuses the requests for a removed task. Its slot stays at the end while it has a process.
     fn retire(&mut self, mut slot: Slot) {
         self.holds.forget_placed(slot.name());
-        self.sources.versions.remove(slot.name());
-        self.sources.order.undefine();
+        self.sources.forget_task(slot.name());
         self.scheduler.targets.leave_queue(slot.name());
         slot.requests.refuse("the task is gone");
         if let Some(trial) = slot.trial.take() {
@@ -132,9 +131,7 @@ impl Tasks {
 
     /// Drops the inputs and the executors of tasks that are gone.
     pub(crate) fn forget_removed(&mut self) {
-        let asked = self.queries();
-        self.sources.data.retain(|query, _| asked.contains(query));
-        self.sources.waits.retain(&asked);
+        self.sources.retain(&self.slots.queries());
         if let Some(assigner) = &mut self.scheduler.assigner {
             assigner.forget(|task| self.slots.named(task).is_some());
         }

@@ -71,7 +71,10 @@ impl Tasks {
         slot.requests.tickets = others;
         let is_promised = slot.definition.enabled && !slot.requests.tickets.is_empty();
         let asked_by = if is_promised { slot.requests.asked_by.clone() } else { slot.requests.asked_by.take() };
-        let basis = Basis { instances: instances.or_else(|| slot.history.applied().cloned()), ..Basis::default() };
+        let basis = Basis {
+            instances: instances.or_else(|| slot.history.kept().last_success.instances.clone()),
+            ..Basis::default()
+        };
         slot.run = Some(Run {
             attempt: Attempt { number: attempt, basis, ..Attempt::default() },
             request: RunRequest { tickets: own, asked_by },

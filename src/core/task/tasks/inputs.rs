@@ -1,39 +1,57 @@
 //! Takes the members and the answers of the sources, and triggers the tasks that they concern.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
-use super::Tasks;
-use crate::definition::fingerprint::digest;
-use crate::definition::spec::Condition;
-use crate::definition::{Answer, Data, Query, TaskSpec};
-use crate::rollout::wait::Waits;
-use crate::task::members::MemberInput;
-use crate::task::slot::Moment;
-use crate::task::sources::{buffer_for_related_answers, trigger_for_change};
-use crate::task::{Inputs, Trigger, members};
+use crate::cluster::Feature;
+use crate::definition::spec::{Buffer, Condition};
+use crate::definition::{Data, Fault, Query, TaskSpec};
+use crate::rollout::Changed;
+use crate::task::scheduler::Scheduler;
+use crate::task::slot::{Moment, Slot};
+use crate::task::slots::{SlotId, Slots};
+use crate::task::sources::{Sources, Update};
+use crate::task::{MemberInput, Trigger};
 
-impl Tasks {
+/// A new service appears in two answers on two connections: in that of the catalog and in that about its instances. The
+/// run that the first answer triggers should have the second one too. CTS sleeps a second before each answer of the
+/// catalog. This time is longer than the shortest time between two answers of a query.
+const INPUTS_DELAY: Duration = Duration::from_millis(500);
+
+/// Stores new inputs, and turns their changes into triggers.
+pub(crate) struct InputHandler<'a> {
+    pub(super) slots: &'a mut Slots,
+    pub(super) sources: &'a mut Sources,
+    pub(super) scheduler: &'a Scheduler,
+}
+
+/// Where the change of a chain's inputs comes from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Origin {
+    /// A new answer. Buffer periods apply.
+    Source,
+    /// Another task passes it on, so it has waited already.
+    Chain,
+}
+
+impl InputHandler<'_> {
     /// Sets the present members, at the latest before a lease begins. If they have changed, tasks with the condition
     /// `members` run. Other tasks that use the members get the newest ones at their next start.
-    pub fn handle_members(&mut self, members: &[MemberInput], at: Moment) {
-        let before = self.sources.members.replace(members::render(members));
-        if before == self.sources.members {
-            return;
-        }
-        self.sources.members_digest = digest(&self.sources.members);
+    pub(crate) fn handle_members(&mut self, members: &[MemberInput], at: Moment) {
+        let has_changed = match self.sources.set_members(members) {
+            Update::Same => return,
+            Update::First => false,
+            Update::Changed(_) => true,
+        };
         for id in self.slots.ids() {
             if !self.slots[id].definition.takes_members() {
                 continue;
             }
-            let slot = &mut self.slots[id];
-            if before.is_some() {
-                self.sources.count_change(slot.name());
-            }
-            let watches =
-                matches!(slot.definition.spec.condition, Condition::Members { .. }) && slot.definition.enabled;
-            if watches && before.is_some() && self.scheduler.leads() {
-                slot.ask(Trigger::Members, slot.definition.spec.buffer, at);
+            self.slots.touch(id);
+            if has_changed {
+                let watches = matches!(self.slots[id].definition.spec.condition, Condition::Members { .. });
+                self.note_change(id, watches.then_some(Trigger::Members), at);
             }
         }
         self.slots.request_review();
@@ -41,75 +59,148 @@ impl Tasks {
 
     /// Handles a complete new answer. If it differs from the one before, the tasks run whose condition it concerns.
     /// Other tasks that use it get it at their next start. A first answer only lets tasks start that wait for it.
-    pub fn handle_data(&mut self, query: &Query, data: &Arc<Data>, at: Moment) {
-        if self.sources.data.get(query).is_some_and(|known| known.data == *data) {
-            return;
-        }
-        self.slots.tried().collect::<Vec<_>>().into_iter().for_each(|id| self.slots.touch(id));
-        let answer = Answer::new(Arc::clone(data), self.sources.data.get(query));
-        let before = self.sources.data.insert(query.clone(), answer).map(|it| it.data);
-        self.sources.waits.note_answer(query, before.as_deref(), data, at.mono);
-        for id in self.slots.users(query) {
+    pub(crate) fn handle_data(&mut self, query: &Query, data: &Arc<Data>, at: Moment) {
+        let before = match self.sources.set_answer(query, data, at.mono) {
+            Update::Same => return,
+            Update::First => None,
+            Update::Changed(before) => Some(before),
+        };
+        // A trial run may have other queries than its task.
+        for id in self.slots.tried().collect::<Vec<_>>() {
             self.slots.touch(id);
-            let order = &mut self.sources.order;
-            let task = self.slots[id].name();
-            order.note_answer(task);
+        }
+        for id in self.touch_users(query) {
+            let spec = &self.slots[id].definition.spec;
             // A task in a chain is triggered by what is chosen for it.
-            if order.answer(task, query).is_some() {
-                continue;
-            }
-            let Some(before) = &before else { continue };
-            let slot = &mut self.slots[id];
-            self.sources.count_change(slot.name());
-            if slot.definition.enabled
-                && self.scheduler.leads()
-                && let Some(trigger) = trigger_for_change(&slot.definition.spec.condition, query, before, data)
-            {
-                slot.ask(
-                    trigger,
-                    slot.definition.spec.buffer.or_else(|| buffer_for_related_answers(&slot.definition.spec)),
-                    at,
-                );
+            let is_chosen = self.sources.order.answer(&spec.name, query).is_some();
+            if !is_chosen && let Some(before) = &before {
+                self.note_change(id, trigger_for_change(&spec.condition, query, before, data), at);
             }
         }
-        self.choose_inputs(true, at);
+        self.choose_for_chains(Origin::Source, at);
         self.slots.request_review();
     }
 
     /// Sets the queries that fail at the moment, and why, for people. Their last answers stay valid.
-    pub fn handle_faults(&mut self, faults: BTreeMap<Query, crate::definition::Fault>) {
-        let before = std::mem::replace(&mut self.sources.faults, faults);
-        for query in before.keys().chain(self.sources.faults.keys()) {
-            for id in self.slots.users(query) {
-                self.slots.touch(id);
-                self.sources.order.note_answer(self.slots[id].name());
-            }
+    pub(crate) fn handle_faults(&mut self, faults: BTreeMap<Query, Fault>) {
+        for query in self.sources.set_faults(faults) {
+            self.touch_users(&query);
         }
         self.slots.request_review();
     }
 
     /// Forgets all answers. Their watches have ended, so the answers would become outdated without notice.
-    pub fn forget_data(&mut self) {
-        self.sources.data.clear();
-        self.sources.faults.clear();
-        self.sources.waits = Waits::default();
+    pub(crate) fn forget_data(&mut self) {
+        self.sources.forget_answers();
         self.slots.touch_all();
     }
 
-    /// All queries to Consul that the tasks need, each once. Also those of disabled tasks, so that they can start at
-    /// once.
-    pub fn queries(&self) -> BTreeSet<Query> {
-        let tried = self.slots.tried().flat_map(|id| self.slots[id].next_queries().into_owned());
-        self.slots.queries().cloned().chain(tried).collect()
+    /// Chooses the inputs of the tasks in chains, and triggers them. Returns the slots that it has touched.
+    pub(super) fn choose_for_chains(&mut self, origin: Origin, at: Moment) -> Vec<SlotId> {
+        if !self.scheduler.leads() || !self.scheduler.version.allows(Feature::Rollout) {
+            return Vec::new();
+        }
+        if !self.sources.order.is_defined() {
+            self.define_chains(at);
+        }
+        let mut touched = Vec::new();
+        for changed in self.sources.choose(self.slots, at.mono) {
+            let Some(id) = self.slots.named(&changed.task) else { continue };
+            trigger_in_chain(&mut self.slots[id], &changed, origin, at);
+            touched.push(id);
+        }
+        touched
     }
 
-    /// Whether the answer to this query is held back, because its source may hide data.
-    pub fn is_hidden(&self, query: &Query) -> bool {
-        self.sources.faults.get(query).is_some_and(|fault| fault.is_hidden)
+    /// Has the tasks with this query reviewed, and the inputs of their chains chosen again. Returns those tasks.
+    fn touch_users(&mut self, query: &Query) -> Vec<SlotId> {
+        let users = self.slots.users(query);
+        for &id in &users {
+            self.slots.touch(id);
+            self.sources.order.note_answer(self.slots[id].name());
+        }
+        users
     }
 
-    /// The newest inputs of a task with this definition, as far as they are known.
-    pub fn inputs_for(&self, spec: &TaskSpec) -> Inputs {
-        self.sources.inputs_for(spec)
+    /// Counts a change of a task's inputs. With a trigger, the task runs after its buffer period.
+    fn note_change(&mut self, id: SlotId, trigger: Option<Trigger>, at: Moment) {
+        let slot = &mut self.slots[id];
+        self.sources.count_change(slot.name());
+        if let Some(trigger) = trigger
+            && slot.definition.enabled
+            && self.scheduler.leads()
+        {
+            let spec = &slot.definition.spec;
+            slot.ask(trigger, spec.buffer.or_else(|| buffer_for_related_answers(spec)), at);
+        }
+    }
+
+    /// Builds the chains from the present tasks. Triggers each task whose outputs or instances another one now needs.
+    fn define_chains(&mut self, at: Moment) {
+        // The inspection of a task that does not exist yet must not run another task.
+        let only_looks = |slot: &Slot| {
+            let kind = slot.trial.as_ref().map(|trial| trial.kind).or(slot.run.as_ref().map(|run| run.kind));
+            slot.definition.provisional && kind.is_some_and(|kind| !kind.applies())
+        };
+        let linked = self.slots.iter().filter(|slot| !slot.definition.removed && !only_looks(slot));
+        let order = &mut self.sources.order;
+        let specs = linked.map(|slot| &*slot.definition.spec).collect::<Vec<_>>();
+        let before = order.unreported();
+        order.define(&specs);
+        if self.scheduler.only_trials {
+            return;
+        }
+        for task in order.unreported().difference(&before) {
+            if let Some(id) = self.slots.named_if(task, |slot| slot.definition.runs_at_reload()) {
+                self.slots[id].ask(Trigger::Reload, None, at);
+            }
+        }
+    }
+}
+
+/// Triggers a task for which its chain has chosen other inputs, or whose earlier task has succeeded.
+fn trigger_in_chain(slot: &mut Slot, changed: &Changed, origin: Origin, at: Moment) {
+    if !slot.definition.enabled || slot.definition.removed {
+        return;
+    }
+    let is_scheduled = matches!(slot.definition.spec.condition, Condition::Schedule { .. });
+    // A change that was held back stays as old as it is.
+    if changed.has_other_instances
+        && origin == Origin::Chain
+        && !is_scheduled
+        && let Some(since) = slot.history.kept().sync.obstructed
+    {
+        slot.history.sync().differs_since.get_or_insert(since);
+    }
+    let spec = &slot.definition.spec;
+    let buffer = if origin == Origin::Source { spec.buffer } else { None };
+    if changed.is_due {
+        slot.ask(Trigger::After, None, at);
+    } else if spec.condition.queries().iter().any(|query| changed.queries.contains(query)) {
+        slot.ask(Trigger::Services, buffer, at);
+    } else if changed.has_other_instances && !is_scheduled {
+        // Its instances are only a `module_input`, but other tasks wait until it has applied them.
+        slot.ask(Trigger::After, buffer, at);
+    }
+}
+
+/// Time for which a task without a buffer period waits for related data.
+fn buffer_for_related_answers(spec: &TaskSpec) -> Option<Buffer> {
+    let waits = matches!(spec.condition, Condition::CatalogServices { .. }) && spec.queries().len() > 1;
+    waits.then_some(Buffer { min: INPUTS_DELAY, max: INPUTS_DELAY })
+}
+
+/// Whether this change makes tasks with this condition run, as in CTS.
+fn trigger_for_change(condition: &Condition, query: &Query, before: &Data, after: &Data) -> Option<Trigger> {
+    if !condition.queries().contains(query) {
+        return None;
+    }
+    match (condition, before, after) {
+        // Only names count, not their tags.
+        (Condition::CatalogServices { .. }, Data::Catalog(before), Data::Catalog(after)) => {
+            (!before.keys().eq(after.keys())).then_some(Trigger::CatalogServices)
+        }
+        (Condition::ConsulKv { .. }, ..) => Some(Trigger::ConsulKv),
+        _ => Some(Trigger::Services),
     }
 }

@@ -4,6 +4,7 @@
 use chrono::{DateTime, Local};
 use quorate_proto::MemberId;
 
+use super::inputs::Origin;
 use super::{CLOCK_CHECK_INTERVAL, Tasks, ending};
 use crate::cluster::Feature;
 use crate::rules::Rule;
@@ -27,7 +28,7 @@ impl Tasks {
     pub(super) fn review(&mut self, at: Moment) {
         self.collect_changes();
         let mut changed = self.slots.take_review_request();
-        changed |= !self.choose_inputs(false, at).is_empty();
+        changed |= !self.inputs().choose_for_chains(Origin::Chain, at).is_empty();
         changed |= self.pass_time(at);
         let mut concerned = self.slots.take_touched();
         for &id in &concerned {

@@ -2,15 +2,22 @@
 
 use std::collections::BTreeSet;
 
-use super::Tasks;
 use crate::access::{Role, ScopedRoles};
 use crate::definition::{Instance, Presence, Query};
-use crate::rollout::wait::{self, Facts, InstanceName, Location, Question, Status, WaitError, Waits};
+use crate::rollout::wait::{self, Facts, InstanceName, Location, Question, Status, WaitError};
 use crate::task::slot::{Moment, Slot};
+use crate::task::slots::Slots;
+use crate::task::sources::Sources;
 
-impl Tasks {
+/// Answers `task wait`, and where an instance is.
+pub(crate) struct WaitHandler<'a> {
+    pub(super) slots: &'a Slots,
+    pub(super) sources: &'a mut Sources,
+}
+
+impl WaitHandler<'_> {
     /// Says how far the tasks have come that a caller waits for. It starts no run.
-    pub fn ask_wait(&mut self, question: &Question, at: Moment) -> Result<Status, WaitError> {
+    pub(crate) fn ask(&mut self, question: &Question, at: Moment) -> Result<Status, WaitError> {
         let mut waits = std::mem::take(&mut self.sources.waits);
         let existing = self.slots.iter().filter(|slot| slot.definition.exists());
         let specs: Vec<_> = existing.map(|slot| &*slot.definition.spec).collect();
@@ -24,24 +31,20 @@ impl Tasks {
     }
 
     /// Says which of a caller's tasks have an instance.
-    pub fn locate(&self, name: &InstanceName, roles: &ScopedRoles) -> Result<Vec<Location>, WaitError> {
+    pub(crate) fn locate(&self, name: &InstanceName, roles: &ScopedRoles) -> Result<Vec<Location>, WaitError> {
         let visible = self.slots.iter().filter(|it| it.definition.exists() && roles.allow_task(Role::Read, it.name()));
         let facts: Vec<_> = visible.map(|slot| self.facts(slot, Some(name))).collect();
         self.sources.waits.locate(name, &facts, roles)
     }
 
-    /// The callers that wait, for their exchange with the sources.
-    pub fn waits(&mut self) -> &mut Waits {
-        &mut self.sources.waits
-    }
-
+    /// What a task has applied and what its sources list. With a name, also whether the task has that instance.
     fn facts<'a>(&'a self, slot: &'a Slot, name: Option<&InstanceName>) -> Facts<'a> {
         let order = &self.sources.order;
         let applied = slot.applied();
         let watched = slot.definition.spec.condition.queries();
         let queries: Vec<&Query> =
             slot.definition.queries.iter().filter(|it| it.lists_instances() || watched.contains(it)).collect();
-        let answers = queries.iter().filter_map(|query| self.sources.data.get(*query));
+        let answers = queries.iter().filter_map(|query| self.sources.newest(query));
         let present = answers.flat_map(|answer| answer.data.instances());
 
         // The instances of a `module_input` put no task behind, so they are compared here.

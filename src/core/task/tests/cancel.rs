@@ -7,7 +7,7 @@ const BY: &str = "cancelled by somebody";
 
 impl World {
     fn cancel(&mut self, task: &str) -> Result<Cancelling, TaskError> {
-        let answer = self.tasks.cancel(task, BY, self.moment());
+        let answer = self.tasks.cancel(task, BY, self.now);
         self.drain();
         answer
     }

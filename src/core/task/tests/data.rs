@@ -29,7 +29,7 @@ pub(super) fn instances(ids: &[&str]) -> Data {
 
 impl World {
     pub(super) fn data(&mut self, query: &Query, data: Data) {
-        self.tasks.handle_data(query, &Arc::new(data), self.moment());
+        self.tasks.inputs().handle_data(query, &Arc::new(data), self.now);
         self.drain();
     }
 
@@ -75,7 +75,7 @@ fn a_failing_query_is_not_shown_for_another_one_of_the_same_service() {
     let (filtered, team) = (of("wrong", ""), of("", "team"));
     let mut world = World::new(vec![on("a", &filtered), on("b", &team)]);
     world.lead(1);
-    world.tasks.handle_faults(BTreeMap::from([(
+    world.tasks.inputs().handle_faults(BTreeMap::from([(
         Query::from(filtered),
         crate::definition::Fault::new("Selector is not valid"),
     )]));
@@ -105,7 +105,7 @@ fn a_change_runs_the_tasks_whose_condition_it_concerns_and_feeds_the_others() {
     assert_eq!((start.task.as_str(), start.trigger), ("a", Trigger::Services));
     assert_eq!(*start.inputs.data[&service("web")], instances(&["w1", "w2"]));
     assert!(world.starts.is_empty());
-    world.tasks.trigger("fed", None, world.moment()).unwrap();
+    world.tasks.trigger("fed", None, world.now).unwrap();
     world.drain();
     assert_eq!(*world.started().inputs.data[&service("web")], instances(&["w1", "w2"]), "the newest");
 }
@@ -223,7 +223,7 @@ fn a_lost_lease_forgets_the_data_only_when_told() {
     world.data(&service("web"), instances(&["w1"]));
     world.succeed();
     world.lose();
-    world.tasks.forget_data();
+    world.tasks.inputs().forget_data();
     world.lead(3);
     assert!(world.starts.is_empty(), "nothing is known until Consul has answered again");
     world.data(&service("web"), instances(&["w1"]));
@@ -244,7 +244,7 @@ fn too_few_instances_are_not_acted_on() {
     world.data(&service("web"), instances(&["w1", "w4"]));
     world.succeed();
     world.data(&service("web"), instances(&[]));
-    world.tasks.trigger("a", None, world.moment()).unwrap();
+    world.tasks.trigger("a", None, world.now).unwrap();
     world.drain();
     assert_eq!(world.succeed().trigger, Trigger::Services, "an operator overrules the guard");
 }
@@ -370,12 +370,12 @@ fn a_yes_accepts_only_the_loss_that_its_inspection_has_shown() {
         world.succeed();
         world.enable("a", false).unwrap();
         world.data(&service("web"), instances(shown));
-        world.tasks.begin_trial(guarded(), RunKind::Inspect, None, world.moment()).unwrap();
+        world.tasks.begin_trial(guarded(), RunKind::Inspect, None, world.now).unwrap();
         world.drain();
         world.succeed();
         world.data(&service("web"), instances(&["w1"]));
         world.enable("a", true).unwrap();
-        world.tasks.trigger_confirmed("a", None, world.moment()).unwrap();
+        world.tasks.trigger_confirmed("a", None, world.now).unwrap();
         world.drain();
         assert_eq!(world.starts.len(), runs, "{shown:?}");
     }
@@ -439,12 +439,12 @@ fn a_guard_compares_with_an_adopted_run() {
             run: start.run,
             executor: quorate_proto::MemberId::new("b").unwrap(),
             trigger: start.trigger,
-            began: next.wall,
+            began: next.now.wall,
             attempt: 0,
             tickets: Vec::new(),
             inputs: Some(start.inputs.hash(&start.spec)),
         };
-        assert!(next.tasks.adopt(adopted, Epoch(2), next.moment()));
+        assert!(next.tasks.adopt(adopted, Epoch(2), next.now));
         if ends_first {
             next.finish(&start, Outcome::Success);
         }
@@ -489,7 +489,7 @@ fn a_task_that_keeps_failing_is_parked_for_longer_each_time() {
 #[test]
 fn a_reload_runs_what_it_changed() {
     let mut world = World::calm(vec![command("a"), command("b")]);
-    world.tasks.handle_reload(&["a".into()], world.moment());
+    world.tasks.handle_reload(&["a".into()], world.now);
     world.drain();
     let start = world.succeed();
     assert_eq!((start.task.as_str(), start.trigger), ("a", Trigger::Reload));

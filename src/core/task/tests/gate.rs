@@ -34,14 +34,14 @@ fn starts(obstacle: ObstacleKind, run: RunKind, force: Option<bool>) -> bool {
     // The obstacle comes after a trial run was admitted.
     world.tasks.holds.place(&task, ObstacleKind::RenameCheck.by_itself("not yet"));
     if run.is_trial() {
-        world.tasks.begin_trial(spec, run, None, world.moment()).unwrap();
+        world.tasks.begin_trial(spec, run, None, world.now).unwrap();
     }
     world.tasks.holds.lift(&task, ObstacleKind::RenameCheck);
     world.tasks.holds.place(&task, obstacle.by_itself("it is in the way"));
     match (run, force) {
         (_, Some(force)) => {
             let ticket = world.request("a").unwrap();
-            let passes = if force { world.tasks.forceable("a", world.moment()) } else { Vec::new() };
+            let passes = if force { world.tasks.forceable("a", world.now) } else { Vec::new() };
             world.tasks.force("a", ticket, &passes);
         }
         (RunKind::Apply, _) => world.members(&["a", "b"]),
@@ -69,8 +69,8 @@ fn a_held_name_refuses_a_creation_and_a_destruction_also_with_force() {
     let mut world = World::calm(vec![module(command("old"))]);
     for (task, run) in [("old", RunKind::Destroy), ("new", RunKind::FirstApply)] {
         let hold = Hold::new(task, Reason::UnsavedState, "not saved".to_owned());
-        world.tasks.handle_holds(task, &[hold], world.moment());
-        let refusals = |run| world.tasks.gate().refusals(&module(command(task)), run, true, world.moment());
+        world.tasks.handle_holds(task, &[hold], world.now);
+        let refusals = |run| world.tasks.gate().refusals(&module(command(task)), run, true, world.now);
         assert_eq!(refusals(run)[0].command(), Some(&*format!("quorate state dismiss {task}")));
         assert_eq!(refusals(RunKind::Terraform), []);
     }
@@ -84,7 +84,7 @@ fn a_cancellation_names_what_the_task_waits_for() {
     for (is_paused, command) in [(false, "quorate task run a"), (true, "quorate resume")] {
         world.tasks.holds.set_pause(is_paused.then(pause));
         world.drain();
-        let said = world.tasks.cancel("a", "me", world.moment()).unwrap_err().to_string();
+        let said = world.tasks.cancel("a", "me", world.now).unwrap_err().to_string();
         assert!(said.contains(command), "{said}");
     }
 }

@@ -5,7 +5,7 @@ use crate::hold::{Hold, Reason};
 
 impl World {
     fn hold(&mut self, task: &str, holds: &[Hold]) {
-        self.tasks.handle_holds(task, holds, self.moment());
+        self.tasks.handle_holds(task, holds, self.now);
         self.drain();
     }
 }
@@ -62,7 +62,7 @@ fn a_held_task_can_be_inspected_but_not_applied_on_trial() {
     let mut world = World::calm(vec![spec.clone()]);
     world.hold("net", &[unsaved()]);
     for (kind, starts) in [(RunKind::FirstApply, 0), (RunKind::Inspect, 1)] {
-        world.tasks.begin_trial(spec.clone(), kind, None, world.moment()).unwrap();
+        world.tasks.begin_trial(spec.clone(), kind, None, world.now).unwrap();
         world.drain();
         assert_eq!(world.starts.len(), starts, "{kind:?}");
     }

@@ -37,7 +37,7 @@ fn executor() -> Executor {
 
 /// Gives one input to the tasks. `a` and `b` choose its arguments.
 fn apply(world: &mut World, (input, a, b): (u8, usize, usize), epoch: u64) {
-    let (at, mut specs) = (world.moment(), specs());
+    let (at, mut specs) = (world.now, specs());
     let spec = specs[a % specs.len()].clone();
     let (task, query, yes) = (spec.name.clone(), service(["web", "db"][a % 2]), b.is_multiple_of(2));
     let (other, why, tasks) = (MemberId::new("a2").unwrap(), || "why".to_owned(), &mut world.tasks);
@@ -46,10 +46,12 @@ fn apply(world: &mut World, (input, a, b): (u8, usize, usize), epoch: u64) {
         0 | 1 => tasks.handle_lease(Epoch(epoch), vec![Unfinished { task, until, text: why() }], at),
         2 if yes => tasks.handle_lease_lost(),
         2 => tasks.holds.begin_hand_over(),
-        3 => tasks.handle_members(&[member(&(b % 3).to_string())], at),
-        4..=7 => tasks.handle_data(&query, &Arc::new(instances(&["x", "y", "z"][..b % 4])), at),
-        8 => tasks.handle_faults(yes.then(|| (query, crate::definition::Fault::new(why()))).into_iter().collect()),
-        9 => tasks.forget_data(),
+        3 => tasks.inputs().handle_members(&[member(&(b % 3).to_string())], at),
+        4..=7 => tasks.inputs().handle_data(&query, &Arc::new(instances(&["x", "y", "z"][..b % 4])), at),
+        8 => tasks
+            .inputs()
+            .handle_faults(yes.then(|| (query, crate::definition::Fault::new(why()))).into_iter().collect()),
+        9 => tasks.inputs().forget_data(),
         10 | 11 => drop(tasks.trigger(&task, None, at)),
         12 => drop(tasks.set_enabled(&task, !b.is_multiple_of(4), at)),
         13 => drop(tasks.cancel(&task, "me", at)),
@@ -81,7 +83,7 @@ fn apply(world: &mut World, (input, a, b): (u8, usize, usize), epoch: u64) {
         }
         _ => {
             world.go_to(at.mono + Duration::from_millis(500 * (b % 12) as u64));
-            world.tasks.handle_timeout(world.moment());
+            world.tasks.handle_timeout(world.now);
         }
     }
     world.drain();

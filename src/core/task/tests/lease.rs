@@ -45,7 +45,7 @@ fn at_most_max_parallel_run_and_the_rest_follow_in_order() {
 #[test]
 fn an_unfinished_run_holds_back_its_task_alone_until_its_time() {
     let mut world = World::new(vec![command("a"), command("b")]);
-    let until = world.mono + Duration::from_secs(30);
+    let until = world.now.mono + Duration::from_secs(30);
     let unfinished = |task: &str| Unfinished { task: task.into(), until, text: "run of cts-01".to_owned() };
     world.lead_after(2, vec![unfinished("a"), unfinished("gone")]);
     assert_eq!(world.take_starts(), ["b take-over 0"]);
@@ -62,7 +62,7 @@ fn an_unfinished_run_holds_back_its_task_alone_until_its_time() {
 #[test]
 fn a_result_that_arrives_ends_the_hold_early() {
     let mut world = World::new(vec![command("a")]);
-    let until = world.mono + Duration::from_secs(30);
+    let until = world.now.mono + Duration::from_secs(30);
     world.lead_after(2, vec![Unfinished { task: "a".into(), until, text: String::new() }]);
     world.tasks.handle_unfinished_over("a");
     world.drain();
@@ -208,7 +208,7 @@ fn a_task_that_is_disabled_between_two_attempts_has_failed() {
     let mut world = World::new(vec![command("a")]);
     world.lead(1);
     let start = world.started();
-    let refusal = world.tasks.begin_trial(command("a"), RunKind::Inspect, None, world.moment()).unwrap_err();
+    let refusal = world.tasks.begin_trial(command("a"), RunKind::Inspect, None, world.now).unwrap_err();
     assert_eq!(refusal.to_string(), "task 'a' is active and cannot be updated at this time");
     world.fail(&start, "no");
     world.enable("a", false).unwrap();
@@ -223,7 +223,7 @@ fn unknown_tasks_and_unknown_runs_change_nothing() {
     assert_eq!(world.request("b"), Err(TaskError::Unknown("b".into())));
     assert_eq!(world.enable("b", true), Err(TaskError::Unknown("b".into())));
     let before = world.tasks.uncached_reports();
-    world.tasks.handle_run_finished(RunId::from_u128(0), Outcome::Success, world.moment());
+    world.tasks.handle_run_finished(RunId::from_u128(0), Outcome::Success, world.now);
     world.drain();
     assert_eq!(world.tasks.uncached_reports(), before);
     assert!(world.logged("not active"));
@@ -290,11 +290,11 @@ fn single_tasks_are_added_and_removed_while_others_run() {
     world.request("a").unwrap();
     let running = world.started();
     world.enable("b", false).unwrap();
-    world.tasks.remove("a", world.moment());
-    world.tasks.add(command("c"), world.moment());
+    world.tasks.remove("a", world.now);
+    world.tasks.add(command("c"), world.now);
     assert_eq!(specs(&world), ["b false", "c true"]);
     assert_eq!(world.tasks.uncached_reports().last().unwrap().name, "a", "it is there until its run has ended");
-    world.tasks.add(command("a"), world.moment());
+    world.tasks.add(command("a"), world.now);
     world.request("a").unwrap();
     assert_eq!(world.take_starts(), [""; 0], "the new task waits for the run of the old one");
     world.finish(&running, Outcome::Success);

@@ -78,7 +78,7 @@ impl Model {
                 self.epoch += 1;
                 (self.leads, self.stopping) = (true, false);
                 self.owed = self.enabled.clone();
-                let until = self.world.mono + Duration::from_secs(5);
+                let until = self.world.now.mono + Duration::from_secs(5);
                 let hold = |task: usize| Unfinished { task: TaskName::from(NAMES[task]), until, text: String::new() };
                 self.world.lead_after(self.epoch, unfinished.map(hold).into_iter().collect());
             }
@@ -89,16 +89,17 @@ impl Model {
             }
             Step::Members(n) => {
                 let id = n.to_string();
-                let before = self.world.tasks.sources.members.clone();
-                self.world.tasks.handle_members(&[member(&id)], self.world.moment());
-                if self.leads && before != self.world.tasks.sources.members {
+                let members = |world: &World| world.tasks.sources.inputs_for(&on_members("watch", None)).members;
+                let before = members(&self.world);
+                self.world.tasks.inputs().handle_members(&[member(&id)], self.world.now);
+                if self.leads && before != members(&self.world) {
                     let watchers = ["watch", "buffered"].map(TaskName::from);
                     self.owed.extend(watchers.into_iter().filter(|task| self.enabled.contains(task)));
                 }
                 self.world.drain();
             }
             Step::Request(task) => {
-                if self.world.tasks.trigger(NAMES[task], None, self.world.moment()).is_ok() {
+                if self.world.tasks.trigger(NAMES[task], None, self.world.now).is_ok() {
                     self.owed.insert(TaskName::from(NAMES[task]));
                 }
                 self.world.drain();

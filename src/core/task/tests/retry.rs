@@ -7,7 +7,7 @@ use super::*;
 fn a_failed_run_is_tried_twice_more_with_growing_pauses_and_then_recorded() {
     let mut world = World::calm(vec![command("a")]);
     world.request("a").unwrap();
-    let began = world.wall;
+    let began = world.now.wall;
     let first = world.started();
     world.fail(&first, "one");
     assert_eq!(world.events("a").len(), 1, "not over yet");
@@ -24,7 +24,7 @@ fn a_failed_run_is_tried_twice_more_with_growing_pauses_and_then_recorded() {
     let text = "retry attempt #2 failed 'three': retry attempt #1 failed 'two'";
     assert_eq!((event.is_success(), event.error.as_deref()), (false, Some(text)));
     assert_eq!((event.id, event.start_time), (first.run, began));
-    assert!(event.end_time < world.wall);
+    assert!(event.end_time < world.now.wall);
     assert!(world.logged("one"), "the first cause is in the log");
     assert!(world.logged(&format!("could not apply changes for task a: {text}")));
     assert_eq!(world.report("a").status, Status::Errored);

@@ -95,7 +95,7 @@ fn a_retry_waits_for_the_end_of_a_pause_or_a_hold() {
         |world, is_on| world.tasks.holds.set_pause(is_on.then(pause)),
         |world, is_on| {
             let hold = is_on.then(|| Hold::new("a", Reason::UnsavedState, "not saved".to_owned()));
-            world.tasks.handle_holds("a", hold.as_slice(), world.moment());
+            world.tasks.handle_holds("a", hold.as_slice(), world.now);
         },
     ];
     for set in obstacles {

@@ -66,7 +66,7 @@ fn the_first_change_starts_at_once_and_later_ones_do_not_push_a_start_back() {
     }
     world.pass(1.0);
     world.end("a", Outcome::Success);
-    world.tasks.begin_trial(at("a", &["x"]), RunKind::Inspect, None, world.moment()).unwrap();
+    world.tasks.begin_trial(at("a", &["x"]), RunKind::Inspect, None, world.now).unwrap();
     world.pass(29.0);
     assert_eq!(world.starts, [], "an inspection waits too");
     world.pass(1.0);
@@ -270,7 +270,7 @@ impl World {
     /// The attempt of a task is journalled and ends. Returns the task with the instances that it had.
     fn end(&mut self, task: &str, outcome: Outcome) -> String {
         let start = self.starts.remove(self.active().iter().position(|name| *name == task).expect(task));
-        self.tasks.scheduler.note_begun(start.run, self.moment());
+        self.tasks.scheduler.note_begun(start.run, self.now);
         self.note_end(&start, None);
         self.finish(&start, outcome);
         let instances = start.inputs.data.values().flat_map(|data| data.instances());

@@ -58,7 +58,7 @@ fn a_change_of_the_members_does_not_run_a_scheduled_task() {
 #[test]
 fn a_clock_set_forward_makes_the_tick_come_once_and_late() {
     let mut world = World::calm(vec![on_schedule("a", "0 * * * *")]);
-    world.wall += TimeDelta::hours(5);
+    world.now.wall += TimeDelta::hours(5);
     world.pass(30.0);
     let start = world.started();
     world.finish(&start, Outcome::Success);
@@ -71,7 +71,7 @@ fn a_clock_set_back_by_an_hour_repeats_no_tick() {
     let mut world = World::calm(vec![on_schedule("a", "0 * * * *")]);
     world.pass(3600.0);
     let start = world.started();
-    world.wall -= TimeDelta::minutes(30);
+    world.now.wall -= TimeDelta::minutes(30);
     world.finish(&start, Outcome::Success);
     // The hour of that tick comes again half an hour later, and the next one an hour after that.
     world.pass(1800.0 + 60.0);
@@ -86,7 +86,7 @@ fn a_clock_corrected_by_years_begins_the_schedule_again() {
     world.pass(10.0);
     let start = world.started();
     world.finish(&start, Outcome::Success);
-    world.wall -= TimeDelta::days(4000);
+    world.now.wall -= TimeDelta::days(4000);
     world.pass(60.0);
     assert_eq!(world.take_starts(), ["a schedule 0"]);
 }
@@ -97,9 +97,9 @@ fn a_clock_that_was_a_day_behind_for_a_while_repeats_no_tick() {
         let mut world = World::calm(vec![on_schedule("a", "0 * * * *")]);
         world.pass(3600.0);
         let start = world.started();
-        world.wall -= TimeDelta::days(1);
+        world.now.wall -= TimeDelta::days(1);
         world.finish(&start, Outcome::Success);
-        world.wall += TimeDelta::days(1);
+        world.now.wall += TimeDelta::days(1);
         if changes_leader {
             world.lose();
             take_over(&mut world, 2, None, &[]);
@@ -114,7 +114,7 @@ fn a_clock_that_was_a_day_behind_for_a_while_repeats_no_tick() {
 #[test]
 fn the_wall_clock_is_looked_at_again_before_a_distant_tick() {
     let world = World::calm(vec![on_schedule("a", "0 0 1 1 *")]);
-    assert_eq!(world.tasks.poll_timeout(), Some((world.mono + Duration::from_secs(30), "look at the wall clock")));
+    assert_eq!(world.tasks.poll_timeout(), Some((world.now.mono + Duration::from_secs(30), "look at the wall clock")));
 }
 
 #[test]
@@ -192,16 +192,16 @@ fn a_tick_missed_without_a_leader_runs_once() {
 #[test]
 fn a_command_runs_at_its_times_and_not_because_the_leader_changes() {
     let mut world = World::new(vec![on_schedule("a", "30 3 * * *"), command("other")]);
-    let added = world.wall;
+    let added = world.now.wall;
     world.lead(1);
     assert_eq!(world.take_starts(), ["other take-over 0"], "not when it is new");
-    world.tasks.handle_reload(&["a".into()], world.moment());
+    world.tasks.handle_reload(&["a".into()], world.now);
     world.drain();
     assert_eq!(world.take_starts(), [""; 0], "not when its configuration has changed");
     let due = world.report("a").next_run.unwrap();
     // It has never run, and nobody leads when it is due for the first time.
     world.lose();
-    world.pass((due - world.wall).as_seconds_f64() + 60.0);
+    world.pass((due - world.now.wall).as_seconds_f64() + 60.0);
     take_over(&mut world, 2, Some(added), &[]);
     let start = world.starts.iter().find(|start| start.task == "a").unwrap().clone();
     assert_eq!(start.trigger, Trigger::Schedule);
@@ -239,7 +239,7 @@ fn a_tick_does_not_come_again_if_the_next_leader_has_a_slower_clock() {
     let start = world.started();
     world.finish(&start, Outcome::Success);
     let mut next = World::new(vec![on_schedule("a", "0 * * * *")]);
-    next.wall = world.wall - TimeDelta::seconds(5);
+    next.now.wall = world.now.wall - TimeDelta::seconds(5);
     let kept = world.tasks.slots.history("a").unwrap().clone();
     next.tasks.restore(BTreeMap::from([("a".into(), kept)]), &BTreeSet::new());
     next.lead(2);

@@ -43,7 +43,7 @@ impl World {
     /// The next leader, a minute later.
     fn successor(&self) -> Self {
         let mut next = Self::new(self.tasks.slots.all_specs().cloned().collect());
-        next.go_to(self.mono + Duration::from_mins(1));
+        next.go_to(self.now.mono + Duration::from_mins(1));
         let mut kept = self.tasks.slots.history("a").unwrap().clone();
         let stored = SYNC.put("a", &SyncRecord::of(&kept)).value.unwrap();
         kept.last_success.answers = None;
@@ -58,7 +58,7 @@ impl World {
 fn a_guard_is_told_once_and_its_time_survives_a_take_over() {
     let buffer = Some(Buffer { min: Duration::from_secs(5), max: Duration::from_secs(5) });
     let mut world = World::in_sync(TaskSpec { buffer, ..balancer() });
-    let changed = world.wall;
+    let changed = world.now.wall;
     world.web(&["green"]);
     assert_eq!((world.reason("a"), world.told.len()), (Some("buffer-period"), 0));
     world.pass(5.0);
@@ -84,10 +84,10 @@ fn a_quiet_service_is_not_behind_under_any_leader() {
 #[test]
 fn a_success_serves_only_the_changes_before_its_start() {
     let mut world = World::in_sync(balancer());
-    let first = world.wall;
+    let first = world.now.wall;
     world.web(&["w1", "w2"]);
     world.pass(3.0);
-    let second = world.wall;
+    let second = world.now.wall;
     world.web(&["w1"]);
     world.pass(3.0);
     assert_eq!(world.since(), Some(first), "the way back needs a run too");
@@ -138,7 +138,7 @@ fn a_module_input_puts_a_scheduled_task_behind_only_at_its_tick() {
     world.web(&["w2"]);
     assert_eq!(world.since(), None);
     world.pass(60.0);
-    assert_eq!(world.since(), Some(world.wall - TimeDelta::seconds(1)));
+    assert_eq!(world.since(), Some(world.now.wall - TimeDelta::seconds(1)));
 }
 
 #[test]
@@ -149,14 +149,14 @@ fn a_tick_counts_also_while_a_guard_stops_the_run_of_a_take_over() {
     next.web(&["green"]);
     assert_eq!(next.reason("a"), None);
     next.pass(240.0);
-    assert_eq!((next.since(), next.told.as_slice()), (Some(next.wall - TimeDelta::seconds(1)), &["guard"][..]));
+    assert_eq!((next.since(), next.told.as_slice()), (Some(next.now.wall - TimeDelta::seconds(1)), &["guard"][..]));
 }
 
 #[test]
 fn a_confirmed_plan_whose_run_waits_puts_its_task_behind() {
     let mut world = World::in_sync(balancer());
     world.tasks.holds.set_pause(Some(pause()));
-    world.tasks.trigger_confirmed("a", None, world.moment()).unwrap();
+    world.tasks.trigger_confirmed("a", None, world.now).unwrap();
     world.drain();
     assert_eq!(world.reason("a"), Some("paused"));
 }
@@ -175,11 +175,11 @@ fn a_success_under_a_rejected_revision_repeats_no_warning() {
 #[test]
 fn a_failing_source_puts_its_tasks_behind_and_stops_no_run() {
     let mut world = World::in_sync(balancer());
-    world.tasks.handle_faults([(service("web"), Fault::new("refused".to_owned()))].into());
+    world.tasks.inputs().handle_faults([(service("web"), Fault::new("refused".to_owned()))].into());
     world.request("a").unwrap();
     world.succeed();
-    assert_eq!((world.reason("a"), world.successor().since()), (Some("source-failing"), Some(world.wall)));
-    world.tasks.handle_faults(BTreeMap::new());
+    assert_eq!((world.reason("a"), world.successor().since()), (Some("source-failing"), Some(world.now.wall)));
+    world.tasks.inputs().handle_faults(BTreeMap::new());
     world.drain();
     assert_eq!(world.reason("a"), None);
 }
@@ -287,7 +287,7 @@ fn drift_that_waits_for_its_correction_survives_a_take_over() {
     world.finish(&check, Outcome::Drifted("gone".to_owned()));
     let mut next = world.successor();
     next.web(&["w1"]);
-    assert_eq!((next.since(), next.started().skip_if_fingerprint), (Some(world.wall), None));
+    assert_eq!((next.since(), next.started().skip_if_fingerprint), (Some(world.now.wall), None));
 }
 
 #[test]

@@ -6,13 +6,13 @@ use crate::task::report::Status;
 
 fn manual(world: &mut World, run: ManualRun) -> Start {
     let spec = module(on_members("a", None));
-    world.tasks.begin_manual(spec, run, "a token".to_owned(), world.moment()).unwrap();
+    world.tasks.begin_manual(spec, run, "a token".to_owned(), world.now).unwrap();
     world.drain();
     world.started()
 }
 
 fn try_out(world: &mut World, spec: TaskSpec, kind: RunKind) -> Start {
-    world.tasks.begin_trial(spec, kind, None, world.moment()).unwrap();
+    world.tasks.begin_trial(spec, kind, None, world.now).unwrap();
     world.drain();
     world.started()
 }
@@ -47,7 +47,7 @@ fn a_provisional_task_ends_with_the_lease_and_keeps_its_name_while_its_process_l
     let first = try_out(&mut world, command("new"), RunKind::FirstApply);
     world.lose();
     world.lead(2);
-    let again = world.tasks.begin_trial(command("new"), RunKind::FirstApply, None, world.moment());
+    let again = world.tasks.begin_trial(command("new"), RunKind::FirstApply, None, world.now);
     assert_eq!(again, Err(TaskError::Active("new".into())));
     world.finish(&first, Outcome::Success);
     assert_eq!(world.tasks.slots.all_specs().count(), 0);
@@ -57,7 +57,7 @@ fn a_provisional_task_ends_with_the_lease_and_keeps_its_name_while_its_process_l
 fn a_new_schedule_starts_now_and_not_at_the_last_input() {
     let mut world = World::calm(vec![command("quiet")]);
     world.pass(90.0);
-    world.tasks.add(on_schedule("new", "* * * * *"), world.moment());
+    world.tasks.add(on_schedule("new", "* * * * *"), world.now);
     world.pass(29.0);
     assert_eq!(world.take_starts(), [""; 0]);
     world.pass(2.0);
@@ -67,7 +67,7 @@ fn a_new_schedule_starts_now_and_not_at_the_last_input() {
 #[test]
 fn the_repeat_of_an_interrupted_run_has_its_tick() {
     let mut world = World::calm(vec![on_schedule("backup", "* * * * *")]);
-    let tick = (world.wall + TimeDelta::minutes(1)).to_utc();
+    let tick = (world.now.wall + TimeDelta::minutes(1)).to_utc();
     world.pass(60.5);
     let first = world.started();
     assert_eq!(world.tasks.slots.with_run(first.run).and_then(Slot::served_tick), Some(tick));

@@ -134,13 +134,13 @@ fn a_report_tells_what_runs_and_why() {
     world.request("c").unwrap();
     let start = world.started();
     assert_eq!(start.run.uuid().get_version_num(), 4);
-    let began = world.wall;
+    let began = world.now.wall;
     world.pass(7.0);
     let changes = world.changes;
     world.finish(&start, Outcome::Success);
     assert!(world.changes > changes);
     let event = world.events("c").remove(0);
-    assert_eq!((event.id, event.start_time, event.end_time), (start.run, began, world.wall));
+    assert_eq!((event.id, event.start_time, event.end_time), (start.run, began, world.now.wall));
     assert_eq!((event.is_success(), event.error, event.trigger.as_str()), (true, None, "request"));
 }
 

@@ -13,13 +13,13 @@ fn a_hundred_callers_share_two_reads_and_none_gets_an_older_one() {
         let mut done = 0;
         for caller in &callers[usize::from(expected == 99)..] {
             world.pass(0.01);
-            let at = world.moment();
-            done += usize::from(world.tasks.ask_wait(caller, at).unwrap().is_done());
-            reads.extend(world.tasks.waits().poll_refresh().into_iter().map(|query| (query, at.mono)));
+            let at = world.now;
+            done += usize::from(world.tasks.waits().ask(caller, at).unwrap().is_done());
+            reads.extend(world.tasks.sources.waits.poll_refresh().into_iter().map(|query| (query, at.mono)));
         }
         assert_eq!(done, expected);
         let (query, asked) = reads.last().unwrap();
-        world.tasks.waits().note_fresh(query, *asked);
+        world.tasks.sources.waits.note_fresh(query, *asked);
     }
     assert_eq!((reads.len(), world.starts.len()), (2, 0));
 }
@@ -101,7 +101,7 @@ fn a_wait_needs_a_task() {
         (question(Goal::Applied, &["backup", "x*"]), WaitError::NoMatch("x*".to_owned())),
         (question(Goal::Removed(name("a")), &["backup"]), WaitError::NoInstances),
     ] {
-        assert_eq!(world.tasks.ask_wait(&question, world.moment()), Err(error));
+        assert_eq!(world.tasks.waits().ask(&question, world.now), Err(error));
     }
 }
 
@@ -118,11 +118,11 @@ impl World {
     /// Asks, with sources that answer at once. Returns the tasks that are not done.
     fn open(&mut self, question: &Question) -> Vec<String> {
         self.pass(1.0);
-        let at = self.moment();
-        let mut status = self.tasks.ask_wait(question, at).unwrap();
-        for query in self.tasks.waits().poll_refresh() {
-            self.tasks.waits().note_fresh(&query, at.mono);
-            status = self.tasks.ask_wait(question, at).unwrap();
+        let at = self.now;
+        let mut status = self.tasks.waits().ask(question, at).unwrap();
+        for query in self.tasks.sources.waits.poll_refresh() {
+            self.tasks.sources.waits.note_fresh(&query, at.mono);
+            status = self.tasks.waits().ask(question, at).unwrap();
         }
         self.pass(1.0);
         let open = status.tasks.iter().filter(|(_, stage)| *stage != Stage::Done);
