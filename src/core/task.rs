@@ -47,6 +47,7 @@ pub mod sync;
 mod tasks;
 #[cfg(test)]
 mod tests;
+mod timers;
 
 pub use crate::ids::{RunId, TaskName};
 pub use accepted::Accepted;

@@ -233,7 +233,7 @@ pub(super) fn handle_tried(run: RunId, outcome: Outcome, found: Option<TrialResu
 /// Removes a task that existed only for its trial run, and ends the watches that only this run needed.
 fn clean_up_trial(task: &TaskName, cx: &mut Context<'_>) {
     if cx.state.tasks.slots.is_provisional(task) {
-        cx.state.tasks.remove(task, cx.state.time.moment());
+        cx.state.tasks.definitions().remove(task, cx.state.time.moment());
         // The files of another agent may have a task of this name, whose events stay.
         if !cx.state.roster.is_known(task) {
             forget(task, cx.runs, cx.recovery, cx.state);

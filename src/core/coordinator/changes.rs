@@ -120,7 +120,7 @@ fn set_enabled(
     if run == RunMode::Later || !enabled {
         return Ok(Progress::Changed(Answer::Done));
     }
-    let ticket = cx.state.tasks.trigger_confirmed(&task, Some(by.kept()), cx.state.time.moment())?;
+    let ticket = cx.state.tasks.requests().trigger_confirmed(&task, Some(by.kept()), cx.state.time.moment())?;
     cx.waive(&task, ticket);
     if was_enabled {
         retry_rejected(&task, cx);
@@ -154,7 +154,7 @@ fn retry_rejected(task: &TaskName, cx: &mut Context<'_>) {
 /// Requests a run, and stores the request. Returns its ticket, if the cluster version lets runs name it.
 fn request_run(task: &TaskName, by: &Caller, cx: &mut Context<'_>) -> Result<Option<u64>, ChangeError> {
     cx.task(task)?;
-    let ticket = cx.state.tasks.trigger(task, Some(by.kept()), cx.state.time.moment())?;
+    let ticket = cx.state.tasks.requests().trigger(task, Some(by.kept()), cx.state.time.moment())?;
     store_request(task, ticket, by, cx);
     Ok(cx.state.view.version.allows(Feature::ExtensibleRecords).then_some(ticket))
 }

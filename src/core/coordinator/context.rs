@@ -92,12 +92,12 @@ impl<'a> Context<'a> {
         info!(task = task.as_str(), by = submission.revision.by, "task created through the API");
         definitions::store(&task, self.state);
         if self.state.tasks.slots.is_provisional(&task) {
-            self.state.tasks.confirm(&task);
+            self.state.tasks.definitions().confirm(&task);
             super::revisions::note_outcomes_in_history(&task, self.state);
             definitions::store(&task, self.state);
             super::applied::record_history(&task, self.state);
         } else {
-            self.state.tasks.add(spec, at);
+            self.state.tasks.definitions().add(spec, at);
             wait_for_former_run(&task, self.recovery, self.state);
             self.state.watch();
         }
@@ -113,7 +113,7 @@ impl<'a> Context<'a> {
         match self.state.roster.delete(task, by.kept(), time.wall.timestamp()) {
             Ok(()) => {
                 self.state.begin_removal(task);
-                self.state.tasks.remove(task, time.moment());
+                self.state.tasks.definitions().remove(task, time.moment());
                 self.state.watch();
             }
             Err(_) if self.state.leading.is_undecodable(task) => self.state.recorder.write([TASK.delete(task)]),
@@ -130,7 +130,7 @@ impl<'a> Context<'a> {
     pub(super) fn set_enabled(&mut self, task: &TaskName, enabled: bool, by: &Caller) -> Result<(), ChangeError> {
         let state = &mut *self.state;
         let is_new = enabled && state.roster.task(task).is_some_and(|before| !before.enabled);
-        state.tasks.set_enabled(task, enabled, state.time.moment())?;
+        state.tasks.definitions().set_enabled(task, enabled, state.time.moment())?;
         state.roster.set_enabled(task, enabled, by.kept(), state.time.wall.timestamp());
         definitions::store(task, state);
         state.leading.callers.outdate(task);
@@ -172,7 +172,7 @@ impl<'a> Context<'a> {
         let text = format!("cancelled by {by}");
         let grace = force.then_some(Duration::ZERO);
         // The next leader does not repeat trial runs, so nothing is stored.
-        if let Some((run, started)) = state.tasks.cancel_trial(task, &text) {
+        if let Some((run, started)) = state.tasks.requests().cancel_trial(task, &text) {
             info!(task = task.as_str(), %run, by = %by, "the trial run is cancelled");
             state.events.note_cancel(task, run, &text, &state.tasks);
             let ends_within = started.then(|| self.runs.cancel(run, &text, grace, state));
@@ -180,7 +180,7 @@ impl<'a> Context<'a> {
             let trigger = Trigger::Request.as_str().to_owned();
             return Ok(CancelledReport { run, start_time, trigger, by: text, ends_within, queued: None });
         }
-        let cancelling = state.tasks.cancel(task, &text, state.time.moment())?;
+        let cancelling = state.tasks.requests().cancel(task, &text, state.time.moment())?;
         let event = &cancelling.event;
         let text = event.error.clone().unwrap_or(text);
         info!(task = task.as_str(), run = %event.id, by = %by, force, "the run is cancelled");
@@ -268,7 +268,7 @@ impl<'a> Context<'a> {
 pub(super) fn wait_for_former_run(task: &TaskName, recovery: &Recovery, state: &mut State) {
     let time = state.time;
     if let Some(it) = recovery.alive(task, state) {
-        state.tasks.hold_until(task, &it.run.agent, it.until, time.moment());
+        state.tasks.take_over().hold_until(task, &it.run.agent, it.until, time.moment());
         let mut entry = it.run.clone();
         entry.disown();
         state.record_run(task, &entry);

@@ -169,7 +169,7 @@ pub(super) fn reload(
     let difference = Difference { still_deleted, waiting, ..apply_roster_changes(None, runs, recovery, state) };
     if difference.is_empty() {
         // The order of the tasks may have changed.
-        state.tasks.replace(state.roster.tasks(), state.time.moment());
+        state.tasks.definitions().replace(state.roster.tasks(), state.time.moment());
         info!("configuration reloaded: no task changed");
     } else {
         let [added, changed, removed] =
@@ -205,7 +205,7 @@ pub(super) fn apply_roster_changes(
         state.begin_removal(task);
     }
     if !difference.is_empty() {
-        state.tasks.replace(state.roster.tasks(), state.time.moment());
+        state.tasks.definitions().replace(state.roster.tasks(), state.time.moment());
     }
     let mut decided = Vec::new();
     for task in &difference.added {

@@ -268,7 +268,7 @@ impl Delegator {
             inputs: stored.as_ref().map(|stored| stored.hash),
             instances: stored.and_then(|stored| stored.instances),
         };
-        let is_adopted = state.tasks.adopt(adopted, epoch, at);
+        let is_adopted = state.tasks.take_over().adopt(adopted, epoch, at);
         super::revisions::adopt_run(&task, run, revision, state);
         runs.enter(run, state);
         debug_assert!(is_adopted, "the task exists and has no run");
@@ -412,7 +412,7 @@ fn repeat_cancellation(task: &TaskName, run: RunId, runs: &mut Runs, state: &mut
     let cancelled =
         state.tasks.slots.history(task).and_then(|kept| kept.cancelled.as_ref()).filter(|it| it.event.id == run);
     if let Some(by) = cancelled.and_then(|it| it.event.error.clone())
-        && state.tasks.cancel(task, &by, state.time.moment()).is_ok()
+        && state.tasks.requests().cancel(task, &by, state.time.moment()).is_ok()
     {
         state.events.note_cancel(task, run, &by, &state.tasks);
         runs.cancel(run, &by, None, state);

@@ -23,7 +23,7 @@ use crate::plan::{Strictness, TerraformPlan};
 use crate::revision::{Cause, Deploying, Digest, RevisionId, ShownPlan};
 use crate::roster::{Source, Submission, TaskRevision};
 use crate::rules::Rule;
-use crate::task::{ObstacleKind, RunId, RunKind, Start, TaskError, TaskName, Tasks};
+use crate::task::{ObstacleKind, RunId, RunKind, Start, TaskError, TaskName};
 
 /// The most revisions that wait for their confirmation.
 const PLANNED_MAX: usize = 32;
@@ -298,8 +298,12 @@ fn store_and_run(
         return Ok(Progress::Changed(Answer::Deployment(deployment)));
     }
     // A pipeline may deploy at any time, also while a guard holds back a loss of instances.
-    let trigger = if is_upgrade(&planned.submission) { Tasks::trigger_confirmed } else { Tasks::trigger_guarded };
-    let ticket = trigger(&mut cx.state.tasks, task, Some(by.kept()), at)?;
+    let mut requests = cx.state.tasks.requests();
+    let ticket = if is_upgrade(&planned.submission) {
+        requests.trigger_confirmed(task, Some(by.kept()), at)?
+    } else {
+        requests.trigger_guarded(task, Some(by.kept()), at)?
+    };
     store_request(task, ticket, by, cx);
     cx.state.leading.entry(task).confirmed = Some(planned.into());
     deployment.ticket = Some(ticket);

@@ -9,15 +9,15 @@ use crate::task::{RevisionKey, TaskName};
 /// Passes the present revision of a task on. Call it after each change of the task in the roster.
 pub(super) fn update(task: &TaskName, state: &mut State) {
     if let Some(key) = revision_key(task, state) {
-        state.tasks.set_revision(task, key);
+        state.tasks.definitions().set_revision(task, key);
     }
 }
 
 /// Passes the first revision of a task on. Its first run may have succeeded before that revision was stored.
 pub(super) fn note_created(task: &TaskName, state: &mut State) {
     if let Some(key) = revision_key(task, state) {
-        state.tasks.set_revision(task, key);
-        state.tasks.assume_applied_revision(task, key);
+        state.tasks.definitions().set_revision(task, key);
+        state.tasks.definitions().assume_applied_revision(task, key);
     }
 }
 
@@ -31,7 +31,7 @@ pub(super) fn take_over(state: &mut State) {
         {
             key.number = stored.number;
         }
-        state.tasks.assume_applied_revision(&task, key);
+        state.tasks.definitions().assume_applied_revision(&task, key);
     }
 }
 

@@ -72,7 +72,7 @@ impl Manual {
         if self.has_disabled && !is_outdated {
             // The task runs if its inputs have changed meanwhile.
             cx.set_enabled(task, true, &self.by)?;
-            cx.state.tasks.handle_reload([task], cx.state.time.moment());
+            cx.state.tasks.definitions().handle_reload([task], cx.state.time.moment());
         }
         Err(refusal)
     }

@@ -111,7 +111,7 @@ impl Pausing {
 
     /// The requested run with this ticket has `-force`, so it passes the obstacles that allow that.
     pub(super) fn force(task: &TaskName, ticket: u64, state: &mut State) {
-        let passes = state.tasks.forceable(task, state.time.moment());
+        let passes = state.tasks.requests().forceable(task, state.time.moment());
         if passes.is_empty() {
             return;
         }
@@ -119,14 +119,14 @@ impl Pausing {
             pause.forced.insert(task.clone(), ticket);
             state.recorder.write([PAUSE.put("", pause)]);
         }
-        state.tasks.force(task, ticket, &passes);
+        state.tasks.requests().force(task, ticket, &passes);
     }
 
     /// The tasks have their lease. The forced runs that the former leader has not finished start.
     pub(super) fn continue_forced(state: &mut State) {
         let Some(pause) = state.leading.pause.current.clone() else { return };
         for (task, ticket) in &pause.forced {
-            state.tasks.force(task, *ticket, &[ObstacleKind::Paused]);
+            state.tasks.requests().force(task, *ticket, &[ObstacleKind::Paused]);
         }
     }
 

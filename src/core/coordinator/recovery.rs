@@ -180,7 +180,13 @@ impl Recovery {
         let members = state.view.members.iter();
         let alive = members.filter(|it| it.state == MemberState::Alive && it.role == AgentRole::Agent);
         let alive = alive.filter(|it| state.view.version.may_execute(&it.id));
-        state.tasks.begin_delegation(homes, drained, alive.map(|it| it.id.clone()).collect(), executors, at);
+        state.tasks.take_over().begin_delegation(
+            homes,
+            drained,
+            alive.map(|it| it.id.clone()).collect(),
+            executors,
+            at,
+        );
 
         // These tasks run even if nothing has changed: their run was interrupted and not cancelled, or is requested.
         let interrupted = journal.0.iter().filter(|(_, run)| run.is_interrupted() && !run.only_looks());
@@ -196,12 +202,17 @@ impl Recovery {
             }
         }
         due.extend(requests.keys().cloned());
-        state.tasks.restore(histories, &due);
+        state.tasks.take_over().restore(histories, &due);
         super::desired::take_over(state);
         super::plans::take_over(state);
         for (task, RunRequest { ticket, by }) in requests {
             let accepted = stored.accepted.get(&task).filter(|(of, _)| *of == ticket);
-            state.tasks.note_promise(&task, ticket, by, accepted.map_or(Accepted::Everything, |(_, it)| it.clone()));
+            state.tasks.take_over().note_promise(
+                &task,
+                ticket,
+                by,
+                accepted.map_or(Accepted::Everything, |(_, it)| it.clone()),
+            );
         }
 
         super::rollout::take_over(stored.progress, &journal, epoch, state);
@@ -313,7 +324,7 @@ impl Recovery {
                     state.note_lost_apply(task, it.run.run, by);
                 }
                 info!(task = task.as_str(), %epoch, member = %by, agent = %by, "the interrupted run has ended, as its agent reports");
-                state.tasks.handle_unfinished_over(task);
+                state.tasks.take_over().handle_unfinished_over(task);
             }
         }
     }
@@ -324,7 +335,7 @@ impl Recovery {
         for (task, it) in self.former.extract_if(.., has_succeeded).collect::<Vec<_>>() {
             close(&task, &it.run, state);
             state.recorder.end_decision();
-            state.tasks.handle_unfinished_over(&task);
+            state.tasks.take_over().handle_unfinished_over(&task);
         }
     }
 
@@ -399,7 +410,8 @@ fn heard_success(run: &JournalEntry, state: &State) -> Option<Heard> {
 
 /// Ends an interrupted run in the journal, and gives it its event.
 fn close(task: &TaskName, run: &JournalEntry, state: &mut State) {
-    state.tasks.release_former_run(task, run.run, heard_success(run, state).is_some());
+    let success = heard_success(run, state);
+    state.tasks.take_over().release_former_run(task, run.run, success.is_some());
     super::applied::record_progress(state);
     let Some(epoch) = state.recorder.epoch() else { return };
     if state.leading.is_undecodable(task) {
@@ -414,7 +426,6 @@ fn close(task: &TaskName, run: &JournalEntry, state: &mut State) {
         ended.disown();
         return state.record_run(task, &ended);
     }
-    let success = heard_success(run, state);
     if !run.finished {
         let interrupted = !run.only_looks() && success.is_none();
         state.record_run(task, &run.clone().ended(interrupted));
@@ -433,12 +444,12 @@ fn close(task: &TaskName, run: &JournalEntry, state: &mut State) {
             let end_time = at.max(event.start_time);
             let exit_code = Some(0);
             let event = RunEvent { result: RunResult::Success, end_time, error: None, exit_code, ..event };
-            state.tasks.note_late_success(task, event, success.ticket, state.time.moment())
+            state.tasks.take_over().note_late_success(task, event, success.ticket, state.time.moment())
         }
         Some(Trigger::Terraform) => state.record_terraform_run(task, event),
-        Some(Trigger::Destroy) => state.tasks.note_cut_off(task, event),
+        Some(Trigger::Destroy) => state.tasks.take_over().note_cut_off(task, event),
         trigger if run.only_looks() => trigger == Some(Trigger::DriftCheck) && !run.finished,
-        _ => state.tasks.note_cut_off(task, event),
+        _ => state.tasks.take_over().note_cut_off(task, event),
     };
     if has_log {
         state.recorder.hold(Held::Output(Output::CloseLog { epoch, task: task.clone(), run: id, line }));

@@ -90,7 +90,7 @@ pub(super) fn begin(start: &Start, state: &mut State) {
 pub(super) fn adopt_run(task: &TaskName, run: RunId, number: Option<u64>, state: &mut State) {
     let stored = state.roster.entry(task);
     if number.zip(stored.wanted()).is_some_and(|(number, wanted)| number != wanted.number) {
-        state.tasks.handle_reload([task], state.time.moment());
+        state.tasks.definitions().handle_reload([task], state.time.moment());
     }
     if let Some(revision) = number.map_or_else(|| stored.wanted(), |number| stored.numbered(number)).cloned() {
         note_module(run, if revision.is_draft() { None } else { revision.id() }, state);
@@ -343,7 +343,7 @@ pub(super) fn end(task: &TaskName, run: RunId, agent: &MemberId, outcome: &Outco
         }
         state.roster.reject(task, revision.number, why, state.time.wall.timestamp());
         if callers::rejected_revision(task, state) == Some(revision.number) {
-            state.tasks.reopen_requests(task, state.time.moment());
+            state.tasks.requests().reopen_requests(task, state.time.moment());
         }
     }
 }

@@ -32,9 +32,12 @@ pub(super) fn take_over(mut stored: BTreeMap<TaskName, Progress>, journal: &Jour
     for (task, progress) in &mut stored {
         progress.note_journal(journal.0.get(task).map(|entry| entry.run));
     }
-    state.tasks.restore_rollout(Order::new(stored, epoch, state.view.restored, rules), targets);
+    state.tasks.take_over().restore_rollout(Order::new(stored, epoch, state.view.restored, rules), targets);
     for spec in state.tasks.slots.specs().collect::<Vec<_>>() {
-        state.tasks.set_approved(&spec.name, state.leading.plan(&spec.name).is_some_and(|plan| plan.is_approved()));
+        state
+            .tasks
+            .requests()
+            .set_approved(&spec.name, state.leading.plan(&spec.name).is_some_and(|plan| plan.is_approved()));
     }
 }
 

@@ -173,7 +173,7 @@ impl State {
 
     /// Watches exactly the queries of the tasks. To be called after every change of them.
     pub(super) fn watch(&mut self) {
-        self.tasks.forget_removed();
+        self.tasks.definitions().forget_removed();
         let queries: BTreeSet<Query> = self.tasks.slots.queries();
         self.emit(Output::Watch(queries));
     }
@@ -221,7 +221,7 @@ impl State {
         for task in tasks {
             self.end_cancellation(task);
         }
-        self.tasks.handle_reload(tasks.iter().copied(), self.time.moment());
+        self.tasks.definitions().handle_reload(tasks.iter().copied(), self.time.moment());
     }
 
     /// A module is disabled so that a person can change its state. So the run that follows its enabling is not skipped.
@@ -285,7 +285,7 @@ impl State {
     /// A task has this plan, or this decision about it. The caller writes it.
     pub(super) fn set_plan(&mut self, task: &TaskName, plan: PlanView) {
         let plan = Arc::new(plan);
-        self.tasks.set_approved(task, plan.is_approved());
+        self.tasks.requests().set_approved(task, plan.is_approved());
         self.events.note(task, Happened::Plan(plan.clone()));
         self.leading.entry(task).plan = Some(plan);
         self.show_plan(task);
@@ -297,7 +297,7 @@ impl State {
         self.forget_plan_parts(task);
         self.leading.entry(task).plan_basis = None;
         let Some(plan) = self.leading.entry(task).plan.take() else { return false };
-        self.tasks.set_approved(task, false);
+        self.tasks.requests().set_approved(task, false);
         self.events.note(task, Happened::PlanGone(plan));
         self.show_plan(task);
         self.is_outdated = true;

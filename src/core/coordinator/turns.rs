@@ -44,7 +44,7 @@ pub(super) fn serve_queued(cx: &mut Context<'_>) {
             continue;
         }
         if !is_preview(&queued.request) {
-            cx.state.tasks.end_retries(&queued.task, cx.state.time.moment());
+            cx.state.tasks.requests().end_retries(&queued.task, cx.state.time.moment());
         }
         if !cx.state.tasks.slots.has_run(&queued.task) {
             serve(queued.caller, queued.request, cx);

@@ -13,8 +13,8 @@ use super::{Attempts, RunId};
 use crate::definition::fingerprint::Fingerprint;
 use crate::extensible::UnknownFields;
 
-/// The stored history of one task, which the next leader restores ([`super::Tasks::restore`]). `records::history` knows
-/// how it lies in registers.
+/// The stored history of one task, which the next leader restores. `records::history` and `records::applied` know how it
+/// lies in registers.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct SavedHistory {
     /// The number of all events so far.

@@ -28,7 +28,7 @@ pub enum Output {
     Start(Start),
     /// The result of `reports` has changed.
     Changed,
-    /// The stored history of this task has changed: [`super::Tasks::kept`].
+    /// The stored history of this task has changed.
     Recorded(TaskName),
     /// Its [`SyncState`](super::sync::SyncState) or its last success has changed.
     SyncChanged(TaskName),
@@ -36,7 +36,7 @@ pub enum Output {
     Behind(TaskName, Behind),
     /// A task of which they have heard that is in sync again.
     InSync(TaskName),
-    /// The run for this ticket of [`super::Tasks::trigger`] is over, with all attempts. `Recorded` follows right after
+    /// The run for the request with this ticket is over, with all attempts. `Recorded` follows right after
     /// it.
     Served {
         /// The ticket.
@@ -93,7 +93,7 @@ pub struct Start {
     pub leeway: Leeway,
     /// When it was triggered; `None`: it is a retry or a trial run.
     pub asked: Option<TriggerTimes>,
-    /// The tickets of the requests for it, see [`super::Tasks::trigger`].
+    /// The tickets of the requests for it.
     pub tickets: Vec<u64>,
 }
 

@@ -378,12 +378,9 @@ impl Slot {
         }
     }
 
-    /// Handles the timers that have expired. Returns whether anything changed, and the text of a wait that ended.
-    pub(super) fn expire_timers(&mut self, now: Moment) -> (bool, Option<String>) {
-        let mut changed = false;
-        let over = self.former_run.take_if(|hold| hold.until <= now.mono).map(|wait| wait.obstacle.text);
-        changed |= over.is_some();
-        changed |= self.parked.take_if(|until| until.mono <= now.mono).is_some();
+    /// Handles the timers that have expired. Returns whether anything changed.
+    pub(super) fn expire_timers(&mut self, now: Moment) -> bool {
+        let mut changed = self.parked.take_if(|until| until.mono <= now.mono).is_some();
         if self.schedule.next_check.take_if(|next| *next <= now.mono).is_some() && self.is_idle() {
             self.ask(Trigger::DriftCheck, None, now);
             changed = true;
@@ -407,7 +404,7 @@ impl Slot {
             run.step = Step::Due(until.mono);
             changed = true;
         }
-        (changed, over)
+        changed
     }
 
     /// The kind of its next run or attempt and since when that is due, whatever is in the way.

@@ -1,65 +1,55 @@
 //! The state machine for all tasks: inputs and the time go in, [`Output`]s come out.
 //!
-//! - **A lease begins**: every enabled task gets a trigger, in the order of the configuration. A command with a schedule
-//!   gets one only if it was due while there was no leader, or if its run was interrupted. If a run of a former leader may
-//!   still be alive, only its task waits for it. Unlike in CTS, a failed first run is retried like any
-//!   other, because a failure never ends the process.
+//! [`Tasks`] owns the parts, and lends each handler those that it needs. A handler changes slots and asks for a [`review`],
+//! so several inputs make one change. Only a review has the scheduler start runs.
+//!
 //! - **A lease ends**: pending triggers, timers and retries are dropped, because the next leader starts the tasks.
 //!   Running processes are remembered until their end, so that a regained lease does not start a second one.
 //! - **An interrupted run** is no failure, and has an event only if it had begun. If this agent leads, the task runs
 //!   again.
-//! - **Order**: tasks start in the order in which they become due, at most `max_parallel` at a time.
 //! - **A trial run** is for one caller, who decides afterwards what its result means. It inspects a task, or checks it
 //!   before it is created or enabled. It starts like any other run and has no retries. A task that is tried before its
 //!   creation is *provisional*: nobody sees it, but it is triggered like any task, so no change during its first run is lost.
-//!
-//! Inputs only change [`slots`] and [`sources`], so several of them make one change. Then [`settle`] starts the runs. [`gate`] finds
-//! what is in their way, [`comparison`] whether a task is in sync, and [`ending`] what the end of an attempt means.
-//!
-//! # Steps of the wall clock
-//!
-//! Each moment of a schedule comes once. The clock is checked every [`CLOCK_CHECK_INTERVAL`], so after a step forward
-//! over such a moment the task runs once, late by at most that. After a step back, past moments do not come again, and
-//! the task waits for the next new one. Only a step back of more than three hours counts as the correction of a wrong
-//! clock, and the schedule starts again from the corrected time. If the clock then returns, its last moment is not repeated.
 
-mod attempts;
-mod comparison;
 mod definitions;
 mod ending;
-mod executors;
-mod gate;
 mod inputs;
-mod lease;
 mod requests;
-mod rollout;
-mod settle;
-mod trials;
-mod turns;
-mod views;
+mod review;
+mod take_over;
 mod wait;
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
-pub use self::executors::AdoptedRun;
+use quorate_proto::Epoch;
+
+use self::definitions::DefinitionHandler;
+use self::ending::Ending;
 use self::inputs::InputHandler;
-pub use self::lease::Unfinished;
 pub use self::requests::Cancelling;
+use self::requests::RequestHandler;
+use self::review::Review;
+use self::take_over::TakeOverHandler;
+pub use self::take_over::{AdoptedRun, Unfinished};
 use self::wait::WaitHandler;
 use super::gate::Gate;
-use super::holds::Holds;
+use super::holds::{Affected, Holds};
+use super::manual::ManualRun;
 use super::outbox::Outbox;
+use super::report::TaskReport;
 use super::scheduler::Scheduler;
-use super::slot::Moment;
+use super::slot::{Moment, Slot};
 use super::slots::Slots;
 use super::sources::Sources;
-use super::{Output, Settings, TaskName};
+use super::timers::Timers;
+use super::{Assigner, Level, Outcome, Output, RunId, RunKind, SavedHistory, Settings, TaskName};
 use crate::cluster::ClusterVersion;
 use crate::definition::TaskSpec;
-use crate::rules::Rules;
-
-/// How often the wall clock is checked while a schedule waits. Timers do not notice when somebody sets it.
-const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(30);
+use crate::hold::Hold;
+use crate::rollout::Blocks;
+use crate::rules::{Rule, Rules};
 
 /// Why a command to the tasks was refused. Nothing changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -81,19 +71,22 @@ pub enum TaskError {
     NotLeading,
 }
 
-/// All tasks of the configuration.
+/// All tasks of an agent.
 #[derive(Debug)]
 pub struct Tasks {
-    pub(crate) rules: Rules,
+    /// Each task: its definition, its trigger, its run and its history.
     pub(crate) slots: Slots,
+    /// Their inputs.
     pub(crate) sources: Sources,
+    /// What the coordinator has put in their way.
     pub(crate) holds: Holds,
+    /// Decides which of them starts.
     pub(crate) scheduler: Scheduler,
     pub(crate) outbox: Outbox,
-    /// The last ticket that was given out.
-    tickets: u64,
-    /// The last reading of the clocks.
-    last: Option<Moment>,
+    pub(crate) rules: Rules,
+    timers: Timers,
+    /// The ticket of the newest request.
+    last_ticket: u64,
 }
 
 impl Tasks {
@@ -106,16 +99,26 @@ impl Tasks {
             holds: Holds::default(),
             scheduler: Scheduler::new(settings, seed),
             outbox: Outbox::default(),
-            tickets: 0,
-            last: None,
+            timers: Timers::default(),
+            last_ticket: 0,
         };
-        tasks.define_all(specs);
+        tasks.definitions().define_all(specs);
         tasks
     }
 
-    /// Answers what is in the way of a run.
-    pub(crate) fn gate(&self) -> Gate<'_> {
-        Gate { slots: &self.slots, sources: &self.sources, holds: &self.holds, scheduler: &self.scheduler }
+    // Handlers.
+
+    /// Adds, changes and removes tasks.
+    pub(crate) fn definitions(&mut self) -> DefinitionHandler<'_> {
+        DefinitionHandler {
+            slots: &mut self.slots,
+            sources: &mut self.sources,
+            holds: &mut self.holds,
+            scheduler: &mut self.scheduler,
+            timers: &mut self.timers,
+            outbox: &mut self.outbox,
+            rules: self.rules,
+        }
     }
 
     /// Takes new inputs from the cluster and the sources.
@@ -123,45 +126,228 @@ impl Tasks {
         InputHandler { slots: &mut self.slots, sources: &mut self.sources, scheduler: &self.scheduler }
     }
 
+    /// Takes the requests of people for runs.
+    pub(crate) fn requests(&mut self) -> RequestHandler<'_> {
+        RequestHandler {
+            slots: &mut self.slots,
+            sources: &self.sources,
+            holds: &self.holds,
+            scheduler: &mut self.scheduler,
+            outbox: &mut self.outbox,
+            last_ticket: &mut self.last_ticket,
+        }
+    }
+
+    /// Takes what former leaders have left.
+    pub(crate) fn take_over(&mut self) -> TakeOverHandler<'_> {
+        TakeOverHandler {
+            slots: &mut self.slots,
+            sources: &mut self.sources,
+            scheduler: &mut self.scheduler,
+            outbox: &mut self.outbox,
+        }
+    }
+
     /// Answers the callers that wait for tasks.
     pub(crate) fn waits(&mut self) -> WaitHandler<'_> {
         WaitHandler { slots: &self.slots, sources: &mut self.sources }
     }
 
+    /// Answers what is in the way of a run.
+    pub(crate) fn gate(&self) -> Gate<'_> {
+        Gate { slots: &self.slots, sources: &self.sources, holds: &self.holds, scheduler: &self.scheduler }
+    }
+
+    // Inputs that concern several parts.
+
+    /// Lets this assigner choose a member for each run from now on.
+    pub fn delegate_with(&mut self, assigner: Assigner) {
+        self.scheduler.assigner = Some(assigner);
+        self.slots.touch_all();
+    }
+
     /// Sets the cluster version, whether this agent leads or not. Tasks that waited for it keep their triggers.
-    pub fn handle_version(&mut self, version: &ClusterVersion) {
+    pub(crate) fn handle_version(&mut self, version: &ClusterVersion) {
         if self.scheduler.version != *version {
             self.scheduler.version = version.clone();
-            self.slots.touch_all();
-            self.slots.request_review();
+            self.slots.request_review_of_all();
+        }
+    }
+
+    /// Sets the targets and windows of this agent's files.
+    pub(crate) fn set_blocks(&mut self, blocks: Blocks) {
+        if self.scheduler.blocks != blocks {
+            self.scheduler.blocks = blocks;
+            self.slots.request_review_of_all();
+        }
+    }
+
+    /// Begins a leadership: every enabled task runs once, unless nothing it depends on has changed.
+    pub fn handle_lease(&mut self, epoch: Epoch, unfinished: Vec<Unfinished>, at: Moment) {
+        self.forget_lease();
+        self.scheduler.lease = Some(epoch);
+        // Every leader gives different tickets.
+        self.last_ticket = self.last_ticket.max(epoch.0.wrapping_shl(32));
+        self.take_over().begin(unfinished, at);
+    }
+
+    /// Drops all triggers, timers and obstacles of this leadership. Nothing starts until the next `handle_lease`.
+    pub(crate) fn handle_lease_lost(&mut self) {
+        self.holds.forget_tasks();
+        self.forget_lease();
+    }
+
+    /// Drops the triggers, timers and provisional tasks of the last lease.
+    fn forget_lease(&mut self) {
+        self.scheduler.lease = None;
+        self.holds.end_hand_over();
+        self.slots.iter_mut().for_each(Slot::forget);
+        self.definitions().remove_provisional();
+        self.outbox.changed();
+    }
+
+    /// Sets the tasks that this leader cannot run while a hand-over is likely. The scheduled commands among them wait,
+    /// because the next leader makes up for a missed tick, but not for a failed one. It runs other failed tasks anyway.
+    pub(crate) fn leave_to_successor(&mut self, mut tasks: BTreeSet<TaskName>) {
+        tasks.retain(|task| self.slots.named_if(task, |slot| slot.definition.spec.runs_only_on_schedule()).is_some());
+        self.holds.leave_to_successor(tasks);
+    }
+
+    /// Sets the stored holds and marks of a task. A released task keeps its triggers, and runs again if its last run had failed.
+    pub(crate) fn handle_holds(&mut self, task: &str, holds: &[Hold], at: Moment) {
+        let is_released = self.holds.set(task, holds);
+        self.slots.request_review();
+        let Some(id) = self.slots.named(task) else { return };
+        let slot = &mut self.slots[id];
+        if let Some(run) = &mut slot.run {
+            run.is_marked = holds.iter().any(|hold| hold.run == Some(run.id));
+        }
+        if is_released {
+            slot.repeat_failed_run(at);
+        }
+    }
+
+    /// Asks for a trial run with this definition, whose task need not exist. [`Output::Tried`] has the result, unless the
+    /// lease ends before the run starts.
+    pub(crate) fn begin_trial(
+        &mut self,
+        spec: TaskSpec,
+        kind: RunKind,
+        by: Option<String>,
+        at: Moment,
+    ) -> Result<RunId, TaskError> {
+        self.requests().check_free_for_trial(&spec.name)?;
+        let id = self.definitions().slot_for_trial(&spec);
+        Ok(self.requests().queue_trial(id, spec, kind, None, by, at))
+    }
+
+    /// Asks for a manual run, which is a trial run too.
+    pub(crate) fn begin_manual(
+        &mut self,
+        spec: TaskSpec,
+        run: ManualRun,
+        by: String,
+        at: Moment,
+    ) -> Result<RunId, TaskError> {
+        self.requests().check_free_for_trial(&spec.name)?;
+        let id = self.definitions().slot_for_trial(&spec);
+        Ok(self.requests().queue_trial(id, spec, run.kind(), Some(run), Some(by), at))
+    }
+
+    /// Ends an attempt whose process is over or could not be started. Call it once for each [`Output::Start`].
+    pub fn handle_run_finished(&mut self, run: RunId, outcome: Outcome, at: Moment) {
+        self.scheduler.release_executor(run, self.slots.with_run(run).map(Slot::name), &outcome);
+        let Some(id) = self.slots.started(run) else {
+            let text = "the end of a run that is not active was reported".to_owned();
+            return self.outbox.log(Level::Warn, &TaskName::default(), Some(run), text);
+        };
+        let slot = &mut self.slots[id];
+        let is_held = self.holds.blocking(slot.name()).is_some();
+        let mut ending = Ending { slot, is_held, run, at, scheduler: &mut self.scheduler, outbox: &mut self.outbox };
+        ending.end_rollout(&outcome, &mut self.sources.order);
+        ending.handle(outcome);
+        if self.slots[id].definition.removed {
+            // A removed task keeps no events, but a request may wait for the end of its run.
+            let mut slot = self.slots.remove(id);
+            self.outbox.report_served(&mut slot);
+            self.slots.keep_remains(slot.name().clone(), slot.history);
+        }
+        self.slots.request_review();
+    }
+
+    // Time and outputs.
+
+    /// Acts on the inputs so far. Call it before [`Self::poll_output`].
+    pub fn settle(&mut self, at: Moment) {
+        self.collect_changes();
+        if self.slots.needs_review() {
+            let at = if self.rules.keep(Rule::ScheduleFromNow) { at } else { self.timers.last().unwrap_or(at) };
+            self.review().run(at);
         }
     }
 
     /// Handles the timers and ticks that are due.
     pub fn handle_timeout(&mut self, at: Moment) {
-        self.review(at);
+        self.collect_changes();
+        self.review().run(at);
+    }
+
+    /// Asks for a review of the tasks whose holds have changed, or that may have got capacity.
+    fn collect_changes(&mut self) {
+        if self.scheduler.take_change() {
+            self.slots.request_review();
+        }
+        match self.holds.take_affected() {
+            Affected::Tasks(tasks) => tasks.iter().for_each(|task| self.slots.request_review_of(task)),
+            Affected::All => self.slots.request_review_of_all(),
+        }
+    }
+
+    fn review(&mut self) -> Review<'_> {
+        Review {
+            slots: &mut self.slots,
+            sources: &mut self.sources,
+            holds: &self.holds,
+            scheduler: &mut self.scheduler,
+            timers: &mut self.timers,
+            outbox: &mut self.outbox,
+            rules: self.rules,
+        }
     }
 
     /// When `handle_timeout` is due, and why.
     pub fn poll_timeout(&self) -> Option<(Duration, &'static str)> {
-        self.scheduler.lease?;
-        let last = self.last?;
-        let ticks = self.slots.next_tick().map(|next| {
-            let wait = (next - last.wall).to_std().unwrap_or_default();
-            if wait > CLOCK_CHECK_INTERVAL {
-                (CLOCK_CHECK_INTERVAL, "look at the wall clock")
-            } else {
-                (wait, "schedule")
-            }
-        });
-        let ticks = ticks.map(|(wait, why)| (last.mono.saturating_add(wait), why));
-        let capacity = self.scheduler.poll_timeout(last.mono);
+        if !self.scheduler.leads() {
+            return None;
+        }
+        let capacity = self.scheduler.poll_timeout(self.timers.last()?.mono);
         let order = self.sources.order.poll_timeout().map(|at| (at, "all answers have come"));
-        self.slots.next_timer().into_iter().chain(ticks).chain(capacity).chain(order).min()
+        [self.timers.poll_timeout(&self.slots), capacity, order].into_iter().flatten().min()
     }
 
     /// The next output.
     pub fn poll_output(&mut self) -> Option<Output> {
         self.outbox.pop()
+    }
+
+    /// The reports about all tasks, in the order of the configuration. Removed tasks come last, until their process has
+    /// ended. For a task without changes, the report is the same object as before.
+    pub fn reports(&mut self) -> Arc<[Arc<TaskReport>]> {
+        self.slots.reports(|slot| slot.report(self.holds.of(slot.name())))
+    }
+
+    /// The reports about tasks with these stored histories and holds, for an agent that knows no leader.
+    pub fn last_known_reports(
+        specs: Vec<TaskSpec>,
+        histories: BTreeMap<TaskName, SavedHistory>,
+        holds: &BTreeMap<TaskName, Vec<Hold>>,
+    ) -> Arc<[Arc<TaskReport>]> {
+        // No run starts here, so the seed is never used.
+        let mut tasks = Self::new(specs, Settings::default(), [0; 32]);
+        tasks.take_over().restore(histories, &BTreeSet::new());
+        for (task, holds) in holds {
+            tasks.holds.set(task, holds);
+        }
+        tasks.reports()
     }
 }

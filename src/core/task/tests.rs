@@ -136,7 +136,7 @@ impl World {
     }
 
     fn replace(&mut self, specs: Vec<TaskSpec>) {
-        self.tasks.replace(specs, self.now);
+        self.tasks.definitions().replace(specs, self.now);
     }
 
     /// The process of this attempt had begun, and has ended now.
@@ -170,13 +170,13 @@ impl World {
     }
 
     fn request(&mut self, task: &str) -> Result<u64, TaskError> {
-        let answer = self.tasks.trigger(task, None, self.now);
+        let answer = self.tasks.requests().trigger(task, None, self.now);
         self.drain();
         answer
     }
 
     fn enable(&mut self, task: &str, enabled: bool) -> Result<(), TaskError> {
-        let answer = self.tasks.set_enabled(task, enabled, self.now);
+        let answer = self.tasks.definitions().set_enabled(task, enabled, self.now);
         self.drain();
         answer
     }
@@ -229,8 +229,13 @@ impl World {
         self.starts.drain(..).map(text).collect()
     }
 
+    /// The reports about all slots, built again.
+    fn uncached_reports(&self) -> Vec<TaskReport> {
+        self.tasks.slots.iter().map(|slot| slot.report(self.tasks.holds.of(slot.name()))).collect()
+    }
+
     fn report(&self, task: &str) -> TaskReport {
-        self.tasks.uncached_reports().into_iter().find(|report| report.name == task).unwrap()
+        self.uncached_reports().into_iter().find(|report| report.name == task).unwrap()
     }
 
     fn events(&self, task: &str) -> Vec<RunEvent> {

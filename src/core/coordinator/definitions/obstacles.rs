@@ -17,7 +17,7 @@ pub(super) fn show_obstacles(name: &TaskName, state: &mut State) {
     let task = state.roster.entry(name);
     let can_go_back_from = |number| task.rollback_target().is_some_and(|target| target.number < number);
     let revised = task.newest().filter(|newest| newest.rejection.is_none() && can_go_back_from(newest.number));
-    state.tasks.set_revised(name, revised.map(|newest| (newest.number, newest.at)));
+    state.tasks.definitions().set_revised(name, revised.map(|newest| (newest.number, newest.at)));
     for (kind, obstacle) in [
         (ObstacleKind::RevisionUnusable, unusable_revision(name, &task, state)),
         (ObstacleKind::RevisionRejected, rejected_candidate(name, &task)),

@@ -158,9 +158,9 @@ impl TakeOver {
         for name in former_roster.stored().keys() {
             let is_other_task = state.leading.definitions.is_whole && former_roster.id(name) != state.roster.id(name);
             if is_other_task {
-                state.tasks.remove(name, state.time.moment());
+                state.tasks.definitions().remove(name, state.time.moment());
             }
         }
-        state.tasks.replace(specs, state.time.moment());
+        state.tasks.definitions().replace(specs, state.time.moment());
     }
 }

@@ -39,7 +39,7 @@ fn history(events: &[RunEvent]) -> SavedHistory {
 fn found(events: &[RunEvent]) -> (Tasks, Snapshot) {
     let spec = TaskSpec::new("web", Work::Command { argv: vec!["true".to_owned()] });
     let mut tasks = Tasks::new(vec![spec], task::Settings::default(), [0; 32]);
-    tasks.restore([("web".into(), history(events))].into(), &[].into());
+    tasks.take_over().restore([("web".into(), history(events))].into(), &[].into());
     let snapshot = Snapshot { tasks: tasks.reports(), ..Snapshot::default() };
     (tasks, snapshot)
 }
@@ -104,7 +104,7 @@ fn the_run_of_a_deleted_task_has_one_start_one_cancellation_and_one_end() {
         events.note_start(&web, run, &tasks);
         events.note_cancel(&web, run, "cancelled by a1", &tasks);
     }
-    tasks.remove(&web, moment());
+    tasks.definitions().remove(&web, moment());
     events.note_removed(&web);
     assert_eq!(words(&events.take(&tasks, wall())), ["started", "cancelled"]);
     let outcome = Outcome::Interrupted("stopped".to_owned());

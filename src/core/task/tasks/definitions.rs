@@ -2,39 +2,151 @@
 
 use std::collections::BTreeSet;
 
-use super::Tasks;
 use crate::definition::spec::Condition;
 use crate::definition::{Cron, TaskSpec};
-use crate::rules::Rule;
+use crate::rules::{Rule, Rules};
+use crate::task::comparison::Comparison;
+use crate::task::holds::Holds;
+use crate::task::outbox::Outbox;
+use crate::task::scheduler::Scheduler;
 use crate::task::slot::{Former, Moment, Slot};
-use crate::task::slots::SlotId;
-use crate::task::{Level, Outcome, Output, TaskName, Trigger};
+use crate::task::slots::{SlotId, Slots};
+use crate::task::sources::Sources;
+use crate::task::timers::Timers;
+use crate::task::{Level, Outcome, Output, RevisionKey, TaskError, TaskName, Trigger};
 
-impl Tasks {
+/// Changes which tasks there are and what they are. Every other part forgets a removed task here.
+pub(crate) struct DefinitionHandler<'a> {
+    pub(super) slots: &'a mut Slots,
+    pub(super) sources: &'a mut Sources,
+    pub(super) holds: &'a mut Holds,
+    pub(super) scheduler: &'a mut Scheduler,
+    pub(super) timers: &'a mut Timers,
+    pub(super) outbox: &'a mut Outbox,
+    pub(super) rules: Rules,
+}
+
+impl DefinitionHandler<'_> {
     /// Takes over a new configuration. A task with a known name keeps its events and its run. Its new settings apply
     /// from its next start, and `enabled` at once. A new task waits for its first
     /// trigger. A removed task starts nothing more and disappears when its process has ended.
-    pub fn replace(&mut self, specs: Vec<TaskSpec>, at: Moment) {
+    pub(crate) fn replace(&mut self, specs: Vec<TaskSpec>, at: Moment) {
         self.catch_up(at);
         self.define_all(specs);
     }
 
     /// Like [`Self::replace`] with one more task at the end. It does not copy or compare the other tasks.
-    pub fn add(&mut self, spec: TaskSpec, at: Moment) {
+    pub(crate) fn add(&mut self, spec: TaskSpec, at: Moment) {
         self.catch_up(at);
         self.define(spec);
     }
 
     /// Like [`Self::replace`] without this task, which may be provisional.
-    pub fn remove(&mut self, task: &str, at: Moment) {
+    pub(crate) fn remove(&mut self, task: &str, at: Moment) {
         self.catch_up(at);
         self.undefine(task);
+    }
+
+    /// Enables or disables a task. Disabling drops a pending trigger, but a current process goes on to its end.
+    /// Enabling starts nothing until the next trigger.
+    pub(crate) fn set_enabled(&mut self, task: &str, enabled: bool, at: Moment) -> Result<(), TaskError> {
+        self.scheduler.lease.ok_or(TaskError::NotLeading)?;
+        let id = self.slots.existing(task)?;
+        let slot = &mut self.slots[id];
+        if slot.definition.enabled == enabled {
+            return Ok(());
+        }
+        slot.definition.enabled = enabled;
+        // People disable a module to edit its state.
+        slot.history.attempts_mut().includes_manual_edit = slot.definition.spec.module().is_some();
+        slot.drop_pending(at);
+        self.outbox.log(Level::Info, slot.name(), None, if enabled { "enabled" } else { "disabled" }.to_owned());
+        self.slots.request_review();
+        Ok(())
+    }
+
+    /// Sets the revision that a task should apply. This starts no run.
+    pub(crate) fn set_revision(&mut self, task: &str, key: RevisionKey) {
+        if let Some(id) = self.slots.named_if(task, |slot| slot.definition.revision != Some(key)) {
+            self.slots[id].definition.revision = Some(key);
+            self.slots.request_review();
+        }
+    }
+
+    /// Sets the revision of a task's last success, if that names none.
+    pub(crate) fn assume_applied_revision(&mut self, task: &str, key: RevisionKey) {
+        if self.rules.keep(Rule::CompareRevision)
+            && let Some(id) = self.slots.named(task)
+            && let Some(applied) = &mut self.slots[id].history.last_success_mut().desired
+        {
+            applied.revision.get_or_insert(key);
+        }
+    }
+
+    /// Sets the number and the time of a task's revision, if there is an earlier one to go back to.
+    pub(crate) fn set_revised(&mut self, task: &str, revised: Option<(u64, i64)>) {
+        if let Some(id) = self.slots.named_if(task, |slot| slot.definition.revised != revised) {
+            self.slots[id].definition.revised = revised;
+        }
+    }
+
+    /// Triggers tasks whose configuration is new or has changed. They do not wait because of the failures of the old one. A
+    /// command with a schedule waits for its next time.
+    pub(crate) fn handle_reload<'a>(&mut self, tasks: impl IntoIterator<Item = &'a TaskName>, at: Moment) {
+        if !self.scheduler.leads() {
+            return;
+        }
+        for task in tasks {
+            let follows = |slot: &Slot| slot.definition.exists() && !slot.definition.spec.runs_only_on_schedule();
+            let Some(slot) = self.slots.named_if(task, follows).map(|id| &mut self.slots[id]) else { continue };
+
+            // An adopted run does not serve this, even with the present inputs.
+            slot.last_run.adopted_inputs = None;
+            if slot.definition.enabled {
+                slot.parked = None;
+                slot.end_back_off(at);
+                slot.ask(Trigger::Reload, None, at);
+            }
+        }
+        self.slots.request_review();
+    }
+
+    /// The slot in which this definition can be tried. An unknown task becomes provisional, until [`Self::confirm`] or
+    /// [`Self::remove`].
+    pub(super) fn slot_for_trial(&mut self, spec: &TaskSpec) -> SlotId {
+        self.slots.existing(&spec.name).unwrap_or_else(|_| {
+            let id = self.define(spec.clone());
+            self.slots[id].definition.provisional = true;
+            id
+        })
+    }
+
+    /// Makes a provisional task an ordinary one. It keeps the event of its first run and the triggers that came meanwhile.
+    pub(crate) fn confirm(&mut self, task: &str) {
+        let Some(id) = self.slots.named_if(task, |slot| !slot.definition.removed) else { return };
+        let mut slot = self.slots.remove(id);
+        slot.definition.provisional = false;
+        self.sources.order.undefine();
+        if !self.rules.keep(Rule::FirstRunSeesChanges) {
+            slot.pending = None;
+        }
+        self.slots.push(slot);
+        self.slots.request_review();
+    }
+
+    /// Removes all provisional tasks.
+    pub(super) fn remove_provisional(&mut self) {
+        let provisional = self.slots.iter().filter(|slot| slot.definition.provisional);
+        for task in provisional.map(|slot| slot.name().clone()).collect::<Vec<_>>() {
+            self.undefine(&task);
+        }
     }
 
     /// Handles the ticks up to now before a definition changes, because they belong to the old schedule.
     fn catch_up(&mut self, at: Moment) {
         if self.rules.keep(Rule::ScheduleFromNow) {
-            self.pass_time(at);
+            let comparison = Comparison { sources: self.sources, rules: self.rules };
+            self.timers.advance(self.slots, comparison, self.scheduler, self.outbox, at);
         }
         self.slots.request_review();
     }
@@ -69,7 +181,7 @@ impl Tasks {
     }
 
     /// Defines a task, which comes after all others. It keeps what a task of this name had.
-    pub(super) fn define(&mut self, spec: TaskSpec) -> SlotId {
+    fn define(&mut self, spec: TaskSpec) -> SlotId {
         self.sources.order.undefine();
         let cron = self.cron_of(&spec);
         let Some(before) = self.slots.named(&spec.name) else { return self.slots.create(spec, cron) };
@@ -84,13 +196,13 @@ impl Tasks {
         let is_same_schedule = old.runs_only_on_schedule() && old.condition == spec.condition;
         if spec.runs_only_on_schedule()
             && !is_same_schedule
-            && let Some(last) = self.last
+            && let Some(last) = self.timers.last()
         {
             slot.drop_former_triggers(last);
         }
         slot.definition.enabled = spec.enabled;
         if !spec.enabled
-            && let Some(last) = self.last
+            && let Some(last) = self.timers.last()
         {
             slot.drop_pending(last);
         }
@@ -102,7 +214,7 @@ impl Tasks {
     }
 
     /// Removes one task.
-    pub(super) fn undefine(&mut self, task: &str) {
+    fn undefine(&mut self, task: &str) {
         let Some(id) = self.slots.named_if(task, |slot| !slot.definition.removed) else { return };
         let slot = self.slots.remove(id);
         self.retire(slot);
@@ -146,34 +258,6 @@ impl Tasks {
                 self.outbox.log(Level::Error, &spec.name, None, format!("has an invalid schedule: {error}"));
                 None
             }
-        }
-    }
-
-    /// Triggers tasks whose configuration is new or has changed. They do not wait because of the failures of the old one. A
-    /// command with a schedule waits for its next time.
-    pub fn handle_reload<'a>(&mut self, tasks: impl IntoIterator<Item = &'a TaskName>, at: Moment) {
-        if !self.scheduler.leads() {
-            return;
-        }
-        for task in tasks {
-            let follows = |slot: &Slot| slot.definition.exists() && !slot.definition.spec.runs_only_on_schedule();
-            let Some(slot) = self.slots.named_if(task, follows).map(|id| &mut self.slots[id]) else { continue };
-
-            // An adopted run does not serve this, even with the present inputs.
-            slot.last_run.adopted_inputs = None;
-            if slot.definition.enabled {
-                slot.parked = None;
-                slot.end_back_off(at);
-                slot.ask(Trigger::Reload, None, at);
-            }
-        }
-        self.slots.request_review();
-    }
-
-    /// Sets the number and the time of a task's revision, if there is an earlier one to go back to.
-    pub fn set_revised(&mut self, task: &str, revised: Option<(u64, i64)>) {
-        if let Some(id) = self.slots.named_if(task, |slot| slot.definition.revised != revised) {
-            self.slots[id].definition.revised = revised;
         }
     }
 }

@@ -1,12 +1,17 @@
-//! What people ask of a task: to enable or disable it, to run it, or to cancel its run.
+//! What people ask of a task: to run it, to try it, or to cancel its run.
 
-use super::{TaskError, Tasks, ending};
-use crate::definition::Fingerprint;
+use super::{TaskError, ending};
 use crate::definition::fingerprint::digest;
+use crate::definition::{Fingerprint, TaskSpec};
+use crate::task::holds::Holds;
+use crate::task::manual::ManualRun;
+use crate::task::outbox::Outbox;
 use crate::task::report::{Activity, RunEvent, RunResult};
-use crate::task::slot::{Former, Moment, Step};
-use crate::task::slots::SlotId;
-use crate::task::{Accepted, Level, RunId, Trigger, guards};
+use crate::task::scheduler::Scheduler;
+use crate::task::slot::{Former, Moment, Slot, Step, Trial};
+use crate::task::slots::{SlotId, Slots};
+use crate::task::sources::Sources;
+use crate::task::{Accepted, ObstacleKind, Outcome, RunId, RunKind, TaskName, Trigger, gate, guards};
 
 /// A run that ends because it was cancelled.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -27,35 +32,27 @@ pub struct Cancelling {
     pub deleted: bool,
 }
 
-impl Tasks {
-    /// Enables or disables a task. Disabling drops a pending trigger, but a current process goes on to its end.
-    /// Enabling starts nothing until the next trigger.
-    pub fn set_enabled(&mut self, task: &str, enabled: bool, at: Moment) -> Result<(), TaskError> {
-        self.scheduler.lease.ok_or(TaskError::NotLeading)?;
-        let id = self.slots.existing(task)?;
-        let slot = &mut self.slots[id];
-        if slot.definition.enabled == enabled {
-            return Ok(());
-        }
-        slot.definition.enabled = enabled;
-        // People disable a module to edit its state.
-        slot.history.attempts_mut().includes_manual_edit = slot.definition.spec.module().is_some();
-        slot.drop_pending(at);
-        self.outbox.log(Level::Info, slot.name(), None, if enabled { "enabled" } else { "disabled" }.to_owned());
-        self.slots.request_review();
-        Ok(())
-    }
+/// Takes the requests for runs, and gives out their tickets.
+pub(crate) struct RequestHandler<'a> {
+    pub(super) slots: &'a mut Slots,
+    pub(super) sources: &'a Sources,
+    pub(super) holds: &'a Holds,
+    pub(super) scheduler: &'a mut Scheduler,
+    pub(super) outbox: &'a mut Outbox,
+    pub(super) last_ticket: &'a mut u64,
+}
 
+impl RequestHandler<'_> {
     /// Runs a task at once. If it has a process, it runs once more afterwards. Between two attempts, the next attempt
     /// begins now. Returns a ticket: [`Output::Served`](crate::task::Output::Served) says how the run ended. The ticket
     /// is forgotten when the lease ends. `by`: who requests the run, for people and for its event. During a hand-over
     /// the run does not start, so the caller must store the request for the next leader.
-    pub fn trigger(&mut self, task: &str, by: Option<String>, at: Moment) -> Result<u64, TaskError> {
+    pub(crate) fn trigger(&mut self, task: &str, by: Option<String>, at: Moment) -> Result<u64, TaskError> {
         self.request(task, by, |_| true, at)
     }
 
     /// Requests the run of a plan that a person has confirmed. It accepts a loss of instances only if the plan has shown it.
-    pub fn trigger_confirmed(&mut self, task: &str, by: Option<String>, at: Moment) -> Result<u64, TaskError> {
+    pub(crate) fn trigger_confirmed(&mut self, task: &str, by: Option<String>, at: Moment) -> Result<u64, TaskError> {
         let inspected = self.slots.history(task).and_then(|history| history.sync.inspected);
         let ticket = self.request(task, by, |left| inspected.is_none_or(|shown| shown == left), at)?;
         self.note_confirmed(task, ticket);
@@ -63,7 +60,7 @@ impl Tasks {
     }
 
     /// Requests the run of a confirmed plan without accepting a loss, so the guards can stop it.
-    pub fn trigger_guarded(&mut self, task: &str, by: Option<String>, at: Moment) -> Result<u64, TaskError> {
+    pub(crate) fn trigger_guarded(&mut self, task: &str, by: Option<String>, at: Moment) -> Result<u64, TaskError> {
         let ticket = self.request(task, by, |_| false, at)?;
         self.note_confirmed(task, ticket);
         Ok(ticket)
@@ -92,24 +89,134 @@ impl Tasks {
         if !slot.definition.enabled {
             return Err(TaskError::Disabled(task.into()));
         }
-        self.tickets += 1;
-        slot.requests.add([self.tickets], by);
+        *self.last_ticket += 1;
+        slot.requests.add([*self.last_ticket], by);
         // A person who asks while all is well has not accepted a loss that comes before a later attempt.
-        if guards::refusal(slot, &self.sources).is_some() {
+        if guards::refusal(slot, self.sources).is_some() {
             let left = self.sources.instances(&slot.definition.spec);
-            slot.requests.overruling = accepts(digest(&left)).then_some((self.tickets, Accepted::Instances(left)));
+            slot.requests.overruling = accepts(digest(&left)).then_some((*self.last_ticket, Accepted::Instances(left)));
         }
         slot.end_back_off(at);
         if slot.run.is_none() || slot.is_started() {
             slot.ask(Trigger::Request, None, at);
         }
         self.slots.request_review();
-        Ok(self.tickets)
+        Ok(*self.last_ticket)
+    }
+
+    /// The present obstacles of a task that `-force` passes.
+    pub(crate) fn forceable(&mut self, task: &str, at: Moment) -> Vec<ObstacleKind> {
+        let Some(id) = self.slots.named(task) else { return Vec::new() };
+        gate::update(id, self.slots, self.sources, self.holds, self.scheduler, at);
+        self.slots[id].forceable()
+    }
+
+    /// Lets the requested run with this ticket pass these obstacles, with all its attempts.
+    pub(crate) fn force(&mut self, task: &str, ticket: u64, passes: &[ObstacleKind]) {
+        let Some(slot) = self.slots.get_mut(task) else { return };
+        let names = passes.iter().map(|kind| kind.name().to_owned());
+        match &mut slot.history.sync().forced {
+            Some((forced, known)) if *forced == ticket => known.extend(names),
+            forced => *forced = Some((ticket, names.collect())),
+        }
+        // The trigger of a take-over can be days old by now, and is not why the task runs.
+        if let Some(pending) = &mut slot.pending
+            && pending.trigger == Trigger::TakeOver
+            && !slot.history.attempts().needs_repeat
+            && slot.requests.tickets.contains(&ticket)
+        {
+            pending.trigger = Trigger::Request;
+        }
+        self.slots.request_review();
+    }
+
+    /// Sets whether the next run of a task finds an approved plan.
+    pub(crate) fn set_approved(&mut self, task: &str, is_approved: bool) {
+        if let Some(id) = self.slots.named_if(task, |slot| slot.is_approved != is_approved) {
+            self.slots[id].is_approved = is_approved;
+            self.slots.request_review();
+        }
+    }
+
+    /// Gives the requests of the run that has just failed one more run, with the same waivers. Call it before
+    /// the next review, which would answer them.
+    pub(crate) fn reopen_requests(&mut self, task: &str, at: Moment) {
+        let Some(id) = self.slots.named_if(task, |slot| slot.definition.is_wanted()) else { return };
+        let slot = &mut self.slots[id];
+        let served = std::mem::take(&mut slot.requests.served);
+        if !served.is_empty() {
+            let by = slot.history.newest().and_then(|event| event.asked_by.clone());
+            slot.requests.add(served.into_iter().map(|(ticket, _)| ticket), by);
+            slot.ask(Trigger::Request, None, at);
+        }
+    }
+
+    /// Ends a run that is between two attempts as a failure, so that a trial run can start. The task stays due.
+    pub(crate) fn end_retries(&mut self, task: &str, at: Moment) {
+        let Some(id) = self.slots.named_if(task, |slot| slot.own_run().is_some() && !slot.is_started()) else { return };
+        ending::end_retries(&mut self.slots[id], self.outbox, at);
+        self.slots.request_review();
+    }
+
+    /// Checks that a trial run of this task can be queued: this agent leads, and the task has no other run.
+    pub(super) fn check_free_for_trial(&self, task: &TaskName) -> Result<(), TaskError> {
+        if !self.scheduler.leads() || self.holds.is_handing_over() {
+            return Err(TaskError::NotLeading);
+        }
+        let is_in_the_way = |slot: &Slot| {
+            if slot.name() == task {
+                slot.run.is_some() || slot.trial.is_some() || slot.former_run.is_some() && !self.scheduler.only_trials
+            } else {
+                // Two tasks must not differ only in the case of their names.
+                slot.definition.provisional && slot.name().eq_ignore_ascii_case(task)
+            }
+        };
+        if self.slots.iter().any(is_in_the_way) { Err(TaskError::Active(task.clone())) } else { Ok(()) }
+    }
+
+    /// Makes a trial run with this definition the next run of a slot, and returns its id.
+    pub(super) fn queue_trial(
+        &mut self,
+        id: SlotId,
+        spec: TaskSpec,
+        kind: RunKind,
+        manual: Option<ManualRun>,
+        by: Option<String>,
+        at: Moment,
+    ) -> RunId {
+        let run = self.scheduler.new_run_id();
+        let trigger = match &manual {
+            Some(manual) => manual.trigger(),
+            None if self.scheduler.only_trials => Trigger::TakeOver,
+            None => Trigger::Request,
+        };
+        // The request was admitted, so it passes what is in its way now.
+        let forced = self.forceable(&spec.name, at);
+        let slot = &mut self.slots[id];
+        // The trial run goes first. It may have an executor, so it needs its targets.
+        slot.unplaced = None;
+        slot.trial = Some(Trial { id: run, kind, trigger, manual, spec: spec.into(), by, since: at.mono, forced });
+        self.slots.reindex(id);
+        self.slots.request_review();
+        run
+    }
+
+    /// Cancels the trial run of a task. Returns it, and whether the caller must stop its process.
+    pub(crate) fn cancel_trial(&mut self, task: &str, by: &str) -> Option<(RunId, bool)> {
+        let id = self.slots.named(task)?;
+        let slot = &mut self.slots[id];
+        if let Some(run) = slot.run.as_mut().filter(|run| run.kind.is_trial()) {
+            run.cancelled.get_or_insert_with(|| by.to_owned());
+            return Some((run.id, true));
+        }
+        let run = slot.trial.as_ref()?.id;
+        self.outbox.drop_trial(slot, Outcome::Cancelled(by.to_owned()));
+        Some((run, false))
     }
 
     /// Ends the run of a task. `by`: who asks, for people. The caller stops the process, if there is one, and reports
     /// its end as usual. A second call changes nothing.
-    pub fn cancel(&mut self, task: &str, by: &str, at: Moment) -> Result<Cancelling, TaskError> {
+    pub(crate) fn cancel(&mut self, task: &str, by: &str, at: Moment) -> Result<Cancelling, TaskError> {
         self.scheduler.lease.ok_or(TaskError::NotLeading)?;
         let id = self.slots.named(task).ok_or_else(|| TaskError::Unknown(task.into()))?;
         let watched = self.sources.watched(&self.slots[id].definition.spec);
@@ -133,7 +240,7 @@ impl Tasks {
             deleted: slot.definition.removed || run.former == Some(Former::Task),
         };
         if !cancelling.started {
-            ending::cut_short(slot, RunResult::Cancelled, &by, &mut self.outbox, at);
+            ending::cut_short(slot, RunResult::Cancelled, &by, self.outbox, at);
         }
         self.slots.request_review();
         Ok(cancelling)

@@ -7,7 +7,7 @@ const BY: &str = "cancelled by somebody";
 
 impl World {
     fn cancel(&mut self, task: &str) -> Result<Cancelling, TaskError> {
-        let answer = self.tasks.cancel(task, BY, self.now);
+        let answer = self.tasks.requests().cancel(task, BY, self.now);
         self.drain();
         answer
     }
@@ -135,7 +135,7 @@ fn next_leader(spec: TaskSpec, cancelling: &Cancelling, before: &[&str], after: 
         queued: cancelling.queued.is_some(),
     };
     let kept = SavedHistory { cancelled: Some(cancelled), ..SavedHistory::default() };
-    next.tasks.restore([("a".into(), kept)].into(), &BTreeSet::new());
+    next.tasks.take_over().restore([("a".into(), kept)].into(), &BTreeSet::new());
     next.lead(2);
     next
 }
@@ -154,7 +154,7 @@ fn a_take_over_does_not_start_a_cancelled_run_again_and_makes_its_event() {
     // The leader after that does not start it either. It has the event.
     let kept = next.tasks.slots.history("a").cloned().unwrap();
     next.lose();
-    next.tasks.restore([("a".into(), kept)].into(), &BTreeSet::new());
+    next.tasks.take_over().restore([("a".into(), kept)].into(), &BTreeSet::new());
     next.lead(3);
     assert_eq!((next.take_starts(), next.events("a").len()), (Vec::new(), 1));
     // It runs on request.

@@ -105,7 +105,7 @@ fn a_change_runs_the_tasks_whose_condition_it_concerns_and_feeds_the_others() {
     assert_eq!((start.task.as_str(), start.trigger), ("a", Trigger::Services));
     assert_eq!(*start.inputs.data[&service("web")], instances(&["w1", "w2"]));
     assert!(world.starts.is_empty());
-    world.tasks.trigger("fed", None, world.now).unwrap();
+    world.tasks.requests().trigger("fed", None, world.now).unwrap();
     world.drain();
     assert_eq!(*world.started().inputs.data[&service("web")], instances(&["w1", "w2"]), "the newest");
 }
@@ -244,7 +244,7 @@ fn too_few_instances_are_not_acted_on() {
     world.data(&service("web"), instances(&["w1", "w4"]));
     world.succeed();
     world.data(&service("web"), instances(&[]));
-    world.tasks.trigger("a", None, world.now).unwrap();
+    world.tasks.requests().trigger("a", None, world.now).unwrap();
     world.drain();
     assert_eq!(world.succeed().trigger, Trigger::Services, "an operator overrules the guard");
 }
@@ -261,7 +261,7 @@ fn too_large_a_loss_is_not_acted_on_also_by_the_next_leader() {
     world.succeed();
     let kept = world.tasks.slots.history("a").unwrap().clone();
     let mut next = World::new(vec![spec]);
-    next.tasks.restore(BTreeMap::from([("a".into(), kept)]), &BTreeSet::default());
+    next.tasks.take_over().restore(BTreeMap::from([("a".into(), kept)]), &BTreeSet::default());
     next.lead(2);
     next.data(&service("web"), instances(&["w2", "other", "one", "more"]));
     assert!(next.starts.is_empty(), "two of three are gone");
@@ -375,7 +375,7 @@ fn a_yes_accepts_only_the_loss_that_its_inspection_has_shown() {
         world.succeed();
         world.data(&service("web"), instances(&["w1"]));
         world.enable("a", true).unwrap();
-        world.tasks.trigger_confirmed("a", None, world.now).unwrap();
+        world.tasks.requests().trigger_confirmed("a", None, world.now).unwrap();
         world.drain();
         assert_eq!(world.starts.len(), runs, "{shown:?}");
     }
@@ -428,7 +428,7 @@ fn a_guard_compares_with_an_adopted_run() {
         let start = former.started();
 
         let mut next = World::new(vec![guarded()]);
-        next.tasks.restore(
+        next.tasks.take_over().restore(
             BTreeMap::from([("a".into(), former.tasks.slots.history("a").unwrap().clone())]),
             &BTreeSet::new(),
         );
@@ -444,7 +444,7 @@ fn a_guard_compares_with_an_adopted_run() {
             tickets: Vec::new(),
             inputs: Some(start.inputs.hash(&start.spec)),
         };
-        assert!(next.tasks.adopt(adopted, Epoch(2), next.now));
+        assert!(next.tasks.take_over().adopt(adopted, Epoch(2), next.now));
         if ends_first {
             next.finish(&start, Outcome::Success);
         }
@@ -489,7 +489,7 @@ fn a_task_that_keeps_failing_is_parked_for_longer_each_time() {
 #[test]
 fn a_reload_runs_what_it_changed() {
     let mut world = World::calm(vec![command("a"), command("b")]);
-    world.tasks.handle_reload(&["a".into()], world.now);
+    world.tasks.definitions().handle_reload(&["a".into()], world.now);
     world.drain();
     let start = world.succeed();
     assert_eq!((start.task.as_str(), start.trigger), ("a", Trigger::Reload));

@@ -41,8 +41,8 @@ fn starts(obstacle: ObstacleKind, run: RunKind, force: Option<bool>) -> bool {
     match (run, force) {
         (_, Some(force)) => {
             let ticket = world.request("a").unwrap();
-            let passes = if force { world.tasks.forceable("a", world.now) } else { Vec::new() };
-            world.tasks.force("a", ticket, &passes);
+            let passes = if force { world.tasks.requests().forceable("a", world.now) } else { Vec::new() };
+            world.tasks.requests().force("a", ticket, &passes);
         }
         (RunKind::Apply, _) => world.members(&["a", "b"]),
         (RunKind::DriftCheck, _) => world.pass(5.0),
@@ -84,7 +84,7 @@ fn a_cancellation_names_what_the_task_waits_for() {
     for (is_paused, command) in [(false, "quorate task run a"), (true, "quorate resume")] {
         world.tasks.holds.set_pause(is_paused.then(pause));
         world.drain();
-        let said = world.tasks.cancel("a", "me", world.now).unwrap_err().to_string();
+        let said = world.tasks.requests().cancel("a", "me", world.now).unwrap_err().to_string();
         assert!(said.contains(command), "{said}");
     }
 }

@@ -52,9 +52,9 @@ fn apply(world: &mut World, (input, a, b): (u8, usize, usize), epoch: u64) {
             .inputs()
             .handle_faults(yes.then(|| (query, crate::definition::Fault::new(why()))).into_iter().collect()),
         9 => tasks.inputs().forget_data(),
-        10 | 11 => drop(tasks.trigger(&task, None, at)),
-        12 => drop(tasks.set_enabled(&task, !b.is_multiple_of(4), at)),
-        13 => drop(tasks.cancel(&task, "me", at)),
+        10 | 11 => drop(tasks.requests().trigger(&task, None, at)),
+        12 => drop(tasks.definitions().set_enabled(&task, !b.is_multiple_of(4), at)),
+        13 => drop(tasks.requests().cancel(&task, "me", at)),
         14 => tasks.holds.set_pause(b.is_multiple_of(4).then(pause)),
         15 if b.is_multiple_of(4) => tasks.holds.place(&task, ObstacleKind::RenameCheck.by_itself(why())),
         15 => tasks.holds.lift(&task, ObstacleKind::RenameCheck),
@@ -62,14 +62,14 @@ fn apply(world: &mut World, (input, a, b): (u8, usize, usize), epoch: u64) {
             let hold = b.is_multiple_of(3).then(|| Hold::new(&task, Reason::Renamed, why()));
             tasks.handle_holds(&task, hold.as_slice(), at);
         }
-        17 => tasks.remove(&task, at),
+        17 => tasks.definitions().remove(&task, at),
         18 => {
             specs.rotate_left(b % 3);
-            tasks.replace(specs, at);
+            tasks.definitions().replace(specs, at);
         }
         19 => drop(tasks.begin_trial(spec, if yes { RunKind::FirstApply } else { RunKind::Inspect }, None, at)),
-        20 if yes => tasks.confirm(&task),
-        20 => drop(tasks.cancel_trial(&task, "me")),
+        20 if yes => tasks.definitions().confirm(&task),
+        20 => drop(tasks.requests().cancel_trial(&task, "me")),
         21 => tasks.scheduler.handle_executors(yes.then(|| (other, executor())).into_iter().collect()),
         22 => tasks.scheduler.handle_refusal(&task, &other, why(), at),
         23 => {
@@ -107,7 +107,7 @@ proptest! {
             prop_assert_eq!(std::mem::take(&mut few.logs), std::mem::take(&mut all.logs));
             prop_assert_eq!(few.tasks.poll_timeout(), all.tasks.poll_timeout());
             prop_assert_eq!(few.tasks.slots.process_count(), few.starts.len());
-            let mut expected = all.tasks.uncached_reports();
+            let mut expected = all.uncached_reports();
             expected.retain(|report| all.tasks.slots.history(&report.name).is_some() || all.tasks.slots.being_removed().any(|it| it.name == report.name));
             let reports: Vec<_> = few.tasks.reports().iter().map(|it| TaskReport::clone(it)).collect();
             prop_assert_eq!(reports, expected);

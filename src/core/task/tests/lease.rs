@@ -64,7 +64,7 @@ fn a_result_that_arrives_ends_the_hold_early() {
     let mut world = World::new(vec![command("a")]);
     let until = world.now.mono + Duration::from_secs(30);
     world.lead_after(2, vec![Unfinished { task: "a".into(), until, text: String::new() }]);
-    world.tasks.handle_unfinished_over("a");
+    world.tasks.take_over().handle_unfinished_over("a");
     world.drain();
     assert_eq!(world.take_starts(), ["a take-over 0"]);
 }
@@ -222,10 +222,10 @@ fn unknown_tasks_and_unknown_runs_change_nothing() {
     let mut world = World::calm(vec![command("a")]);
     assert_eq!(world.request("b"), Err(TaskError::Unknown("b".into())));
     assert_eq!(world.enable("b", true), Err(TaskError::Unknown("b".into())));
-    let before = world.tasks.uncached_reports();
+    let before = world.uncached_reports();
     world.tasks.handle_run_finished(RunId::from_u128(0), Outcome::Success, world.now);
     world.drain();
-    assert_eq!(world.tasks.uncached_reports(), before);
+    assert_eq!(world.uncached_reports(), before);
     assert!(world.logged("not active"));
 }
 
@@ -236,8 +236,7 @@ fn a_new_configuration_keeps_events_and_never_runs_a_task_twice_at_once() {
     let running = world.started();
     world.replace(vec![command("new"), on_schedule("kept", "* * * * *")]);
     world.drain();
-    let names =
-        |world: &World| world.tasks.uncached_reports().into_iter().map(|report| report.name).collect::<Vec<_>>();
+    let names = |world: &World| world.uncached_reports().into_iter().map(|report| report.name).collect::<Vec<_>>();
     assert_eq!(names(&world), ["new", "kept", "removed"], "it is there until its run has ended");
     assert!(world.report("removed").deleted && world.tasks.slots.being_removed().count() == 1);
     assert_eq!((world.take_starts(), world.tasks.slots.process_count()), (vec![], 1));
@@ -290,11 +289,11 @@ fn single_tasks_are_added_and_removed_while_others_run() {
     world.request("a").unwrap();
     let running = world.started();
     world.enable("b", false).unwrap();
-    world.tasks.remove("a", world.now);
-    world.tasks.add(command("c"), world.now);
+    world.tasks.definitions().remove("a", world.now);
+    world.tasks.definitions().add(command("c"), world.now);
     assert_eq!(specs(&world), ["b false", "c true"]);
-    assert_eq!(world.tasks.uncached_reports().last().unwrap().name, "a", "it is there until its run has ended");
-    world.tasks.add(command("a"), world.now);
+    assert_eq!(world.uncached_reports().last().unwrap().name, "a", "it is there until its run has ended");
+    world.tasks.definitions().add(command("a"), world.now);
     world.request("a").unwrap();
     assert_eq!(world.take_starts(), [""; 0], "the new task waits for the run of the old one");
     world.finish(&running, Outcome::Success);

@@ -99,7 +99,7 @@ impl Model {
                 self.world.drain();
             }
             Step::Request(task) => {
-                if self.world.tasks.trigger(NAMES[task], None, self.world.now).is_ok() {
+                if self.world.tasks.requests().trigger(NAMES[task], None, self.world.now).is_ok() {
                     self.owed.insert(TaskName::from(NAMES[task]));
                 }
                 self.world.drain();
@@ -163,7 +163,7 @@ impl Model {
         }
         assert_eq!(self.world.tasks.slots.process_count(), self.running.len());
         assert!(self.running.len() <= self.world.tasks.scheduler.settings.max_parallel);
-        let looked = self.world.tasks.uncached_reports();
+        let looked = self.world.uncached_reports();
         for report in &looked {
             assert!(report.events.len() <= report::EVENTS_SHOWN);
         }
@@ -204,7 +204,7 @@ proptest! {
             let mut seen = Vec::new();
             for step in &steps {
                 model.apply(step);
-                seen.push(format!("{:?} {:?}", model.running, model.world.tasks.uncached_reports()));
+                seen.push(format!("{:?} {:?}", model.running, model.world.uncached_reports()));
             }
             (seen, model.world.logs)
         };

@@ -35,8 +35,8 @@ fn a_retry_waits_for_the_end_of_a_pause_unless_it_is_forced() {
     world.pass(3600.0);
     assert_eq!(world.take_starts(), [""; 0]);
 
-    let ticket = world.tasks.trigger("a", None, world.now).unwrap();
-    world.tasks.force("a", ticket, &[ObstacleKind::Paused]);
+    let ticket = world.tasks.requests().trigger("a", None, world.now).unwrap();
+    world.tasks.requests().force("a", ticket, &[ObstacleKind::Paused]);
     world.drain();
     let start = world.started();
     world.finish(&start, Outcome::Success);

@@ -12,8 +12,8 @@ impl World {
     /// The files have only this task, which is new or changed.
     pub(super) fn reload(&mut self, spec: TaskSpec) {
         let name = spec.name.clone();
-        self.tasks.replace(vec![spec], self.now);
-        self.tasks.handle_reload([&name], self.now);
+        self.tasks.definitions().replace(vec![spec], self.now);
+        self.tasks.definitions().handle_reload([&name], self.now);
         self.drain();
     }
 

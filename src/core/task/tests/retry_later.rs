@@ -82,7 +82,9 @@ fn the_next_leader_keeps_the_time() {
     old.fail(&start, "again");
     let mut new = World::new(vec![spec]);
     new.pass(90.0);
-    new.tasks.restore([("a".into(), old.tasks.slots.history("a").unwrap().clone())].into(), &BTreeSet::new());
+    new.tasks
+        .take_over()
+        .restore([("a".into(), old.tasks.slots.history("a").unwrap().clone())].into(), &BTreeSet::new());
     new.lead(2);
     assert_eq!(new.report("a").next_retry, Some(old.in_seconds(120.0)));
     new.pass(90.0);

@@ -159,7 +159,10 @@ fn after_a_restore_nothing_is_added_before_the_firewall_and_nothing_removed_befo
     }
     world.lose();
     world.register("b:1");
-    world.tasks.restore_rollout(Order::new(stored, Epoch(9), Epoch(9), Rules::default()), Targets::default());
+    world
+        .tasks
+        .take_over()
+        .restore_rollout(Order::new(stored, Epoch(9), Epoch(9), Rules::default()), Targets::default());
     world.lead(9);
     assert_eq!(world.active(), ["fw"]);
     assert_eq!(world.apply_all()[..3], ["fw a:1 b:1", "lb b:1", "fw b:1"]);

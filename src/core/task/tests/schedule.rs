@@ -136,7 +136,7 @@ fn take_over(world: &mut World, epoch: u64, due_since: Option<DateTime<Local>>, 
     let mut kept = world.tasks.slots.history("a").unwrap().clone();
     kept.due_since = due_since.map(|at| at.timestamp());
     let interrupted = interrupted.iter().map(|&task| task.into()).collect();
-    world.tasks.restore(BTreeMap::from([("a".into(), kept)]), &interrupted);
+    world.tasks.take_over().restore(BTreeMap::from([("a".into(), kept)]), &interrupted);
     world.lead(epoch);
 }
 
@@ -195,7 +195,7 @@ fn a_command_runs_at_its_times_and_not_because_the_leader_changes() {
     let added = world.now.wall;
     world.lead(1);
     assert_eq!(world.take_starts(), ["other take-over 0"], "not when it is new");
-    world.tasks.handle_reload(&["a".into()], world.now);
+    world.tasks.definitions().handle_reload(&["a".into()], world.now);
     world.drain();
     assert_eq!(world.take_starts(), [""; 0], "not when its configuration has changed");
     let due = world.report("a").next_run.unwrap();
@@ -227,7 +227,7 @@ fn a_command_with_a_schedule_runs_again_if_it_was_interrupted() {
     // So does one that a person has requested.
     world.finish(&start, Outcome::Success);
     world.lose();
-    world.tasks.note_promise("a", 7, None, Accepted::Everything);
+    world.tasks.take_over().note_promise("a", 7, None, Accepted::Everything);
     world.lead(3);
     assert_eq!(world.started().tickets, [7]);
 }
@@ -241,7 +241,7 @@ fn a_tick_does_not_come_again_if_the_next_leader_has_a_slower_clock() {
     let mut next = World::new(vec![on_schedule("a", "0 * * * *")]);
     next.now.wall = world.now.wall - TimeDelta::seconds(5);
     let kept = world.tasks.slots.history("a").unwrap().clone();
-    next.tasks.restore(BTreeMap::from([("a".into(), kept)]), &BTreeSet::new());
+    next.tasks.take_over().restore(BTreeMap::from([("a".into(), kept)]), &BTreeSet::new());
     next.lead(2);
     next.pass(60.0);
     assert_eq!(next.take_starts(), [""; 0]);

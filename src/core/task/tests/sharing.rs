@@ -26,7 +26,7 @@ fn shared(specs: Vec<TaskSpec>, here: &[&str]) -> World {
     let mut world = World::new(specs);
     world.tasks.delegate_with(Assigner::new(id("a1"), executor(2)));
     let (here, alive) = (here.iter().map(|name| (id(name), executor(2))).collect(), ["a1", "a2", "a3"].map(id));
-    world.tasks.begin_delegation(BTreeMap::new(), BTreeSet::new(), alive.into(), here, world.now);
+    world.tasks.take_over().begin_delegation(BTreeMap::new(), BTreeSet::new(), alive.into(), here, world.now);
     world
 }
 
@@ -89,10 +89,10 @@ fn a_full_cluster_leaves_no_timer_behind() {
 fn a_run_that_is_taken_over_keeps_the_promise_that_it_was_made_for() {
     for (of_run, served) in [(vec![41], true), (vec![40], false)] {
         let mut world = shared(vec![without_retry(command("t"))], &["a2", "a3"]);
-        world.tasks.note_promise("t", 41, Some("token b".to_owned()), Accepted::Everything);
+        world.tasks.take_over().note_promise("t", 41, Some("token b".to_owned()), Accepted::Everything);
         let until = world.now.mono + Duration::from_secs(30);
         world.lead_after(2, vec![Unfinished { task: "t".into(), until, text: String::new() }]);
-        assert!(world.tasks.adopt(adopted("t", &of_run), Epoch(2), world.now));
+        assert!(world.tasks.take_over().adopt(adopted("t", &of_run), Epoch(2), world.now));
         world.drain();
         assert_eq!(world.starts, []);
         world.tasks.slots.with_run_mut(RunId::from_u128(7)).unwrap().note_process_end(
@@ -118,7 +118,7 @@ fn a_task_whose_run_was_not_taken_over_waits_until_that_is_over() {
     let until = world.now.mono + Duration::from_secs(1);
     world.lead_after(2, vec![Unfinished { task: "t".into(), until, text: String::new() }]);
     let until = world.now.mono + Duration::from_secs(5);
-    world.tasks.hold_until("t", &id("a2"), until, world.now);
+    world.tasks.take_over().hold_until("t", &id("a2"), until, world.now);
     world.pass(4.9);
     assert_eq!(world.starts, []);
     world.pass(0.2);
@@ -132,10 +132,10 @@ fn after_a_run_that_was_taken_over_the_guard_compares_with_the_run_before() {
         last_success: LastSuccess { instances: Some(BTreeSet::from([7])), ..LastSuccess::default() },
         ..SavedHistory::default()
     };
-    world.tasks.restore(BTreeMap::from([("t".into(), kept)]), &BTreeSet::new());
+    world.tasks.take_over().restore(BTreeMap::from([("t".into(), kept)]), &BTreeSet::new());
     let until = world.now.mono + Duration::from_secs(30);
     world.lead_after(2, vec![Unfinished { task: "t".into(), until, text: String::new() }]);
-    assert!(world.tasks.adopt(adopted("t", &[]), Epoch(2), world.now));
+    assert!(world.tasks.take_over().adopt(adopted("t", &[]), Epoch(2), world.now));
     world.tasks.handle_run_finished(RunId::from_u128(7), Outcome::Success, world.now);
     assert_eq!(world.tasks.slots.history("t").unwrap().last_success.instances, Some(BTreeSet::from([7])));
 }
@@ -158,10 +158,10 @@ fn adopting(spec: TaskSpec, members: &[&str]) -> World {
     world.members(members);
     world.pass(3600.0);
     let kept = BTreeMap::from([("t".into(), world.tasks.slots.history("t").unwrap().clone())]);
-    world.tasks.restore(kept, &BTreeSet::from(["t".into()]));
+    world.tasks.take_over().restore(kept, &BTreeSet::from(["t".into()]));
     let until = world.now.mono + Duration::from_secs(30);
     world.lead_after(2, vec![Unfinished { task: "t".into(), until, text: String::new() }]);
-    assert!(world.tasks.adopt(AdoptedRun { inputs, ..adopted("t", &[]) }, Epoch(2), world.now));
+    assert!(world.tasks.take_over().adopt(AdoptedRun { inputs, ..adopted("t", &[]) }, Epoch(2), world.now));
     world
 }
 
@@ -218,7 +218,7 @@ fn a_trigger_before_or_after_an_adoption_is_not_lost() {
 #[test]
 fn an_adopted_run_with_the_present_inputs_does_not_serve_a_new_revision() {
     let mut world = adopting(on_members("t", None), &["a1"]);
-    world.tasks.handle_reload([&"t".into()], world.now);
+    world.tasks.definitions().handle_reload([&"t".into()], world.now);
     world.drain();
     end_adopted(&mut world, Outcome::Success);
     assert_eq!((world.starts.len(), world.reason("t")), (1, Some("running")));
@@ -229,7 +229,7 @@ fn a_cancel_of_an_adopted_run_reports_a_queued_run_only_after_a_change() {
     for (members, queued) in [(&["a1"][..], None), (&["a1", "a4"], Some(Trigger::TakeOver))] {
         let mut world = adopting(on_members("t", None), members);
         world.drain();
-        assert_eq!(world.tasks.cancel("t", "a test", world.now).unwrap().queued, queued);
+        assert_eq!(world.tasks.requests().cancel("t", "a test", world.now).unwrap().queued, queued);
     }
 }
 

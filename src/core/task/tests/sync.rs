@@ -48,7 +48,7 @@ impl World {
         let stored = SYNC.put("a", &SyncRecord::of(&kept)).value.unwrap();
         kept.last_success.answers = None;
         SYNC.decode(&stored).unwrap().add_to(&mut kept);
-        next.tasks.restore([("a".into(), kept)].into(), &BTreeSet::new());
+        next.tasks.take_over().restore([("a".into(), kept)].into(), &BTreeSet::new());
         next.lead(2);
         next
     }
@@ -156,7 +156,7 @@ fn a_tick_counts_also_while_a_guard_stops_the_run_of_a_take_over() {
 fn a_confirmed_plan_whose_run_waits_puts_its_task_behind() {
     let mut world = World::in_sync(balancer());
     world.tasks.holds.set_pause(Some(pause()));
-    world.tasks.trigger_confirmed("a", None, world.now).unwrap();
+    world.tasks.requests().trigger_confirmed("a", None, world.now).unwrap();
     world.drain();
     assert_eq!(world.reason("a"), Some("paused"));
 }
@@ -229,14 +229,14 @@ fn every_other_reason_to_run_stays() {
 fn a_revision_that_no_trigger_has_announced_puts_its_task_behind() {
     let revision = |number| RevisionKey { number, ..RevisionKey::default() };
     let mut world = World::in_sync(balancer());
-    world.tasks.set_revision("a", revision(1));
-    world.tasks.assume_applied_revision("a", revision(1));
+    world.tasks.definitions().set_revision("a", revision(1));
+    world.tasks.definitions().assume_applied_revision("a", revision(1));
     world.drain();
     assert_eq!(world.reason("a"), None);
     let other_secret = RevisionKey { supplied: crate::revision::Digest::of(&"secret").short(), ..revision(1) };
     for (key, reason) in [(revision(1), None), (revision(2), Some("not-run")), (other_secret, Some("not-run"))] {
         let mut next = world.successor();
-        next.tasks.set_revision("a", key);
+        next.tasks.definitions().set_revision("a", key);
         next.enable("a", false).unwrap();
         next.web(&["w1"]);
         next.enable("a", true).unwrap();

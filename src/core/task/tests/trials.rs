@@ -24,7 +24,7 @@ fn a_provisional_task_is_hidden_and_keeps_its_first_run_and_its_triggers() {
     world.members(&["a", "b"]);
     world.finish(&first, Outcome::Success);
     assert_eq!((world.take_starts(), world.tasks.reports().len()), (vec![], 0));
-    world.tasks.confirm("new");
+    world.tasks.definitions().confirm("new");
     world.drain();
     assert_eq!(world.events("new")[0].id, first.run);
     assert_eq!(world.take_starts(), ["new members 0"]);
@@ -57,7 +57,7 @@ fn a_provisional_task_ends_with_the_lease_and_keeps_its_name_while_its_process_l
 fn a_new_schedule_starts_now_and_not_at_the_last_input() {
     let mut world = World::calm(vec![command("quiet")]);
     world.pass(90.0);
-    world.tasks.add(on_schedule("new", "* * * * *"), world.now);
+    world.tasks.definitions().add(on_schedule("new", "* * * * *"), world.now);
     world.pass(29.0);
     assert_eq!(world.take_starts(), [""; 0]);
     world.pass(2.0);

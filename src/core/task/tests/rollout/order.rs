@@ -21,7 +21,7 @@ fn every_change_of_three_instances_arrives_without_a_person_and_empties_nothing(
             let mut world = site(tasks, 0);
             world.register(from);
             world.apply_all();
-            world.tasks.set_enabled("dns", !is_dns_broken, world.now).unwrap();
+            world.tasks.definitions().set_enabled("dns", !is_dns_broken, world.now).unwrap();
             world.register(to);
             let mut applied = world.apply_all();
             world.pass(5.0);

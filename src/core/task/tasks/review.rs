@@ -1,0 +1,201 @@
+//! What follows each input: timers expire, obstacles and "in sync" are found again, runs start, and changes are reported.
+//! A review looks only at the slots that the inputs have touched, and at those whose time has come.
+
+use quorate_proto::MemberId;
+
+use super::ending;
+use super::inputs::{InputHandler, Origin};
+use crate::cluster::Feature;
+use crate::rules::Rules;
+use crate::task::comparison::Comparison;
+use crate::task::gate::{self, Gate};
+use crate::task::holds::Holds;
+use crate::task::outbox::Outbox;
+use crate::task::scheduler::Scheduler;
+use crate::task::slot::Moment;
+use crate::task::slots::{SlotId, Slots};
+use crate::task::sources::Sources;
+use crate::task::timers::Timers;
+use crate::task::{Level, ObstacleKind, Output, RunKind, skip};
+
+/// One pass over the touched tasks.
+pub(super) struct Review<'a> {
+    pub(super) slots: &'a mut Slots,
+    pub(super) sources: &'a mut Sources,
+    pub(super) holds: &'a Holds,
+    pub(super) scheduler: &'a mut Scheduler,
+    pub(super) timers: &'a mut Timers,
+    pub(super) outbox: &'a mut Outbox,
+    pub(super) rules: Rules,
+}
+
+impl Review<'_> {
+    /// Updates the obstacles and the comparison of each touched task, and starts those that are ready.
+    pub(super) fn run(mut self, at: Moment) {
+        let mut changed = self.slots.take_review_request();
+        changed |= !self.choose_for_chains(at).is_empty();
+        let comparison = Comparison { sources: self.sources, rules: self.rules };
+        changed |= self.timers.advance(self.slots, comparison, self.scheduler, self.outbox, at);
+        let mut concerned = self.slots.take_touched();
+        for &id in &concerned {
+            changed |= self.note_obstacles(id, at);
+            changed |= self.end_guarded_run(id, at);
+            self.compare(id, at);
+        }
+        if self.scheduler.leads() {
+            changed |= self.start_ready(at);
+            self.fail_stuck_trials();
+        }
+        // These stay touched, because their obstacles may have changed.
+        for id in self.slots.touched() {
+            self.compare(id, at);
+            concerned.insert(id);
+        }
+        for id in concerned {
+            changed |= self.reschedule_and_report(id, at);
+        }
+        if changed {
+            self.outbox.changed();
+        }
+    }
+
+    /// Starts tasks for as long as the scheduler names one. Returns whether it has named any.
+    fn start_ready(&mut self, at: Moment) -> bool {
+        let mut has_named = false;
+        self.follow_rollout(at);
+        while let Some((id, executor)) = self.scheduler.next_to_start(self.slots, at) {
+            // An earlier start of this review may be in its way.
+            self.note_obstacles(id, at);
+            if self.slots[id].ready().is_some() {
+                self.start(id, executor, at);
+            }
+            self.slots.reindex(id);
+            self.scheduler.queue_for_targets(&self.slots[id]);
+            self.follow_rollout(at);
+            has_named = true;
+        }
+        has_named
+    }
+
+    /// Has the scheduler start a ready task, unless that would only repeat a cancelled run. Then its trigger is dropped.
+    fn start(&mut self, id: SlotId, executor: Option<MemberId>, at: Moment) {
+        let slot = &mut self.slots[id];
+        let basis = Comparison { sources: self.sources, rules: self.rules }.basis(slot, slot.next_spec(), at);
+        if let Some(cancelled) = skip::cancellation_in_force(slot, self.sources) {
+            let by = cancelled.error.as_deref().unwrap_or_default();
+            self.outbox.log(
+                Level::Info,
+                slot.name(),
+                None,
+                format!("not run at the take-over: its newest run was {by}"),
+            );
+            slot.pending = None;
+        } else if let Some(start) = self.scheduler.start(slot, basis, executor, self.sources, at) {
+            let destroys = start.kind == RunKind::Destroy;
+            if start.kind.applies() || destroys {
+                self.sources.order.begin(&start.task, start.run, destroys);
+            }
+            self.outbox.push(Output::Start(start));
+        }
+    }
+
+    /// Brings the inputs and the obstacles up to date that a start or the queue of a target has changed.
+    fn follow_rollout(&mut self, at: Moment) {
+        let mut affected = self.choose_for_chains(at);
+        if !affected.is_empty() {
+            self.slots.request_review();
+        }
+        loop {
+            let waiting = self.scheduler.targets.take_affected(&self.scheduler.blocks.targets, at.mono);
+            affected.extend(waiting.iter().filter_map(|task| self.slots.named(task)));
+            affected.extend(self.gate().with_outdated_yield(at));
+            if affected.is_empty() {
+                return;
+            }
+            for id in std::mem::take(&mut affected) {
+                self.slots.touch(id);
+                self.note_obstacles(id, at);
+            }
+            self.outbox.changed();
+        }
+    }
+
+    /// Brings the obstacles of one task up to date. Returns whether they have changed.
+    fn note_obstacles(&mut self, id: SlotId, at: Moment) -> bool {
+        gate::update(id, self.slots, self.sources, self.holds, self.scheduler, at)
+    }
+
+    /// Ends a run whose next attempt a guard prevents. Returns whether there was one.
+    fn end_guarded_run(&mut self, id: SlotId, at: Moment) -> bool {
+        let slot = &self.slots[id];
+        let is_guarded = slot.stuck_at().is_some_and(|it| it.kind == ObstacleKind::Guard);
+        if !is_guarded || slot.own_run().is_none() {
+            return false;
+        }
+        ending::end_retries(&mut self.slots[id], self.outbox, at);
+        self.note_obstacles(id, at);
+        true
+    }
+
+    /// Brings "in sync" up to date for one task. Only a leader knows that.
+    fn compare(&mut self, id: SlotId, at: Moment) {
+        if self.scheduler.leads() && !self.slots[id].definition.removed {
+            let comparison = Comparison { sources: self.sources, rules: self.rules };
+            self.slots.review(id, |slot| comparison.update(slot, at));
+        }
+    }
+
+    /// Ends the trial runs that might wait for ever, because their callers wait too.
+    fn fail_stuck_trials(&mut self) {
+        for id in self.slots.tried().collect::<Vec<_>>() {
+            if let Some(outcome) = self.gate().refuse_trial(&self.slots[id]) {
+                self.outbox.drop_trial(&mut self.slots[id], outcome);
+                self.slots.request_review();
+            }
+        }
+    }
+
+    /// Finds the next times of a task, and reports what has happened to it. Returns whether its report has changed.
+    fn reschedule_and_report(&mut self, id: SlotId, at: Moment) -> bool {
+        let leads = self.scheduler.leads();
+        // An older member refuses a run with a trigger that it does not know.
+        let may_retry = self.scheduler.assigner.is_none() || self.scheduler.version.allows(Feature::RetryLater);
+        self.slots.review(id, |slot| {
+            if slot.ready().is_none() {
+                slot.unplaced = None;
+            }
+            let mut changed = self.outbox.log_obstacle(slot);
+            if leads && !self.scheduler.only_trials {
+                let before = slot.schedule.next;
+                changed |= slot.update_retry(may_retry, at);
+                slot.update_schedule(at);
+                changed |= slot.schedule.next != before;
+            }
+            let before = slot.behind.clone();
+            let is_watched = leads && !self.scheduler.only_trials && slot.definition.exists();
+            slot.review_at = None;
+            let told = if is_watched { slot.review_behind(at.wall) } else { None };
+            if is_watched
+                && self.scheduler.version.allows(Feature::ExtensibleRecords)
+                && slot.history.take_sync_change()
+            {
+                self.outbox.push(Output::SyncChanged(slot.name().clone()));
+            }
+            self.outbox.report_served(slot);
+            if let Some(told) = told {
+                self.outbox.push(told);
+            }
+            changed || slot.behind != before
+        })
+    }
+
+    /// Chooses the inputs that tasks pass on in their chains. Returns the slots that this has touched.
+    fn choose_for_chains(&mut self, at: Moment) -> Vec<SlotId> {
+        let mut inputs = InputHandler { slots: self.slots, sources: self.sources, scheduler: self.scheduler };
+        inputs.choose_for_chains(Origin::Chain, at)
+    }
+
+    fn gate(&self) -> Gate<'_> {
+        Gate { slots: self.slots, sources: self.sources, holds: self.holds, scheduler: self.scheduler }
+    }
+}

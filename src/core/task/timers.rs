@@ -1,0 +1,115 @@
+//! Turns the passing of time into triggers: the timers of tasks, and the ticks of their schedules.
+//!
+//! # Steps of the wall clock
+//!
+//! Each moment of a schedule comes once. The clock is checked every [`CLOCK_CHECK_INTERVAL`], so after a step forward
+//! over such a moment the task runs once, late by at most that. After a step back, past moments do not come again, and
+//! the task waits for the next new one. Only a step back of more than three hours counts as the correction of a wrong
+//! clock, and the schedule starts again from the corrected time. If the clock then returns, its last moment is not repeated.
+
+use std::time::Duration;
+
+use chrono::{DateTime, Local};
+
+use super::comparison::Comparison;
+use super::outbox::Outbox;
+use super::report::{RunEvent, RunResult};
+use super::scheduler::Scheduler;
+use super::slot::{CLOCK_STEP_MAX, Moment, Slot};
+use super::slots::Slots;
+use super::sources::Sources;
+use super::{Level, Trigger, skip};
+
+/// How often the wall clock is checked while a schedule waits. Timers do not notice when somebody sets it.
+const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(30);
+
+/// How far the time of the tasks has advanced.
+#[derive(Debug, Default)]
+pub(super) struct Timers {
+    last: Option<Moment>,
+}
+
+impl Timers {
+    /// The last reading of the clocks.
+    pub(super) fn last(&self) -> Option<Moment> {
+        self.last
+    }
+
+    /// When the next timer or tick is due, by `Now::mono`, and why.
+    pub(super) fn poll_timeout(&self, slots: &Slots) -> Option<(Duration, &'static str)> {
+        let last = self.last?;
+        let tick = slots.next_tick().map(|next| {
+            let wait = (next - last.wall).to_std().unwrap_or_default();
+            let why = if wait > CLOCK_CHECK_INTERVAL { "look at the wall clock" } else { "schedule" };
+            (last.mono.saturating_add(wait.min(CLOCK_CHECK_INTERVAL)), why)
+        });
+        slots.next_timer().into_iter().chain(tick).min()
+    }
+
+    /// Handles the timers and ticks up to this time, and starts nothing. Returns whether a task has changed.
+    pub(super) fn advance(
+        &mut self,
+        slots: &mut Slots,
+        comparison: Comparison<'_>,
+        scheduler: &mut Scheduler,
+        outbox: &mut Outbox,
+        at: Moment,
+    ) -> bool {
+        if self.last.replace(at).is_some_and(|last| is_set_back(last, at)) {
+            slots.iter_mut().for_each(|slot| slot.schedule.restart());
+        }
+        if !scheduler.leads() {
+            return false;
+        }
+        slots.touch_due(at);
+        let mut changed = false;
+        for id in slots.touched() {
+            let slot = &mut slots[id];
+            if let Some(wait) = slot.former_run.take_if(|wait| wait.until <= at.mono) {
+                outbox.log(Level::Info, slot.name(), None, format!("waits no longer: {}", wait.obstacle.text));
+                changed = true;
+            }
+            changed |= slot.expire_timers(at);
+            if let Some(tick) = slot.schedule.next.take_if(|next| *next <= at.wall) {
+                handle_tick(slot, tick, comparison.sources, scheduler, outbox, at);
+                changed = true;
+            }
+            changed |= comparison.compare_adopted(slot, at);
+        }
+        changed
+    }
+}
+
+/// Triggers a task for a time of its schedule, or skips that tick if the task runs or has nothing to do.
+fn handle_tick(
+    slot: &mut Slot,
+    tick: DateTime<Local>,
+    sources: &Sources,
+    scheduler: &mut Scheduler,
+    outbox: &mut Outbox,
+    at: Moment,
+) {
+    slot.schedule.last_tick = Some(tick);
+    let has_jumped = (at.wall - tick).to_std().is_ok_and(|late| late > CLOCK_CHECK_INTERVAL);
+    if has_jumped && slot.has_served_last_tick(at.wall) {
+        return;
+    }
+    if let Some(run) = slot.own_run().filter(|run| run.trigger != Trigger::DriftCheck) {
+        let text = format!("task '{}' is active and cannot be run at this time", slot.name());
+        outbox.log(Level::Error, slot.name(), Some(run.id), text);
+    } else if skip::tick_needs_run(slot, sources) {
+        slot.note_tick(tick);
+        slot.ask(Trigger::Schedule, None, at);
+    } else {
+        let epoch = scheduler.lease.unwrap_or_default();
+        let run = scheduler.new_run_id();
+        let event = RunEvent::new(run, RunResult::Success, Trigger::Schedule.as_str(), epoch.0, at.wall);
+        slot.history.record_skipped(event);
+        outbox.log(Level::Info, slot.name(), Some(run), "scheduled task triggered but had no changes".to_owned());
+    }
+}
+
+/// Whether the wall clock went back by more than a repeated hour could explain.
+fn is_set_back(last: Moment, at: Moment) -> bool {
+    last.plus(at.mono.saturating_sub(last.mono)).wall - at.wall > CLOCK_STEP_MAX
+}
