@@ -22,7 +22,11 @@ pub(super) struct Comparison<'a> {
 impl Comparison<'_> {
     /// Finds out whether a task is in sync, and otherwise since when it is behind.
     pub(super) fn update(&self, slot: &mut Slot, at: Moment) {
-        slot.note_missed_tick(at.wall);
+        if slot.misses_ticks()
+            && let Some(tick) = slot.schedule.missed_tick(&slot.history, at.wall)
+        {
+            slot.note_tick(tick);
+        }
         let triggers = Triggers {
             desired: self.desired(slot, &slot.definition.spec),
             runs_only_on_schedule: slot.definition.spec.runs_only_on_schedule(),

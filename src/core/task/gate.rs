@@ -53,7 +53,7 @@ impl Gate<'_> {
     /// The obstacles of a task, in the order of their kinds.
     fn find_obstacles(&self, slot: &Slot, at: Moment) -> Vec<Obstacle> {
         let mut all = Vec::new();
-        if slot.definition.removed {
+        if slot.definition.is_removed() {
             return all;
         }
         let task = slot.name();
@@ -119,7 +119,7 @@ impl Gate<'_> {
     /// The tasks that must begin or cease to yield, because the state of another task has changed.
     pub(super) fn with_outdated_yield(&self, at: Moment) -> impl Iterator<Item = SlotId> {
         let is_outdated = move |slot: &Slot| {
-            !slot.definition.removed && self.yield_to_supplier(slot, at).as_ref() != present_yield(slot)
+            !slot.definition.is_removed() && self.yield_to_supplier(slot, at).as_ref() != present_yield(slot)
         };
         self.sources.order.takers().filter_map(move |task| self.slots.named_if(task, is_outdated))
     }
@@ -227,7 +227,7 @@ fn store(slot: &mut Slot, found: Vec<Obstacle>, next_window: Option<DateTime<Loc
 /// Turns a waiting trigger into the tick that its task has missed in a pause or outside of its window. The run of the
 /// former trigger could be skipped, and the tick would be lost.
 fn catch_up_tick(slot: &mut Slot, now: DateTime<Local>) {
-    if let Some(tick) = slot.missed_tick(now)
+    if let Some(tick) = slot.schedule.missed_tick(&slot.history, now)
         && let Some(pending) = &mut slot.pending
         && matches!(pending.trigger, Trigger::TakeOver | Trigger::Reload | Trigger::DriftCheck)
     {

@@ -4,17 +4,16 @@
 //! is for a run of a former leader that may still be alive. A *run* is a process, or the pause between two attempts.
 //! A task starts when it has a pending trigger and nothing prevents it.
 
-mod behind;
+pub(super) mod behind;
 mod report;
 mod requests;
 mod run;
 mod schedule;
-mod ticks;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use chrono::{DateTime, Local, TimeDelta};
+use chrono::{DateTime, Local, TimeDelta, Utc};
 use quorate_proto::{Epoch, MemberId};
 
 use self::requests::Requests;
@@ -24,20 +23,19 @@ pub(super) use self::schedule::CLOCK_STEP_MAX;
 use self::schedule::Schedule;
 use super::applied::{Basis, RevisionKey};
 use super::assigner::NoExecutor;
-use super::drift::DriftState;
 use super::history::{History, failure_text};
 use super::input_changes::RunInputs;
 use super::manual::ManualRun;
 use super::obstacle::Waiver;
 use super::output::{Trigger, TriggerTimes};
 use super::report::RunResult;
-use super::sync::Behind;
+use super::sync::{Behind, Timestamp};
 use crate::definition::cron::Cron;
 use crate::definition::fingerprint::{Fingerprint, digest};
 use crate::definition::spec::{Buffer, Guards, TaskSpec};
 use crate::definition::{MODULE_HASH, Query, retry_later};
 use crate::revision::RevisionId;
-use crate::task::{Accepted, ChangedKind, Desired, Obstacle, ObstacleKind, RunId, RunKind, TaskName};
+use crate::task::{Accepted, Applied, ChangedKind, Desired, Obstacle, ObstacleKind, RunId, RunKind, TaskName};
 
 /// A time on both clocks: the monotonic one for timers, the wall clock for people.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -163,22 +161,26 @@ pub(super) struct Definition {
     /// The queries of `spec`.
     pub(super) queries: Vec<Query>,
     pub(super) enabled: bool,
-    /// No longer configured; stays until its process has ended.
-    pub(super) removed: bool,
-    /// It is tried before its creation, and hidden.
-    pub(super) provisional: bool,
+    pub(super) stage: Stage,
     /// The revision that it should apply. `None`: it is not stored yet.
     pub(super) revision: Option<RevisionKey>,
     /// The number and the time of its revision, if there is an earlier one to go back to.
     pub(super) revised: Option<(u64, i64)>,
 }
 
-impl Definition {
-    /// Whether it uses or watches the members.
-    pub(super) fn takes_members(&self) -> bool {
-        self.spec.takes_members()
-    }
+/// Where a task is between its creation and its removal.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Stage {
+    /// It is tried before its creation.
+    Provisional,
+    Created,
+    /// It was removed, and its process has not ended.
+    Removed,
+    /// It was tried and then not created, and its process has not ended.
+    Discarded,
+}
 
+impl Definition {
     /// Whether it shall run when something triggers it.
     pub(super) fn is_wanted(&self) -> bool {
         self.enabled && self.exists()
@@ -191,7 +193,17 @@ impl Definition {
 
     /// Whether it is one of the tasks.
     pub(super) fn exists(&self) -> bool {
-        !self.removed && !self.provisional
+        self.stage == Stage::Created
+    }
+
+    /// Whether it is no task any more, and stays only until its process has ended.
+    pub(super) fn is_removed(&self) -> bool {
+        matches!(self.stage, Stage::Removed | Stage::Discarded)
+    }
+
+    /// Whether it was never created, so that no report shows it.
+    pub(super) fn is_hidden(&self) -> bool {
+        matches!(self.stage, Stage::Provisional | Stage::Discarded)
     }
 }
 
@@ -217,8 +229,7 @@ impl Slot {
             schedule: Schedule::new(cron),
             definition: Definition {
                 enabled: spec.enabled,
-                removed: false,
-                provisional: false,
+                stage: Stage::Created,
                 revision: None,
                 revised: None,
                 queries: spec.queries(),
@@ -253,22 +264,6 @@ impl Slot {
             self.definition.queries = spec.queries();
             self.definition.spec = spec.into();
             self.schedule.next_retry = None;
-        }
-    }
-
-    /// Drops what the former condition has triggered, because the task has become a scheduled command. Requests stay.
-    pub(super) fn drop_former_triggers(&mut self, at: Moment) {
-        self.history.sync().tick = None;
-        self.history.attempts_mut().needs_repeat = false;
-        self.pending = None;
-        if !self.requests.tickets.is_empty() {
-            self.ask(Trigger::Request, None, at);
-        }
-        if let Some(run) = self.run.as_mut().filter(|run| !run.kind.is_trial() && run.request.tickets.is_empty()) {
-            run.former.get_or_insert(Former::Condition);
-            if !self.is_started() {
-                self.conclude(RunResult::Failure, at);
-            }
         }
     }
 
@@ -476,6 +471,32 @@ impl Slot {
         self.pending.as_ref().map(|pending| pending.trigger)
     }
 
+    /// The tick that its current run serves.
+    pub(crate) fn served_tick(&self) -> Option<DateTime<Utc>> {
+        self.schedule.tick_of(self.own_run()?, &self.history)
+    }
+
+    /// The last success of the task and its attempts since.
+    pub(super) fn applied(&self) -> Applied<'_> {
+        let changing = self.run.as_ref().filter(|run| run.kind.applies() || run.kind == RunKind::Destroy);
+        Applied {
+            success: &self.history.kept().last_success,
+            attempts: self.history.attempts(),
+            running: changing.map(|run| &run.attempt.basis),
+            difference: self.history.kept().sync.difference,
+        }
+    }
+
+    /// Notes a tick that needs a run.
+    pub(super) fn note_tick(&mut self, tick: DateTime<Local>) {
+        self.history.sync().tick = Some(Timestamp::of(tick));
+    }
+
+    /// Whether a stopped trigger, such as that of a take-over, keeps the ticks of its schedule from coming.
+    pub(super) fn misses_ticks(&self) -> bool {
+        self.run.is_none() && self.pending.is_some() && self.ready().is_none()
+    }
+
     /// Its timers: when, and why.
     pub(super) fn deadlines(&self) -> impl Iterator<Item = (Duration, &'static str)> {
         let hold = self.former_run.as_ref().map(|hold| (hold.until, "unfinished run over"));
@@ -509,23 +530,12 @@ impl Slot {
         self.run.take_if(|run| !matches!(run.step, Step::Started));
     }
 
-    /// Drops a pending trigger. A run between two attempts ends here, as a failure.
-    pub(super) fn drop_pending(&mut self, at: Moment) {
-        self.pending = None;
-        self.schedule.clear();
-        self.parked = None;
-        self.requests.refuse("the task was disabled");
-        if !self.is_started() {
-            self.conclude(RunResult::Failure, at);
-        }
-    }
-
     /// Finds the next tick of an idle task. It is computed after each run, so ticks that passed meanwhile are skipped.
     pub(super) fn update_schedule(&mut self, at: Moment) {
         if self.is_idle() {
             self.schedule.next_check = self.schedule.next_check.or_else(|| self.drift_due(at));
             if self.schedule.next.is_none() && self.schedule.cron.is_some() {
-                self.continue_schedule(at.wall);
+                self.schedule.resume(&self.history, at.wall);
                 self.schedule.find_next(at);
             }
         }
@@ -644,16 +654,6 @@ impl Slot {
     /// Returns whether that run was cancelled, so that the caller deletes the stored cancellation.
     pub(crate) fn end_cancellation(&mut self) -> bool {
         self.definition.runs_at_reload() && self.run.is_none() && self.history.end_cancellation()
-    }
-
-    /// Ends a drift check.
-    pub(super) fn conclude_check(&mut self, looked: Result<Option<String>, String>, at: Moment) {
-        let Some(run) = self.run.take() else { return };
-        let mut state = DriftState::after(self.history.kept().drift.as_ref(), looked, run.id, at.wall);
-        if let Some(found) = state.found.as_mut().filter(|found| found.run == run.id) {
-            found.resources = run.resources.map(Arc::new);
-        }
-        self.history.record_drift(state);
     }
 
     /// Ends the run with an event. Returns the error's text.

@@ -13,7 +13,7 @@ use chrono::{DateTime, Local};
 use super::history::History;
 use crate::definition::{Cron, Query, TaskSpec};
 use crate::task::report::{RunEvent, TaskReport};
-use crate::task::slot::{Definition, Moment, Slot};
+use crate::task::slot::{Definition, Moment, Slot, Stage};
 use crate::task::{NoExecutor, Run, RunId, SavedHistory, TaskError, TaskName};
 
 /// The place of a slot: in the order of the configuration, with removed tasks last.
@@ -67,7 +67,7 @@ impl Slots {
     /// Adds a slot at the end. Its name must be free. Its name and queries do not change while it is here.
     pub(super) fn push(&mut self, slot: Slot) -> SlotId {
         self.newest += 1;
-        let id = SlotId { is_removed: slot.definition.removed, number: self.newest };
+        let id = SlotId { is_removed: slot.definition.is_removed(), number: self.newest };
         let before = self.by_name.insert(slot.name().clone(), id);
         debug_assert!(before.is_none(), "two slots have the name {}", slot.name());
         if !id.is_removed {
@@ -234,7 +234,7 @@ impl Slots {
     /// Removed tasks whose process has not ended yet.
     pub(crate) fn being_removed(&self) -> impl Iterator<Item = &Arc<TaskSpec>> {
         let removed = self.all.range(SlotId { is_removed: true, number: 0 }..).map(|(_, entry)| &entry.slot.definition);
-        removed.filter(|definition| !definition.provisional).map(|definition| &definition.spec)
+        removed.filter(|definition| !definition.is_hidden()).map(|definition| &definition.spec)
     }
 
     /// The definitions of all tasks that may run: also provisional ones, and removed ones whose process has not ended.
@@ -249,7 +249,7 @@ impl Slots {
 
     /// Whether this name belongs to a task that is tried before its creation.
     pub(crate) fn is_provisional(&self, task: &str) -> bool {
-        self.named_if(task, |slot| slot.definition.provisional && !slot.definition.removed).is_some()
+        self.named_if(task, |slot| slot.definition.stage == Stage::Provisional).is_some()
     }
 
     /// Whether this task has a run of any kind, or waits for a trial run.
@@ -389,7 +389,7 @@ impl Slots {
     /// The reports in order. `report` is called only for slots that may have changed. An equal report stays the same object.
     pub(super) fn reports(&mut self, report: impl Fn(&Slot) -> TaskReport) -> Arc<[Arc<TaskReport>]> {
         for id in std::mem::take(&mut self.outdated) {
-            let new = Some(&self[id]).filter(|slot| !slot.definition.provisional).map(&report);
+            let new = Some(&self[id]).filter(|slot| !slot.definition.is_hidden()).map(&report);
             if let Some(new) = new.filter(|new| self.reports.get(&id).is_none_or(|old| **old != *new)) {
                 self.reports.insert(id, Arc::new(new));
             }

@@ -169,7 +169,7 @@ impl Sources {
 
     /// The first input that a task still needs.
     pub(super) fn lacks(&self, slot: &Slot) -> Option<Obstacle> {
-        if slot.definition.takes_members() && self.members.is_none() {
+        if slot.definition.spec.takes_members() && self.members.is_none() {
             return Some(ObstacleKind::NoInputs.by_itself("the task waits for the first view of the members"));
         }
         let queries = slot.next_queries();

@@ -266,7 +266,7 @@ impl Tasks {
         let mut ending = Ending { slot, is_held, run, at, scheduler: &mut self.scheduler, outbox: &mut self.outbox };
         ending.end_rollout(&outcome, &mut self.sources.order);
         ending.handle(outcome);
-        if self.slots[id].definition.removed {
+        if self.slots[id].definition.is_removed() {
             // A removed task keeps no events, but a request may wait for the end of its run.
             let mut slot = self.slots.remove(id);
             self.outbox.report_served(&mut slot);

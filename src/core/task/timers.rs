@@ -91,7 +91,7 @@ fn handle_tick(
 ) {
     slot.schedule.last_tick = Some(tick);
     let has_jumped = (at.wall - tick).to_std().is_ok_and(|late| late > CLOCK_CHECK_INTERVAL);
-    if has_jumped && slot.has_served_last_tick(at.wall) {
+    if has_jumped && slot.schedule.has_served_last_tick(&slot.history, at.wall) {
         return;
     }
     if let Some(run) = slot.own_run().filter(|run| run.trigger != Trigger::DriftCheck) {

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use chrono::{DateTime, Local, TimeDelta};
+use chrono::{DateTime, Local, TimeDelta, TimeZone, Utc};
 
-use super::Moment;
+use super::{Moment, Run};
 use crate::definition::cron::Cron;
 use crate::task::Trigger;
+use crate::task::history::History;
 
 /// A step back of the wall clock beyond this is a correction, not a repeated hour (as in Vixie's cron).
 pub(in crate::task) const CLOCK_STEP_MAX: TimeDelta = TimeDelta::hours(3);
@@ -36,21 +37,21 @@ impl Schedule {
         self.next = None;
     }
 
-    /// The wall clock was corrected, so earlier ticks do not count.
+    /// Forgets the last and the next tick, because the wall clock was corrected.
     pub(in crate::task) fn restart(&mut self) {
         self.next = None;
         self.last_tick = None;
     }
 
     /// Forgets the next times, until they are computed again.
-    pub(super) fn clear(&mut self) {
+    pub(in crate::task) fn clear(&mut self) {
         self.next = None;
         self.next_check = None;
         self.next_retry = None;
     }
 
     /// The last tick at or before this time, within about eight years.
-    pub(super) fn last_until(&self, time: DateTime<Local>) -> Option<DateTime<Local>> {
+    fn last_until(&self, time: DateTime<Local>) -> Option<DateTime<Local>> {
         let cron = self.cron.as_ref()?;
         let next = |after: &DateTime<Local>| cron.next_after(after).filter(|tick| *tick <= time);
         let first = (0..29).find_map(|doublings| next(&(time - TimeDelta::seconds(1 << doublings))))?;
@@ -63,6 +64,50 @@ impl Schedule {
         self.next = self.cron.as_ref().and_then(|cron| cron.next_after(&after));
     }
 
+    /// A tick since the newest event that was missed because there was no leader. Ticks of a disabled task, and of a
+    /// schedule that it did not have yet, do not count.
+    pub(in crate::task) fn missed_tick(&self, history: &History, now: DateTime<Local>) -> Option<DateTime<Local>> {
+        let newest = history.newest().map(|event| event.end_time).max(ticked_until(history, now));
+        let since = newest.max(history.kept().due_since.and_then(|at| Local.timestamp_opt(at, 0).single()))?;
+        let tick = self.first_tick_since(since, now)?;
+        if self.has_served_last_tick(history, now) { None } else { Some(tick) }
+    }
+
+    /// Whether a run has served the last tick before this time. A clock that was behind for a while makes that tick seem due.
+    pub(in crate::task) fn has_served_last_tick(&self, history: &History, now: DateTime<Local>) -> bool {
+        let Some(tick) = self.last_until(now) else { return false };
+        let mut ticked = history.kept().events.iter().filter(|event| event.has_trigger(Trigger::Schedule));
+        ticked.any(|event| (tick..=now).contains(&event.start_time) && !event.is_interrupted())
+    }
+
+    /// The tick that a run serves: its own, or that of the interrupted run that it repeats.
+    pub(super) fn tick_of(&self, run: &Run, history: &History) -> Option<DateTime<Utc>> {
+        let began = match run.trigger {
+            Trigger::Schedule => run.began,
+            Trigger::TakeOver | Trigger::Request => {
+                let mut interrupted = history.kept().events.iter().take_while(|event| event.is_interrupted());
+                let began = interrupted.find(|event| event.has_trigger(Trigger::Schedule))?.start_time;
+                Some(began).filter(|began| Some(began.timestamp()) > history.kept().due_since)?
+            }
+            _ => return None,
+        };
+        self.last_until(began).map(|tick| tick.to_utc())
+    }
+
+    /// Continues after the newest scheduled run. The clock of its start may have been ahead, and no tick comes twice.
+    pub(in crate::task) fn resume(&mut self, history: &History, now: DateTime<Local>) {
+        self.last_tick = self.last_tick.max(ticked_until(history, now).filter(|last| *last > now));
+    }
+
+    /// The first tick after one time, if it has come by now.
+    pub(in crate::task) fn first_tick_since(
+        &self,
+        since: DateTime<Local>,
+        now: DateTime<Local>,
+    ) -> Option<DateTime<Local>> {
+        self.cron.as_ref()?.next_after(&since).filter(|tick| *tick <= now)
+    }
+
     /// The start time of a run with this trigger. It says which tick the run serves, also if the clock was set back since.
     pub(in crate::task) fn start_time(&self, trigger: Trigger, at: Moment) -> DateTime<Local> {
         match self.last_tick {
@@ -70,4 +115,10 @@ impl Schedule {
             _ => at.wall,
         }
     }
+}
+
+/// The latest start of a scheduled run, by the clock of its leader. One that is hours ahead had a wrong clock.
+fn ticked_until(history: &History, now: DateTime<Local>) -> Option<DateTime<Local>> {
+    let ticked = history.kept().events.iter().filter(|event| event.has_trigger(Trigger::Schedule));
+    ticked.map(|event| event.start_time).filter(|start| *start - now <= CLOCK_STEP_MAX).max()
 }

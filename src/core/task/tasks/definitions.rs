@@ -8,8 +8,9 @@ use crate::rules::{Rule, Rules};
 use crate::task::comparison::Comparison;
 use crate::task::holds::Holds;
 use crate::task::outbox::Outbox;
+use crate::task::report::RunResult;
 use crate::task::scheduler::Scheduler;
-use crate::task::slot::{Former, Moment, Slot};
+use crate::task::slot::{Former, Moment, Slot, Stage};
 use crate::task::slots::{SlotId, Slots};
 use crate::task::sources::Sources;
 use crate::task::timers::Timers;
@@ -59,7 +60,7 @@ impl DefinitionHandler<'_> {
         slot.definition.enabled = enabled;
         // People disable a module to edit its state.
         slot.history.attempts_mut().includes_manual_edit = slot.definition.spec.module().is_some();
-        slot.drop_pending(at);
+        drop_pending(slot, at);
         self.outbox.log(Level::Info, slot.name(), None, if enabled { "enabled" } else { "disabled" }.to_owned());
         self.slots.request_review();
         Ok(())
@@ -116,16 +117,16 @@ impl DefinitionHandler<'_> {
     pub(super) fn slot_for_trial(&mut self, spec: &TaskSpec) -> SlotId {
         self.slots.existing(&spec.name).unwrap_or_else(|_| {
             let id = self.define(spec.clone());
-            self.slots[id].definition.provisional = true;
+            self.slots[id].definition.stage = Stage::Provisional;
             id
         })
     }
 
     /// Makes a provisional task an ordinary one. It keeps the event of its first run and the triggers that came meanwhile.
     pub(crate) fn confirm(&mut self, task: &str) {
-        let Some(id) = self.slots.named_if(task, |slot| !slot.definition.removed) else { return };
+        let Some(id) = self.slots.named_if(task, |slot| !slot.definition.is_removed()) else { return };
         let mut slot = self.slots.remove(id);
-        slot.definition.provisional = false;
+        slot.definition.stage = Stage::Created;
         self.sources.order.undefine();
         if !self.rules.keep(Rule::FirstRunSeesChanges) {
             slot.pending = None;
@@ -136,7 +137,7 @@ impl DefinitionHandler<'_> {
 
     /// Removes all provisional tasks.
     pub(super) fn remove_provisional(&mut self) {
-        let provisional = self.slots.iter().filter(|slot| slot.definition.provisional);
+        let provisional = self.slots.iter().filter(|slot| slot.definition.is_hidden());
         for task in provisional.map(|slot| slot.name().clone()).collect::<Vec<_>>() {
             self.undefine(&task);
         }
@@ -171,7 +172,7 @@ impl DefinitionHandler<'_> {
                 continue;
             }
             let slot = self.slots.remove(id);
-            if slot.definition.provisional && !slot.definition.removed {
+            if slot.definition.stage == Stage::Provisional {
                 self.slots.push(slot);
             } else {
                 self.retire(slot);
@@ -186,7 +187,7 @@ impl DefinitionHandler<'_> {
         let cron = self.cron_of(&spec);
         let Some(before) = self.slots.named(&spec.name) else { return self.slots.create(spec, cron) };
         let mut slot = self.slots.remove(before);
-        if slot.definition.removed {
+        if slot.definition.is_removed() {
             // This is another task with the same name. It waits for the process that has not ended.
             slot.history = slot.history.into_remains();
             slot.definition.revision = None;
@@ -198,24 +199,23 @@ impl DefinitionHandler<'_> {
             && !is_same_schedule
             && let Some(last) = self.timers.last()
         {
-            slot.drop_former_triggers(last);
+            drop_former_triggers(&mut slot, last);
         }
         slot.definition.enabled = spec.enabled;
         if !spec.enabled
             && let Some(last) = self.timers.last()
         {
-            slot.drop_pending(last);
+            drop_pending(&mut slot, last);
         }
         slot.set_spec(spec);
         slot.schedule.set(cron);
-        slot.definition.removed = false;
-        slot.definition.provisional = false;
+        slot.definition.stage = Stage::Created;
         self.slots.push(slot)
     }
 
     /// Removes one task.
     fn undefine(&mut self, task: &str) {
-        let Some(id) = self.slots.named_if(task, |slot| !slot.definition.removed) else { return };
+        let Some(id) = self.slots.named_if(task, |slot| !slot.definition.is_removed()) else { return };
         let slot = self.slots.remove(id);
         self.retire(slot);
         self.forget_removed();
@@ -234,7 +234,7 @@ impl DefinitionHandler<'_> {
         self.outbox.report_served(&mut slot);
         if slot.is_started() {
             slot.forget();
-            slot.definition.removed = true;
+            slot.definition.stage = if slot.definition.is_hidden() { Stage::Discarded } else { Stage::Removed };
             self.slots.push(slot);
         } else {
             self.slots.keep_remains(slot.name().clone(), slot.history);
@@ -259,5 +259,32 @@ impl DefinitionHandler<'_> {
                 None
             }
         }
+    }
+}
+
+/// Drops what the former condition has triggered, because the task has become a scheduled command. Requests stay.
+fn drop_former_triggers(slot: &mut Slot, at: Moment) {
+    slot.history.sync().tick = None;
+    slot.history.attempts_mut().needs_repeat = false;
+    slot.pending = None;
+    if !slot.requests.tickets.is_empty() {
+        slot.ask(Trigger::Request, None, at);
+    }
+    if let Some(run) = slot.run.as_mut().filter(|run| !run.kind.is_trial() && run.request.tickets.is_empty()) {
+        run.former.get_or_insert(Former::Condition);
+        if !slot.is_started() {
+            slot.conclude(RunResult::Failure, at);
+        }
+    }
+}
+
+/// Drops a pending trigger. A run between two attempts ends here, as a failure.
+fn drop_pending(slot: &mut Slot, at: Moment) {
+    slot.pending = None;
+    slot.schedule.clear();
+    slot.parked = None;
+    slot.requests.refuse("the task was disabled");
+    if !slot.is_started() {
+        slot.conclude(RunResult::Failure, at);
     }
 }

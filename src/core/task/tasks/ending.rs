@@ -3,10 +3,12 @@
 //! A cancelled run has an event and is not retried. Triggers that came during the run stay and run the task afterwards,
 //! because the cancelled run has not seen their data.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::definition::spec::Buffer;
 use crate::rollout::{Effect, Order};
+use crate::task::drift::DriftState;
 use crate::task::outbox::Outbox;
 use crate::task::report::RunResult;
 use crate::task::scheduler::Scheduler;
@@ -51,7 +53,7 @@ impl Ending<'_> {
         let is_check = self.slot.run.as_ref().is_some_and(|run| run.trigger == Trigger::DriftCheck);
         let former = self.slot.run.as_ref().and_then(|run| run.former);
         let skips_ticks = !is_check && !matches!(outcome, Outcome::Interrupted(_));
-        let skipped = self.slot.tick_during_run(self.at.wall);
+        let skipped = self.slot.own_run().and_then(|run| self.slot.schedule.first_tick_since(run.began, self.at.wall));
         match self.after_cancel(outcome) {
             outcome if self.slot.own_run().is_none() => self.tried(outcome),
             outcome if former == Some(Former::Task) => self.of_former_task(&outcome),
@@ -190,7 +192,7 @@ impl Ending<'_> {
             Outcome::Drifted(text) => {
                 let level = if knew { Level::Info } else { Level::Warn };
                 let said = format!("drift: {text}");
-                slot.conclude_check(Ok(Some(text)), at);
+                conclude_check(slot, Ok(Some(text)), at);
                 let corrects = slot.definition.spec.run.drift.is_some_and(|drift| drift.corrects);
                 if leads && slot.definition.is_wanted() && corrects {
                     slot.ask(Trigger::Drift, None, at);
@@ -198,12 +200,12 @@ impl Ending<'_> {
                 (level, said)
             }
             Outcome::Success | Outcome::Unchanged | Outcome::Planned(_) => {
-                slot.conclude_check(Ok(None), at);
+                conclude_check(slot, Ok(None), at);
                 (Level::Info, if knew { "drift: none any more" } else { "drift: none" }.to_owned())
             }
             Outcome::Failure(why) | Outcome::TimedOut(why) => {
                 let said = format!("the drift check failed: {why}");
-                slot.conclude_check(Err(why), at);
+                conclude_check(slot, Err(why), at);
                 (Level::Warn, said)
             }
             Outcome::Interrupted(why) | Outcome::Cancelled(why) => {
@@ -237,7 +239,7 @@ impl Ending<'_> {
                 run.causes.extend(error);
                 slot.conclude(result, at);
             }
-            Outcome::Success | Outcome::Planned(_) if applied && slot.definition.provisional => {
+            Outcome::Success | Outcome::Planned(_) if applied && slot.definition.is_hidden() => {
                 slot.conclude(result, at);
             }
             _ => slot.run = None,
@@ -273,4 +275,14 @@ pub(super) fn cut_short(slot: &mut Slot, result: RunResult, error: &str, outbox:
     slot.conclude(result, at);
     let level = if result == RunResult::Cancelled { Level::Warn } else { Level::Error };
     outbox.log(level, slot.name(), Some(id), format!("run was stopped early: {error}"));
+}
+
+/// Ends a drift check and stores its result. `looked`: the difference that it has found, or why it has failed.
+fn conclude_check(slot: &mut Slot, looked: Result<Option<String>, String>, at: Moment) {
+    let Some(run) = slot.run.take() else { return };
+    let mut state = DriftState::after(slot.history.kept().drift.as_ref(), looked, run.id, at.wall);
+    if let Some(found) = state.found.as_mut().filter(|found| found.run == run.id) {
+        found.resources = run.resources.map(Arc::new);
+    }
+    slot.history.record_drift(state);
 }

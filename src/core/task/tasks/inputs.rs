@@ -45,7 +45,7 @@ impl InputHandler<'_> {
             Update::Changed(_) => true,
         };
         for id in self.slots.ids() {
-            if !self.slots[id].definition.takes_members() {
+            if !self.slots[id].definition.spec.takes_members() {
                 continue;
             }
             self.slots.touch(id);
@@ -140,9 +140,9 @@ impl InputHandler<'_> {
         // The inspection of a task that does not exist yet must not run another task.
         let only_looks = |slot: &Slot| {
             let kind = slot.trial.as_ref().map(|trial| trial.kind).or(slot.run.as_ref().map(|run| run.kind));
-            slot.definition.provisional && kind.is_some_and(|kind| !kind.applies())
+            slot.definition.is_hidden() && kind.is_some_and(|kind| !kind.applies())
         };
-        let linked = self.slots.iter().filter(|slot| !slot.definition.removed && !only_looks(slot));
+        let linked = self.slots.iter().filter(|slot| !slot.definition.is_removed() && !only_looks(slot));
         let order = &mut self.sources.order;
         let specs = linked.map(|slot| &*slot.definition.spec).collect::<Vec<_>>();
         let before = order.unreported();
@@ -160,7 +160,7 @@ impl InputHandler<'_> {
 
 /// Triggers a task for which its chain has chosen other inputs, or whose earlier task has succeeded.
 fn trigger_in_chain(slot: &mut Slot, changed: &Changed, origin: Origin, at: Moment) {
-    if !slot.definition.enabled || slot.definition.removed {
+    if !slot.definition.enabled || slot.definition.is_removed() {
         return;
     }
     let is_scheduled = matches!(slot.definition.spec.condition, Condition::Schedule { .. });

@@ -168,7 +168,7 @@ impl RequestHandler<'_> {
                 slot.run.is_some() || slot.trial.is_some() || slot.former_run.is_some() && !self.scheduler.only_trials
             } else {
                 // Two tasks must not differ only in the case of their names.
-                slot.definition.provisional && slot.name().eq_ignore_ascii_case(task)
+                slot.definition.is_hidden() && slot.name().eq_ignore_ascii_case(task)
             }
         };
         if self.slots.iter().any(is_in_the_way) { Err(TaskError::Active(task.clone())) } else { Ok(()) }
@@ -237,7 +237,7 @@ impl RequestHandler<'_> {
             promised: !slot.requests.tickets.is_empty(),
             before,
             watched,
-            deleted: slot.definition.removed || run.former == Some(Former::Task),
+            deleted: slot.definition.is_removed() || run.former == Some(Former::Task),
         };
         if !cancelling.started {
             ending::cut_short(slot, RunResult::Cancelled, &by, self.outbox, at);

@@ -12,7 +12,7 @@ use crate::task::gate::{self, Gate};
 use crate::task::holds::Holds;
 use crate::task::outbox::Outbox;
 use crate::task::scheduler::Scheduler;
-use crate::task::slot::Moment;
+use crate::task::slot::{Moment, behind};
 use crate::task::slots::{SlotId, Slots};
 use crate::task::sources::Sources;
 use crate::task::timers::Timers;
@@ -139,7 +139,7 @@ impl Review<'_> {
 
     /// Brings "in sync" up to date for one task. Only a leader knows that.
     fn compare(&mut self, id: SlotId, at: Moment) {
-        if self.scheduler.leads() && !self.slots[id].definition.removed {
+        if self.scheduler.leads() && !self.slots[id].definition.is_removed() {
             let comparison = Comparison { sources: self.sources, rules: self.rules };
             self.slots.review(id, |slot| comparison.update(slot, at));
         }
@@ -174,7 +174,7 @@ impl Review<'_> {
             let before = slot.behind.clone();
             let is_watched = leads && !self.scheduler.only_trials && slot.definition.exists();
             slot.review_at = None;
-            let told = if is_watched { slot.review_behind(at.wall) } else { None };
+            let told = if is_watched { behind::review(slot, at.wall) } else { None };
             if is_watched
                 && self.scheduler.version.allows(Feature::ExtensibleRecords)
                 && slot.history.take_sync_change()

@@ -151,7 +151,7 @@ impl TakeOverHandler<'_> {
             ..Run::new(run, trigger, epoch, began)
         });
         if trigger != Trigger::DriftCheck {
-            slot.skip_ticks();
+            skip_ticks(slot);
             slot.last_run.adopted_inputs = inputs;
         }
         if is_promised {
@@ -223,7 +223,7 @@ impl TakeOverHandler<'_> {
         event.tickets.extend(ticket);
         event.asked_by = ticket.and_then(|ticket| self.slots[id].requests.serve_former(ticket));
         let is_news = self.note_cut_off(task, event);
-        self.slots[id].drop_repeat(at);
+        drop_repeat(&mut self.slots[id], at);
         is_news
     }
 }
@@ -238,8 +238,8 @@ fn trigger_first_run(slot: &mut Slot, outbox: &mut Outbox, at: Moment) {
     if let Some((ticket, by)) = promised {
         slot.requests.add([ticket], by);
     }
-    slot.continue_schedule(at.wall);
-    if let Some(tick) = slot.missed_tick(at.wall) {
+    slot.schedule.resume(&slot.history, at.wall);
+    if let Some(tick) = slot.schedule.missed_tick(&slot.history, at.wall) {
         slot.note_tick(tick);
         slot.schedule.last_tick = Some(tick);
         slot.ask(Trigger::Schedule, None, at);
@@ -250,5 +250,33 @@ fn trigger_first_run(slot: &mut Slot, outbox: &mut Outbox, at: Moment) {
         }
     } else if is_owed || !slot.definition.spec.runs_only_on_schedule() {
         slot.ask(Trigger::TakeOver, None, at);
+    }
+}
+
+/// Drops the tick that a take-over has found, because an adopted run serves it. A scheduled command then has nothing
+/// more to do. Any other task runs afterwards only if its inputs have changed.
+fn skip_ticks(slot: &mut Slot) {
+    slot.history.sync().tick = None;
+    if slot.definition.spec.runs_only_on_schedule() {
+        slot.pending = None;
+    } else if let Some(pending) = slot.pending.as_mut().filter(|pending| pending.trigger == Trigger::Schedule) {
+        pending.trigger = Trigger::TakeOver;
+    }
+}
+
+/// Drops the repeat of a former leader's run that has succeeded after all. Requests and later ticks still trigger the task.
+fn drop_repeat(slot: &mut Slot, at: Moment) {
+    slot.history.attempts_mut().needs_repeat = false;
+    slot.history.sync().tick = None;
+    if slot.pending.take().is_none() {
+        return;
+    }
+    let missed = slot.schedule.missed_tick(&slot.history, at.wall);
+    slot.schedule.last_tick = slot.schedule.last_tick.max(missed);
+    if let Some(tick) = missed {
+        slot.note_tick(tick);
+        slot.ask(Trigger::Schedule, None, at);
+    } else if !slot.requests.tickets.is_empty() {
+        slot.ask(Trigger::Request, None, at);
     }
 }
