@@ -531,7 +531,7 @@ impl Coordinator {
             let Some(output) = state.tasks.poll_output() else { break };
             match output {
                 task::Output::Start(mut start) => {
-                    self.recovery.settle(&start.task, state);
+                    self.recovery.close_before_start(&start.task, state);
                     if !plans::handle_start(&mut start, state) {
                         state.tasks.handle_run_finished(start.run, task::Outcome::Unchanged, state.time.moment());
                         continue;

@@ -324,7 +324,7 @@ impl Recovery {
                     state.note_lost_apply(task, it.run.run, by);
                 }
                 info!(task = task.as_str(), %epoch, member = %by, agent = %by, "the interrupted run has ended, as its agent reports");
-                state.tasks.take_over().handle_unfinished_over(task);
+                state.tasks.take_over().end_wait_for_former_run(task);
             }
         }
     }
@@ -335,7 +335,7 @@ impl Recovery {
         for (task, it) in self.former.extract_if(.., has_succeeded).collect::<Vec<_>>() {
             close(&task, &it.run, state);
             state.recorder.end_decision();
-            state.tasks.take_over().handle_unfinished_over(&task);
+            state.tasks.take_over().end_wait_for_former_run(&task);
         }
     }
 
@@ -352,7 +352,7 @@ impl Recovery {
     }
 
     /// A task starts again, so its former run is over.
-    pub(super) fn settle(&mut self, task: &TaskName, state: &mut State) {
+    pub(super) fn close_before_start(&mut self, task: &TaskName, state: &mut State) {
         if let Some(it) = self.former.remove(task) {
             self.note_lost_apply(task, &it.run, state);
             close(task, &it.run, state);
@@ -444,12 +444,12 @@ fn close(task: &TaskName, run: &JournalEntry, state: &mut State) {
             let end_time = at.max(event.start_time);
             let exit_code = Some(0);
             let event = RunEvent { result: RunResult::Success, end_time, error: None, exit_code, ..event };
-            state.tasks.take_over().note_late_success(task, event, success.ticket, state.time.moment())
+            state.tasks.take_over().record_late_success(task, event, success.ticket, state.time.moment())
         }
         Some(Trigger::Terraform) => state.record_terraform_run(task, event),
-        Some(Trigger::Destroy) => state.tasks.take_over().note_cut_off(task, event),
+        Some(Trigger::Destroy) => state.tasks.take_over().record_former_run(task, event),
         trigger if run.only_looks() => trigger == Some(Trigger::DriftCheck) && !run.finished,
-        _ => state.tasks.take_over().note_cut_off(task, event),
+        _ => state.tasks.take_over().record_former_run(task, event),
     };
     if has_log {
         state.recorder.hold(Held::Output(Output::CloseLog { epoch, task: task.clone(), run: id, line }));

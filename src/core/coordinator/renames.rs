@@ -169,7 +169,7 @@ pub(super) fn decide(read: &StatesRead, may_run: impl Fn(&TaskName) -> bool, sta
         if is_dismissed || !rename.is_held && stored(&task) == Some(true) {
             rename.from.clear();
         }
-        settle(&task, rename, state);
+        hold_or_release(&task, rename, state);
     }
 }
 
@@ -198,12 +198,12 @@ pub(super) fn note_state_gone(former: &TaskName, to: Option<&TaskName>, cx: &mut
         }
         rename.from.retain(|it| it.name != *former && to != Some(&task));
         if rename.from != before && (rename.is_held || rename.from.is_empty()) {
-            settle(&task, rename, state);
+            hold_or_release(&task, rename, state);
         }
     }
 }
 
-fn settle(task: &TaskName, mut rename: Rename, state: &mut State) {
+fn hold_or_release(task: &TaskName, mut rename: Rename, state: &mut State) {
     if rename.from.is_empty() {
         state.leading.entry(task).rename = None;
         state.recorder.write([RENAME.delete(task)]);

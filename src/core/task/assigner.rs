@@ -51,7 +51,7 @@ pub enum NoExecutor {
 
 impl NoExecutor {
     /// Whether no member would take the task even with free capacity.
-    pub fn is_for_good(&self) -> bool {
+    pub fn is_permanent(&self) -> bool {
         matches!(self, Self::NoMember(_) | Self::Drained(_) | Self::Refused(_))
     }
 }
@@ -360,7 +360,7 @@ impl Assigner {
     }
 
     /// The member has executed this run of the task, so its refusals are forgotten.
-    pub fn taken(&mut self, task: &str, run: RunId) {
+    pub fn forget_refusals(&mut self, task: &str, run: RunId) {
         if let Some(member) = self.runs.get(&run) {
             self.refusals.remove(&(task.into(), member.clone()));
         }

@@ -137,7 +137,7 @@ impl NewestInputs {
         }
         let changes = match &self.of_run_before {
             Some(before) => Some(inputs.since(before)),
-            None => self.hashes.as_ref().and_then(|before| inputs.since_kept(before)),
+            None => self.hashes.as_ref().and_then(|before| inputs.since_hashes(before)),
         };
         self.whole = Some(inputs);
         self.version = version;

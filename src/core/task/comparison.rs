@@ -51,7 +51,7 @@ impl Comparison<'_> {
     /// the take-over, whatever its result will be. Otherwise the task runs again. Returns whether the take-over was dropped.
     pub(super) fn compare_adopted(&self, slot: &mut Slot, at: Moment) -> bool {
         let Some(adopted) = slot.last_run.adopted_inputs else { return false };
-        if self.sources.lacks(slot).is_some() {
+        if self.sources.missing_input(slot).is_some() {
             return false;
         }
         let spec = &slot.definition.spec;
@@ -82,11 +82,11 @@ impl Comparison<'_> {
 
     /// The state that a task with this definition should have now.
     fn desired(&self, slot: &Slot, spec: &TaskSpec) -> Desired {
-        let mut desired = Desired { tick: slot.history.kept().sync.tick, ..Desired::default() };
+        let mut desired = Desired { tick: slot.history.saved().sync.tick, ..Desired::default() };
         if self.rules.keep(Rule::CompareRevision) {
             desired.revision = slot.definition.revision;
         }
-        if self.sources.lacks(slot).is_none() {
+        if self.sources.missing_input(slot).is_none() {
             desired.watched = Some(if self.rules.keep(Rule::CompareInputs) { self.sources.digest(spec) } else { 0 });
         }
         if !matches!(spec.condition, Condition::Schedule { .. }) {
@@ -110,7 +110,7 @@ impl Comparison<'_> {
 
     /// The instances of a former leader's success, if they are not known yet and the hashes show that they are the present ones.
     fn recognise_applied_answers(&self, slot: &Slot, now: Desired) -> Option<Answers> {
-        let success = &slot.history.kept().last_success;
+        let success = &slot.history.saved().last_success;
         if success.answers.is_some() || now.watched.is_none() {
             return None;
         }
@@ -141,7 +141,7 @@ fn note_difference(slot: &mut Slot, triggers: &Triggers, now: DateTime<Local>) {
     let is_obstructed = slot.obstacles.iter().any(|it| it.kind.wait() == Wait::Behind);
     // Until the sources have answered, a new leader cannot know that a difference or a failure of a source has ended.
     let has_answers = triggers.desired.watched.is_some();
-    let sync = slot.history.sync();
+    let sync = slot.history.sync_mut();
     if difference.is_some() {
         sync.difference = difference;
         sync.differs_since.get_or_insert(began.unwrap_or(now));

@@ -39,7 +39,7 @@ pub(super) fn update(
         let gate = Gate { slots, sources, holds, scheduler };
         let found = gate.find_obstacles(&slots[id], at);
         let next_window = gate.next_window(&slots[id], at);
-        slots.review(id, |slot| store(slot, found, next_window, at.wall))
+        slots.update(id, |slot| store(slot, found, next_window, at.wall))
     };
     let mut has_changed = find_and_store(slots, scheduler);
     // Only a task without other obstacles waits for its targets, and that wait is an obstacle too.
@@ -73,8 +73,8 @@ impl Gate<'_> {
             let text = format!("the task is parked: its last {} runs failed", slot.history.failures());
             all.push(ObstacleKind::Parked.until(until.wall, text));
         }
-        all.extend(self.sources.lacks(slot));
-        all.extend(self.sources.failing(slot));
+        all.extend(self.sources.missing_input(slot));
+        all.extend(self.sources.failing_query(slot));
         all.extend(guards::obstacle(slot, self.sources));
         all.extend(self.rollout_obstacles(slot, at));
         all.extend(self.holds.obstacles(task));
@@ -113,7 +113,11 @@ impl Gate<'_> {
             return Some(Outcome::Cancelled(format!("the run has not begun: {obstacle}")));
         }
         let no_executor = slot.lacks_executor().map(|why| format!("no member takes the run: {why}"));
-        self.sources.fault(slot).or(no_executor).or_else(|| self.waits_in_vain(slot)).map(Outcome::Failure)
+        self.sources
+            .why_input_may_never_come(slot)
+            .or(no_executor)
+            .or_else(|| self.waits_in_vain(slot))
+            .map(Outcome::Failure)
     }
 
     /// The tasks that must begin or cease to yield, because the state of another task has changed.
@@ -248,7 +252,7 @@ fn is_about_to_run(slot: &Slot) -> bool {
         matches!(it.kind, ObstacleKind::Target | ObstacleKind::FormerRun) || Some(it) == present_yield(slot)
     };
     next_triggers(slot).any(|trigger| trigger != Trigger::DriftCheck)
-        && slot.own_run().is_none_or(|run| run.causes.is_empty())
+        && slot.own_run().is_none_or(|run| run.errors.is_empty())
         && slot.lacks_executor().is_none()
         && slot.stopped_by(RunKind::Apply).all(is_brief)
 }

@@ -20,10 +20,10 @@ pub(super) fn obstacle(slot: &Slot, sources: &Sources) -> Option<Obstacle> {
 /// Why the guards of a task refuse its present inputs, whether a run is due or not. They cannot say while one is missing.
 pub(crate) fn refusal(slot: &Slot, sources: &Sources) -> Option<Obstacle> {
     let spec = &slot.definition.spec;
-    if spec.guards == Guards::default() || sources.lacks(slot).is_some() {
+    if spec.guards == Guards::default() || sources.missing_input(slot).is_some() {
         return None;
     }
-    let success = &slot.history.kept().last_success;
+    let success = &slot.history.saved().last_success;
     let chosen = sources.instances(spec);
     let held_back = sources.order.held_back(slot.name());
     // Only a loss at the source needs a person. What the order withholds comes by itself.

@@ -83,7 +83,7 @@ impl Reported {
 /// The runs of one task that have ended, and what they have applied.
 #[derive(Debug, Default)]
 pub(crate) struct History {
-    kept: SavedHistory,
+    saved: SavedHistory,
     reported: Reported,
     /// Its events or its last success have changed, and the coordinator does not know that yet.
     is_unsaved: bool,
@@ -91,15 +91,15 @@ pub(crate) struct History {
 
 impl History {
     /// Replaces the history by one that a former leader has stored.
-    pub(super) fn restore(&mut self, mut kept: SavedHistory) {
-        kept.events.truncate(EVENTS_MAX);
-        kept.attempts.restore(kept.events.iter().rev());
+    pub(super) fn restore(&mut self, mut saved: SavedHistory) {
+        saved.events.truncate(EVENTS_MAX);
+        saved.attempts.restore(saved.events.iter().rev());
         self.is_unsaved = false;
-        self.reported = Reported::of(&kept);
-        self.kept = kept;
+        self.reported = Reported::of(&saved);
+        self.saved = saved;
         // The leader that cancelled a run may not have stored its end.
-        if let Some(cancelled) = &self.kept.cancelled {
-            self.record_cut_off(cancelled.event.clone(), Basis::default());
+        if let Some(cancelled) = &self.saved.cancelled {
+            self.record_once(cancelled.event.clone(), Basis::default());
         }
     }
 
@@ -107,8 +107,8 @@ impl History {
     /// coordinator decides when they end.
     pub(super) fn into_remains(self) -> Self {
         let mut remains = Self::default();
-        remains.kept.last_success.inherited = self.kept.last_success.inherited;
-        remains.kept.attempts.newest.seen = self.kept.attempts.newest.seen;
+        remains.saved.last_success.inherited = self.saved.last_success.inherited;
+        remains.saved.attempts.newest.seen = self.saved.attempts.newest.seen;
         remains
     }
 
@@ -119,50 +119,50 @@ impl History {
 
     /// Returns whether the parts that change between runs must be stored again, and assumes that the caller does so.
     pub(super) fn take_sync_change(&mut self) -> bool {
-        let before = std::mem::replace(&mut self.reported, Reported::of(&self.kept));
+        let before = std::mem::replace(&mut self.reported, Reported::of(&self.saved));
         before != self.reported
     }
 
-    pub(super) fn kept(&self) -> &SavedHistory {
-        &self.kept
+    pub(super) fn saved(&self) -> &SavedHistory {
+        &self.saved
     }
 
-    pub(super) fn sync(&mut self) -> &mut SyncState {
-        &mut self.kept.sync
+    pub(super) fn sync_mut(&mut self) -> &mut SyncState {
+        &mut self.saved.sync
     }
 
     pub(crate) fn last_success_mut(&mut self) -> &mut LastSuccess {
-        &mut self.kept.last_success
+        &mut self.saved.last_success
     }
 
     pub(super) fn attempts(&self) -> &Attempts {
-        &self.kept.attempts
+        &self.saved.attempts
     }
 
     pub(crate) fn attempts_mut(&mut self) -> &mut Attempts {
-        &mut self.kept.attempts
+        &mut self.saved.attempts
     }
 
     /// Adds the event of a run. If it has applied its `basis`, that becomes the last success.
     pub(super) fn record(&mut self, mut event: RunEvent, basis: Basis) {
-        self.kept.attempts.add_run(&event, basis.answers.clone());
+        self.saved.attempts.add_run(&event, basis.answers.clone());
         if basis.input_hashes.is_some() {
-            self.kept.attempts.newest.hashes.clone_from(&basis.input_hashes);
+            self.saved.attempts.newest.hashes.clone_from(&basis.input_hashes);
         }
-        if self.kept.sync.differs_since != basis.outdated_since && !event.has_trigger(Trigger::Destroy) {
-            event.behind_since = self.kept.sync.differs_since;
+        if self.saved.sync.differs_since != basis.outdated_since && !event.has_trigger(Trigger::Destroy) {
+            event.behind_since = self.saved.sync.differs_since;
         }
-        let success = &mut self.kept.last_success;
+        let success = &mut self.saved.last_success;
         if event.is_success() {
             success.fingerprint = basis.fingerprint;
-            self.kept.attempts.includes_manual_edit = false;
+            self.saved.attempts.includes_manual_edit = false;
         }
         if is_applied(&event) {
             success.run = Some(event.id);
             // If the task takes no instances any more, an empty set replaces the stored one.
             success.instances.iter_mut().for_each(BTreeSet::clear);
             self.set_applied(basis);
-            if let Some(drift) = &mut self.kept.drift {
+            if let Some(drift) = &mut self.saved.drift {
                 // The run has corrected all differences.
                 drift.found = None;
                 drift.error = None;
@@ -173,82 +173,82 @@ impl History {
 
     /// Notes that the device has what an attempt got. Only changes after its start leave the task behind.
     fn set_applied(&mut self, basis: Basis) {
-        let success = &mut self.kept.last_success;
+        let success = &mut self.saved.last_success;
         success.desired = basis.desired;
         success.answers = basis.answers;
         success.taken_at = basis.taken_at;
         if basis.instances.is_some() {
             success.instances = basis.instances;
         }
-        self.kept.sync.differs_since = basis.outdated_since;
+        self.saved.sync.differs_since = basis.outdated_since;
         if basis.outdated_since.is_none() {
-            self.kept.sync.difference = None;
+            self.saved.sync.difference = None;
         }
     }
 
     fn push(&mut self, mut event: RunEvent) {
         event.error = event.error.map(end_of);
         // A run has one event. It is here already if a majority knew it before this leadership began.
-        if self.kept.events.front().is_some_and(|newest| newest.id == event.id) {
-            self.kept.events.pop_front();
+        if self.saved.events.front().is_some_and(|newest| newest.id == event.id) {
+            self.saved.events.pop_front();
         } else {
-            self.kept.count += 1;
+            self.saved.count += 1;
         }
         self.is_unsaved = true;
-        self.kept.events.push_front(event);
-        self.kept.events.truncate(EVENTS_MAX);
+        self.saved.events.push_front(event);
+        self.saved.events.truncate(EVENTS_MAX);
     }
 
     /// Stores the result of a drift check.
     pub(super) fn record_drift(&mut self, drift: DriftState) {
-        self.kept.drift = Some(drift);
+        self.saved.drift = Some(drift);
         self.is_unsaved = true;
     }
 
     /// The time from which the next drift check is counted. `None`: no check, as the newest run had no complete
     /// success.
-    pub(super) fn drift_basis(&self) -> Option<DateTime<Local>> {
-        let applied = self.kept.events.iter().find(|event| !event.is_skipped).map(|event| event.end_time);
-        let checked = self.kept.drift.as_ref().map(|drift| drift.checked);
-        self.kept.has_just_applied().then(|| applied.max(checked).unwrap_or_default())
+    pub(super) fn last_verified(&self) -> Option<DateTime<Local>> {
+        let applied = self.saved.events.iter().find(|event| !event.is_skipped).map(|event| event.end_time);
+        let checked = self.saved.drift.as_ref().map(|drift| drift.checked);
+        self.saved.has_just_applied().then(|| applied.max(checked).unwrap_or_default())
     }
 
     /// Whether the last check has found drift.
     pub(super) fn has_drifted(&self) -> bool {
-        self.kept.drift.as_ref().is_some_and(|drift| drift.found.is_some())
+        self.saved.drift.as_ref().is_some_and(|drift| drift.found.is_some())
     }
 
     /// The newest event.
     pub(super) fn newest(&self) -> Option<&RunEvent> {
-        self.kept.events.front()
+        self.saved.events.front()
     }
 
     /// The fingerprint of the newest run, if it was successful.
     pub(super) fn fingerprint_of_newest_success(&self) -> Option<Fingerprint> {
-        self.kept.events.front().filter(|event| event.is_success()).and(self.kept.last_success.fingerprint)
+        self.saved.events.front().filter(|event| event.is_success()).and(self.saved.last_success.fingerprint)
     }
 
     /// Forgets the fingerprint of the last success, so that no run is skipped. Returns whether there was one.
     pub(crate) fn forget_fingerprint(&mut self) -> bool {
-        self.kept.last_success.fingerprint.take().is_some()
+        self.saved.last_success.fingerprint.take().is_some()
     }
 
     /// Keeps the next change or tick from being skipped, because a person is about to change the state.
     pub(crate) fn note_state_edited(&mut self) {
-        self.kept.attempts.includes_manual_edit = true;
+        self.saved.attempts.includes_manual_edit = true;
     }
 
     /// Notes that the newest run has applied this basis too, as a skipped run shows.
     pub(super) fn confirm(&mut self, basis: Basis) {
-        if self.kept.has_just_applied() {
-            self.is_unsaved |= basis.instances.is_some() && basis.instances != self.kept.last_success.instances;
+        if self.saved.has_just_applied() {
+            self.is_unsaved |= basis.instances.is_some() && basis.instances != self.saved.last_success.instances;
             self.set_applied(basis);
         }
     }
 
     /// Whether the newest run was successful.
     pub(super) fn newest_has_succeeded(&self) -> bool {
-        self.kept.events.front().is_some_and(RunEvent::is_success)
+        self.saved.events.front().is_some_and(RunEvent::is_success)
     }
 
     /// Whether the newest run has stopped at a plan that needs approval.
@@ -260,18 +260,18 @@ impl History {
     pub(super) fn cancelled(&self) -> Option<&CancelledRun> {
         // If the run was over before the cancel reached it, its event has the real result.
         let newest = self.newest().filter(|event| event.result == RunResult::Cancelled).map(|event| event.id);
-        self.kept.cancelled.as_ref().filter(|run| newest == Some(run.event.id))
+        self.saved.cancelled.as_ref().filter(|run| newest == Some(run.event.id))
     }
 
     /// Something has triggered the task since its newest run. Returns whether that run was cancelled.
     pub(super) fn end_cancellation(&mut self) -> bool {
-        self.kept.cancelled = None;
+        self.saved.cancelled = None;
         self.newest().is_some_and(|event| event.result == RunResult::Cancelled)
     }
 
     /// Adds an interrupted run. Returns whether it is new.
-    pub(super) fn record_cut_off(&mut self, event: RunEvent, basis: Basis) -> bool {
-        if self.kept.events.iter().any(|known| known.id == event.id) {
+    pub(super) fn record_once(&mut self, event: RunEvent, basis: Basis) -> bool {
+        if self.saved.events.iter().any(|known| known.id == event.id) {
             return false;
         }
         self.record(event, basis);
@@ -281,7 +281,7 @@ impl History {
     /// The number of failed runs since the last successful one, among the stored events. Cancelled and interrupted runs
     /// do not count.
     pub(super) fn failures(&self) -> u32 {
-        let failed = self.kept.events.iter().take_while(|event| !event.is_success());
+        let failed = self.saved.events.iter().take_while(|event| !event.is_success());
         let failures = failed.filter(|event| event.is_failure()).count();
         u32::try_from(failures).unwrap_or(u32::MAX)
     }
@@ -295,14 +295,14 @@ impl History {
 
     /// The newest events, as many as a report shows.
     pub(super) fn events(&self) -> Vec<RunEvent> {
-        self.kept.events.iter().take(EVENTS_SHOWN).cloned().collect()
+        self.saved.events.iter().take(EVENTS_SHOWN).cloned().collect()
     }
 
     /// CTS's rule, without interrupted runs, because CTS has none. A cancelled run is an error, and so is an
     /// interrupted destruction, which nothing repeats. Only failures make a task critical.
     pub(super) fn status(&self) -> Status {
         let counts = |event: &&RunEvent| !event.is_interrupted() || event.has_trigger(Trigger::Destroy);
-        let mut events = self.kept.events.iter().filter(counts).take(EVENTS_SHOWN);
+        let mut events = self.saved.events.iter().filter(counts).take(EVENTS_SHOWN);
         match events.next() {
             None => Status::Unknown,
             Some(newest) if newest.is_success() => Status::Successful,
@@ -383,7 +383,7 @@ mod tests {
             history.record(RunEvent { epoch: n, ..event(true) }, Basis::default());
         }
         assert_eq!(history.events().iter().map(|event| event.epoch).collect::<Vec<_>>(), [106, 105, 104, 103, 102]);
-        assert_eq!((history.kept().count, history.kept().events.len()), (107, 100));
+        assert_eq!((history.saved().count, history.saved().events.len()), (107, 100));
     }
 
     #[test]
@@ -437,8 +437,8 @@ mod tests {
         let mut history = History::default();
         history.record(event(true), Basis { fingerprint: Some([7; 32]), ..Basis::default() });
         let cut_off = RunEvent { result: RunResult::Interrupted, ..event(false) };
-        assert!(history.record_cut_off(cut_off.clone(), Basis::default()));
-        assert!(!history.record_cut_off(cut_off, Basis::default()), "it is there");
+        assert!(history.record_once(cut_off.clone(), Basis::default()));
+        assert!(!history.record_once(cut_off, Basis::default()), "it is there");
         assert_eq!((history.status(), history.failures()), (Status::Successful, 0));
         assert_eq!(history.fingerprint_of_newest_success(), None, "the task runs again");
         history.record(event(false), Basis::default());
@@ -452,10 +452,10 @@ mod tests {
         history.record(event(true), Basis::default());
         let newest = event(false);
         history.record(newest.clone(), Basis::default());
-        let kept = history.kept().clone();
-        assert_eq!(kept.count, 2);
-        history.restore(kept.clone());
+        let saved = history.saved().clone();
+        assert_eq!(saved.count, 2);
+        history.restore(saved.clone());
         history.record(newest, Basis::default());
-        assert_eq!(*history.kept(), kept);
+        assert_eq!(*history.saved(), saved);
     }
 }

@@ -193,7 +193,7 @@ impl RunInputs {
     }
 
     /// The changes since a run under another leader; `None`: unknown.
-    pub(super) fn since_kept(&self, before: &InputHashes) -> Option<InputChanges> {
+    pub(super) fn since_hashes(&self, before: &InputHashes) -> Option<InputChanges> {
         let before = before.things.as_ref()?;
         let now = self.hashes().things?;
         let mut found = ChangeCounts::default();
@@ -448,7 +448,7 @@ mod tests {
         let names: Vec<_> = changes.causes.iter().map(|cause| cause.name.as_str()).collect();
         assert_eq!(names, ["2", "cfg/old", "a2", "3", "api", "a3", "1", "cfg/pass"]);
         assert_eq!(changes.causes.remove(0), removed, "the hashes do not name this one");
-        assert_eq!(now.since_kept(&before.hashes()), Some(InputChanges { more_causes: 1, ..changes }));
+        assert_eq!(now.since_hashes(&before.hashes()), Some(InputChanges { more_causes: 1, ..changes }));
         assert!(!format!("{:?}", before.hashes()).contains("hunter"));
         assert_eq!(now.since(&now.clone()), InputChanges::default());
     }
@@ -459,7 +459,7 @@ mod tests {
         let spec = TaskSpec { work: Work::Command { argv: vec!["./other".to_owned()] }, ..command("t") };
         let now = RunInputs { spec: Arc::new(spec), inputs: before.inputs.clone() };
         assert_eq!(told(&now.since(&before)), [("definition", "command", [0, 0, 1])]);
-        assert_eq!(now.since_kept(&before.hashes()), Some(now.since(&before)));
+        assert_eq!(now.since_hashes(&before.hashes()), Some(now.since(&before)));
         let module = now.since(&before).and_module("./edge");
         assert_eq!(told(&module)[1], ("module", "./edge", [0, 0, 1]));
     }
@@ -474,6 +474,6 @@ mod tests {
         assert_eq!((changes.causes.len(), changes.more_causes), (NAMES_MAX, 28));
         let ids: Vec<String> = (0..=KEPT_MAX).map(|n| format!("m{n}")).collect();
         let many = run_inputs(&ids.iter().map(String::as_str).collect::<Vec<_>>(), Vec::new());
-        assert_eq!((many.since_kept(&none.hashes()), none.since_kept(&many.hashes())), (None, None));
+        assert_eq!((many.since_hashes(&none.hashes()), none.since_hashes(&many.hashes())), (None, None));
     }
 }

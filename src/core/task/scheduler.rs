@@ -161,7 +161,7 @@ impl Scheduler {
         if let Some(task) = task
             && !matches!(outcome, Outcome::Interrupted(_))
         {
-            assigner.taken(task, run);
+            assigner.forget_refusals(task, run);
         }
         assigner.finished(run);
     }
@@ -177,7 +177,7 @@ impl Scheduler {
             && slot.stopped_by(kind).all(|it| it.kind == ObstacleKind::Target)
         {
             let behind =
-                slot.history.kept().sync.differs_since.map_or(i64::MAX, |since| since.time().timestamp_micros());
+                slot.history.saved().sync.differs_since.map_or(i64::MAX, |since| since.time().timestamp_micros());
             self.targets.join_queue(slot.name(), targets, WaitingSince { due, behind })
         } else {
             self.targets.leave_queue(slot.name())
@@ -217,7 +217,7 @@ impl Scheduler {
     /// A trial run that needs no executor and can start. Its caller waits, so it does not count against `max_parallel`.
     fn next_local_trial(&self, slots: &Slots) -> Option<SlotId> {
         let is_local = |trial: &Trial| !self.needs_executor(trial);
-        slots.tried().find(|id| slots[*id].trial.as_ref().is_some_and(is_local) && slots[*id].ready().is_some())
+        slots.with_trial().find(|id| slots[*id].trial.as_ref().is_some_and(is_local) && slots[*id].ready().is_some())
     }
 
     /// Whether the assigner chooses the agent for a trial run. It does for an apply, and for a plan of a module that this leader
@@ -308,7 +308,7 @@ fn next_with_executor(assigner: &mut Assigner, slots: &mut Slots, at: Moment) ->
         let found = if slot.trial.as_ref().is_some_and(|trial| !trial.kind.applies()) {
             match assigner.find_for_plan(slot.name(), run_on, at.mono) {
                 // The leader itself tries a plan that no member can make.
-                Err(why) if why.is_for_good() => return Some((turn.id, None)),
+                Err(why) if why.is_permanent() => return Some((turn.id, None)),
                 found => found,
             }
         } else {

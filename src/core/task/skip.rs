@@ -19,7 +19,7 @@ pub(super) fn tick_needs_run(slot: &Slot, sources: &Sources) -> bool {
     let has_new_inputs = !attempts.newest.are_current(spec, sources.version(&spec.name));
     let is_in_doubt = attempts.needs_repeat || attempts.includes_manual_edit || !history.newest_has_succeeded();
     // A task whose plan waits is behind too, but another run would only replace that plan.
-    let is_behind = !history.has_only_planned() && (attempts.include_a_run() || history.kept().sync.needs_run());
+    let is_behind = !history.has_only_planned() && (attempts.include_a_run() || history.saved().sync.needs_run());
     runs_at_every_tick || has_new_inputs || is_in_doubt || is_behind
 }
 
@@ -63,6 +63,6 @@ fn chain_needs_run(slot: &Slot, order: &Order) -> bool {
 fn may_skip_change(slot: &Slot) -> bool {
     let history = &slot.history;
     let is_in_doubt =
-        history.kept().sync.needs_run() || history.attempts().includes_manual_edit || history.has_drifted();
+        history.saved().sync.needs_run() || history.attempts().includes_manual_edit || history.has_drifted();
     slot.definition.spec.skips_unchanged() && !is_in_doubt
 }

@@ -18,7 +18,7 @@ use quorate_proto::{Epoch, MemberId};
 
 use self::requests::Requests;
 pub(crate) use self::run::Run;
-pub(super) use self::run::{Approval, Attempt, Former, RunRequest, Step};
+pub(super) use self::run::{Approval, Attempt, Replaced, RunRequest, Step};
 pub(super) use self::schedule::CLOCK_STEP_MAX;
 use self::schedule::Schedule;
 use super::applied::{Basis, RevisionKey};
@@ -182,13 +182,13 @@ pub(super) enum Stage {
 
 impl Definition {
     /// Whether it shall run when something triggers it.
-    pub(super) fn is_wanted(&self) -> bool {
+    pub(super) fn may_run(&self) -> bool {
         self.enabled && self.exists()
     }
 
     /// Whether a change of its configuration triggers it.
     pub(super) fn runs_at_reload(&self) -> bool {
-        self.is_wanted() && !self.spec.runs_only_on_schedule()
+        self.may_run() && !self.spec.runs_only_on_schedule()
     }
 
     /// Whether it is one of the tasks.
@@ -277,8 +277,8 @@ impl Slot {
     /// Triggers the task if its last run has failed or was interrupted, and no other run is on its way.
     pub(super) fn repeat_failed_run(&mut self, at: Moment) {
         let has_failed = self.history.newest().is_some_and(|event| event.is_failure() || event.is_interrupted());
-        if has_failed && self.own_run().is_none() && self.definition.is_wanted() && self.pending.is_none() {
-            self.ask(Trigger::Request, None, at);
+        if has_failed && self.own_run().is_none() && self.definition.may_run() && self.pending.is_none() {
+            self.add_trigger(Trigger::Request, None, at);
         }
     }
 
@@ -311,7 +311,7 @@ impl Slot {
     /// Whether a check has found drift that the task corrects, and no run has tried that yet.
     pub(super) fn must_correct_drift(&self) -> bool {
         let corrects = self.definition.spec.run.drift.is_some_and(|drift| drift.corrects);
-        corrects && self.history.has_drifted() && self.history.kept().has_just_applied()
+        corrects && self.history.has_drifted() && self.history.saved().has_just_applied()
     }
 
     /// Whether the request with this ticket waits for its next or present run.
@@ -344,7 +344,7 @@ impl Slot {
     }
 
     /// Notes a trigger. With `buffer`, a buffer period begins or is extended. Without, the task is due now.
-    pub(super) fn ask(&mut self, trigger: Trigger, buffer: Option<Buffer>, at: Moment) {
+    pub(super) fn add_trigger(&mut self, trigger: Trigger, buffer: Option<Buffer>, at: Moment) {
         if trigger != Trigger::DriftCheck {
             // A run that changes something makes the drift check superfluous, and must not count as one.
             self.pending.take_if(|pending| pending.trigger == Trigger::DriftCheck);
@@ -377,11 +377,11 @@ impl Slot {
     pub(super) fn expire_timers(&mut self, now: Moment) -> bool {
         let mut changed = self.parked.take_if(|until| until.mono <= now.mono).is_some();
         if self.schedule.next_check.take_if(|next| *next <= now.mono).is_some() && self.is_idle() {
-            self.ask(Trigger::DriftCheck, None, now);
+            self.add_trigger(Trigger::DriftCheck, None, now);
             changed = true;
         }
         if self.schedule.next_retry.take_if(|next| next.mono <= now.mono).is_some() && self.may_retry() {
-            self.ask(Trigger::Retry, None, now);
+            self.add_trigger(Trigger::Retry, None, now);
             changed = true;
         }
         let now = now.mono;
@@ -431,7 +431,7 @@ impl Slot {
 
     /// Whether an open request lets the next run pass an obstacle of this kind.
     fn waives(&self, kind: ObstacleKind) -> bool {
-        match (kind.waiver(), &self.trial, &self.history.kept().sync.forced) {
+        match (kind.waiver(), &self.trial, &self.history.saved().sync.forced) {
             (Waiver::Request, ..) => self.is_requested(),
             (Waiver::Force, Some(trial), _) => trial.forced.contains(&kind),
             (Waiver::Force, _, Some((ticket, passes))) => self.is_open(*ticket) && passes.contains(kind.name()),
@@ -457,7 +457,7 @@ impl Slot {
 
     /// Why no member takes its next run, even with free capacity.
     pub(crate) fn lacks_executor(&self) -> Option<&NoExecutor> {
-        self.unplaced.as_ref().filter(|why| why.is_for_good())
+        self.unplaced.as_ref().filter(|why| why.is_permanent())
     }
 
     /// Whether it has a run of any kind, or is about to start one.
@@ -480,16 +480,16 @@ impl Slot {
     pub(super) fn applied(&self) -> Applied<'_> {
         let changing = self.run.as_ref().filter(|run| run.kind.applies() || run.kind == RunKind::Destroy);
         Applied {
-            success: &self.history.kept().last_success,
+            success: &self.history.saved().last_success,
             attempts: self.history.attempts(),
             running: changing.map(|run| &run.attempt.basis),
-            difference: self.history.kept().sync.difference,
+            difference: self.history.saved().sync.difference,
         }
     }
 
     /// Notes a tick that needs a run.
     pub(super) fn note_tick(&mut self, tick: DateTime<Local>) {
-        self.history.sync().tick = Some(Timestamp::of(tick));
+        self.history.sync_mut().tick = Some(Timestamp::of(tick));
     }
 
     /// Whether a stopped trigger, such as that of a take-over, keeps the ticks of its schedule from coming.
@@ -515,7 +515,7 @@ impl Slot {
     }
 
     /// Forgets all that came with a lease. A process under way stays known until its end is reported.
-    pub(super) fn forget(&mut self) {
+    pub(super) fn end_lease(&mut self) {
         self.pending = None;
         self.trial = None;
         self.former_run = None;
@@ -564,13 +564,13 @@ impl Slot {
     }
 
     fn is_idle(&self) -> bool {
-        self.definition.is_wanted() && self.former_run.is_none() && self.pending.is_none() && self.run.is_none()
+        self.definition.may_run() && self.former_run.is_none() && self.pending.is_none() && self.run.is_none()
     }
 
     /// When the next drift check is due. If the clock was set back, this is at most one interval from now.
     fn drift_due(&self, at: Moment) -> Option<Duration> {
         let every = self.definition.spec.run.drift?.every;
-        let since = (at.wall - self.history.drift_basis()?).to_std().unwrap_or_default();
+        let since = (at.wall - self.history.last_verified()?).to_std().unwrap_or_default();
         Some(at.mono.saturating_add(every.saturating_sub(since)))
     }
 
@@ -580,12 +580,12 @@ impl Slot {
             basis.input_hashes = Some(Arc::new(inputs.hashes()));
             let changes = self.history.attempts_mut().newest.begin(inputs, inputs_version, run.attempt.number);
             run.changed = changes.map(Arc::new);
-            self.history.sync().inspected = None;
+            self.history.sync_mut().inspected = None;
         } else if run.kind == RunKind::Destroy {
             // It leaves no instances, and its result matches no desired state.
             basis = Basis { answers: Some(Vec::new()), ..Basis::default() };
         } else if run.kind == RunKind::Inspect && inputs.spec.guards != Guards::default() {
-            self.history.sync().inspected = basis.instances.as_ref().map(digest);
+            self.history.sync_mut().inspected = basis.instances.as_ref().map(digest);
         }
         if !run.kind.is_trial() {
             run.request.tickets.append(&mut self.requests.tickets);
@@ -657,9 +657,9 @@ impl Slot {
     }
 
     /// Ends the run with an event. Returns the error's text.
-    pub(super) fn conclude(&mut self, result: RunResult, at: Moment) -> Option<String> {
+    pub(super) fn end_run(&mut self, result: RunResult, at: Moment) -> Option<String> {
         let run = self.run.take()?;
-        let error = (!matches!(result, RunResult::Success | RunResult::Planned)).then(|| failure_text(&run.causes));
+        let error = (!matches!(result, RunResult::Success | RunResult::Planned)).then(|| failure_text(&run.errors));
         let event = run.event(result, error.clone(), at.wall);
         self.requests.serve(run.request.tickets, error.as_deref());
         self.history.record(event, run.attempt.basis);

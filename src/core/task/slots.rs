@@ -108,7 +108,7 @@ impl Slots {
     /// Keeps the part of a history that outlives its task.
     pub(super) fn keep_remains(&mut self, task: TaskName, history: History) {
         let remains = history.into_remains();
-        if *remains.kept() != SavedHistory::default() {
+        if *remains.saved() != SavedHistory::default() {
             self.remains.insert(task, remains);
         }
     }
@@ -180,7 +180,7 @@ impl Slots {
 
     /// The history of a task that is neither removed nor provisional, as it is stored.
     pub(crate) fn history(&self, task: &str) -> Option<&SavedHistory> {
-        self.existing(task).ok().map(|id| self[id].history.kept())
+        self.existing(task).ok().map(|id| self[id].history.saved())
     }
 
     /// The history of such a task, with its slot touched.
@@ -190,7 +190,7 @@ impl Slots {
 
     /// The history under a name, whether a task of that name exists or not.
     pub(crate) fn history_of_name(&self, task: &str) -> Option<&SavedHistory> {
-        self.get(task).map(|slot| &slot.history).or_else(|| self.remains.get(task)).map(History::kept)
+        self.get(task).map(|slot| &slot.history).or_else(|| self.remains.get(task)).map(History::saved)
     }
 
     /// All names that have a slot, or the remains of a history.
@@ -264,13 +264,13 @@ impl Slots {
 
     /// The trial runs that wait or run.
     pub(crate) fn trials(&self) -> impl Iterator<Item = RunId> {
-        self.tried().filter_map(|id| self[id].trial_run())
+        self.with_trial().filter_map(|id| self[id].trial_run())
     }
 
     /// All queries that the tasks need, each once. Also those of disabled tasks, so that they can start at
     /// once.
     pub(crate) fn queries(&self) -> BTreeSet<Query> {
-        let tried = self.tried().flat_map(|id| self[id].next_queries().into_owned());
+        let tried = self.with_trial().flat_map(|id| self[id].next_queries().into_owned());
         self.by_query.keys().cloned().chain(tried).collect()
     }
 
@@ -280,7 +280,7 @@ impl Slots {
     }
 
     /// The slots that had a trial run at their last review, waiting or started.
-    pub(super) fn tried(&self) -> impl Iterator<Item = SlotId> {
+    pub(super) fn with_trial(&self) -> impl Iterator<Item = SlotId> {
         self.indexes.tried.iter().copied()
     }
 
@@ -368,7 +368,7 @@ impl Slots {
     }
 
     /// Changes a slot without touching it, and brings the indexes up to date.
-    pub(super) fn review<T>(&mut self, id: SlotId, change: impl FnOnce(&mut Slot) -> T) -> T {
+    pub(super) fn update<T>(&mut self, id: SlotId, change: impl FnOnce(&mut Slot) -> T) -> T {
         let result = change(&mut self.entry(id).slot);
         self.outdated.insert(id);
         self.reindex(id);

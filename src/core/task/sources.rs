@@ -79,7 +79,7 @@ impl Sources {
     /// Chooses the inputs of the tasks in chains again. `slots` has what each task had applied before it joined its chain.
     pub(super) fn choose(&mut self, slots: &Slots, now: Duration) -> Vec<Changed> {
         let may_have = |task: &TaskName| {
-            let history = slots.get(task)?.history.kept();
+            let history = slots.get(task)?.history.saved();
             let has_succeeded = history.events.iter().any(|event| event.result == RunResult::Success);
             has_succeeded.then_some(|instance: &Instance| history.last_success.may_have(instance))
         };
@@ -168,7 +168,7 @@ impl Sources {
     }
 
     /// The first input that a task still needs.
-    pub(super) fn lacks(&self, slot: &Slot) -> Option<Obstacle> {
+    pub(super) fn missing_input(&self, slot: &Slot) -> Option<Obstacle> {
         if slot.definition.spec.takes_members() && self.members.is_none() {
             return Some(ObstacleKind::NoInputs.by_itself("the task waits for the first view of the members"));
         }
@@ -182,7 +182,7 @@ impl Sources {
     }
 
     /// The first query of a task that fails at the moment.
-    pub(super) fn failing(&self, slot: &Slot) -> Option<Obstacle> {
+    pub(super) fn failing_query(&self, slot: &Slot) -> Option<Obstacle> {
         let (query, why) = slot.definition.queries.iter().find_map(|query| self.faults.get_key_value(query))?;
         Some(
             ObstacleKind::SourceFailing
@@ -191,7 +191,7 @@ impl Sources {
     }
 
     /// Why an answer that a task lacks may never come.
-    pub(super) fn fault(&self, slot: &Slot) -> Option<String> {
+    pub(super) fn why_input_may_never_come(&self, slot: &Slot) -> Option<String> {
         let queries = slot.next_queries();
         let mut missing = queries.iter().filter(|query| !self.data.contains_key(query));
         missing.find_map(|query| {

@@ -201,7 +201,7 @@ impl Tasks {
     fn forget_lease(&mut self) {
         self.scheduler.lease = None;
         self.holds.end_hand_over();
-        self.slots.iter_mut().for_each(Slot::forget);
+        self.slots.iter_mut().for_each(Slot::end_lease);
         self.definitions().remove_provisional();
         self.outbox.changed();
     }

@@ -99,7 +99,7 @@ fn handle_tick(
         outbox.log(Level::Error, slot.name(), Some(run.id), text);
     } else if skip::tick_needs_run(slot, sources) {
         slot.note_tick(tick);
-        slot.ask(Trigger::Schedule, None, at);
+        slot.add_trigger(Trigger::Schedule, None, at);
     } else {
         let epoch = scheduler.lease.unwrap_or_default();
         let run = scheduler.new_run_id();

@@ -88,7 +88,7 @@ fn an_ineligible_member_is_not_asked_and_the_reason_is_reported() {
     three.handle_members(BTreeMap::new());
     let why = three.find("t", &fra, NOW).unwrap_err();
     assert_eq!(why.to_string(), "waits for a member that may run it (labels site=fra): none is here");
-    assert!(why.is_for_good());
+    assert!(why.is_permanent());
     three.handle_members(others);
     assert_eq!(
         three.find("t", &fra, NOW),
@@ -126,7 +126,7 @@ fn a_member_that_refuses_a_task_is_skipped_for_a_while() {
     two.refused("t", &first, why.to_owned(), NOW + REFUSAL_PAUSE);
     assert!(two.find("t", &only, NOW + REFUSAL_PAUSE * 2).is_err(), "longer each time");
     two.assign("t", run(1), first.clone());
-    two.taken("t", run(1));
+    two.forget_refusals("t", run(1));
     assert!(two.refusal("t", &first, NOW).is_none());
 }
 

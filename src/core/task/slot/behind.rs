@@ -8,7 +8,7 @@ use crate::task::{Obstacle, Output};
 
 /// Updates [`Slot::behind`] and the time of the next review. Returns what people must be told.
 pub(in crate::task) fn review(slot: &mut Slot, now: DateTime<Local>) -> Option<Output> {
-    if let Some(since) = slot.history.kept().sync.behind_since()
+    if let Some(since) = slot.history.saved().sync.behind_since()
         && let Some(reason) = slot.reason()
     {
         show_behind(slot, since, reason, now)
@@ -24,14 +24,14 @@ fn show_in_sync(slot: &mut Slot, now: DateTime<Local>) -> Option<Output> {
         Some(cron) if slot.misses_ticks() => cron.next_after(&now),
         _ => None,
     };
-    slot.history.sync().counts_from = None;
-    slot.history.sync().warning.take().map(|_| Output::InSync(slot.name().clone()))
+    slot.history.sync_mut().counts_from = None;
+    slot.history.sync_mut().warning.take().map(|_| Output::InSync(slot.name().clone()))
 }
 
 /// Shows the task as behind. Returns a warning when it becomes overdue, and for each new reason that needs a person.
 fn show_behind(slot: &mut Slot, since: Timestamp, reason: Obstacle, now: DateTime<Local>) -> Option<Output> {
     let patience = TimeDelta::from_std(slot.definition.spec.run.warn_behind.unwrap_or(WARN_BEHIND)).ok();
-    let sync = slot.history.sync();
+    let sync = slot.history.sync_mut();
     sync.counts_from =
         if reason.is_chosen() { None } else { Some(sync.counts_from.unwrap_or(Timestamp::of(now)).max(since)) };
     let overdue_at = sync.counts_from.and_then(|from| from.time().checked_add_signed(patience?));

@@ -35,7 +35,7 @@ impl Slot {
             run: self.active_run(),
             grace: self.definition.spec.grace,
             timeout: self.definition.spec.timeout,
-            drift: self.history.kept().drift.clone(),
+            drift: self.history.saved().drift.clone(),
             agent: self.last_run.home.clone(),
             unplaced: self.lacks_executor().map(ToString::to_string),
         }
@@ -76,7 +76,7 @@ impl Slot {
         use ObstacleKind::{BufferPeriod, NoExecutor, Queued, Retry, Running};
         Some(match (&self.run, self.pending.as_ref().map(|pending| pending.buffer_state)) {
             _ if let Some(why) = &self.unplaced => {
-                if why.is_for_good() { NoExecutor } else { Queued }.by_itself(why.to_string())
+                if why.is_permanent() { NoExecutor } else { Queued }.by_itself(why.to_string())
             }
             (Some(run), _) if !run.kind.is_shown() => Running.by_itself("an inspection of the task is running"),
             (Some(Run { step: Step::Started, .. }), _) => Running.by_itself("the task is running"),
@@ -140,7 +140,7 @@ impl Slot {
         match kind {
             ObstacleKind::Disabled | ObstacleKind::Paused | ObstacleKind::NoInputs => true,
             // No run is needed, so what would delay one is not the reason.
-            _ if self.history.kept().sync.differs_since.is_none() => kind.wait() == Wait::Behind,
+            _ if self.history.saved().sync.differs_since.is_none() => kind.wait() == Wait::Behind,
             // The instances may be back before the next run is due, and a plan may have the loss already.
             ObstacleKind::Guard => is_idle && !self.has_plan() || self.due().is_some(),
             // Its end alone starts nothing.
@@ -167,7 +167,7 @@ impl Slot {
 
     /// Why no run is due although the task needs one.
     fn why_no_run_is_due(&self) -> Option<Obstacle> {
-        let needs_run = self.history.kept().sync.differs_since.is_some();
+        let needs_run = self.history.saved().sync.differs_since.is_some();
         if !needs_run || self.pending.is_some() || self.own_run().is_some() || self.has_plan() {
             return None;
         }
@@ -178,7 +178,7 @@ impl Slot {
             Some(RunResult::TimedOut) => (ObstacleKind::Failed, "the last run has failed: it timed out"),
             _ => (ObstacleKind::NotRun, "the task has not run since it was created, changed or disabled"),
         };
-        let success = self.history.kept().events.iter().find(|event| event.result == RunResult::Success);
+        let success = self.history.saved().events.iter().find(|event| event.result == RunResult::Success);
         let text = match self.definition.revised {
             Some((number, at))
                 if kind == ObstacleKind::Failed && success.is_none_or(|success| success.end_time.timestamp() < at) =>

@@ -27,7 +27,7 @@ pub(crate) struct Run {
     pub(in crate::task) epoch: Epoch,
     pub(in crate::task) began: DateTime<Local>,
     pub(in crate::task) attempt: Attempt,
-    pub(in crate::task) causes: Vec<String>,
+    pub(in crate::task) errors: Vec<String>,
     pub(in crate::task) request: RunRequest,
     /// Inputs that have changed since the run before; `None`: unknown.
     pub(in crate::task) changed: Option<Arc<InputChanges>>,
@@ -37,7 +37,7 @@ pub(crate) struct Run {
     pub(in crate::task) cancelled: Option<String>,
     pub(in crate::task) approval: Approval,
     /// What it was for is gone, so no attempt follows the present one.
-    pub(in crate::task) former: Option<Former>,
+    pub(in crate::task) replaced: Option<Replaced>,
     /// It has left a mark on its task. Another attempt would not know what this one has made.
     pub(in crate::task) is_marked: bool,
     pub(in crate::task) step: Step,
@@ -45,7 +45,7 @@ pub(crate) struct Run {
 
 /// What a reload has replaced during a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::task) enum Former {
+pub(in crate::task) enum Replaced {
     /// The condition that triggered it. The task is a command that runs only at the times of its new schedule.
     Condition,
     /// Its task. A new one has the name, and waits for the process.
@@ -99,13 +99,13 @@ impl Run {
             epoch,
             began,
             attempt: Attempt::default(),
-            causes: Vec::new(),
+            errors: Vec::new(),
             approval: Approval::Unused,
             request: RunRequest::default(),
             changed: None,
             resources: None,
             cancelled: None,
-            former: None,
+            replaced: None,
             is_marked: false,
             step: Step::Started,
         }
@@ -113,7 +113,7 @@ impl Run {
 
     /// Whether its task was deleted, and a new task has that name.
     pub(crate) fn is_of_deleted_task(&self) -> bool {
-        self.former == Some(Former::Task)
+        self.replaced == Some(Replaced::Task)
     }
 
     /// The hashed names of the instances that the present attempt has.

@@ -68,7 +68,7 @@ impl Schedule {
     /// schedule that it did not have yet, do not count.
     pub(in crate::task) fn missed_tick(&self, history: &History, now: DateTime<Local>) -> Option<DateTime<Local>> {
         let newest = history.newest().map(|event| event.end_time).max(ticked_until(history, now));
-        let since = newest.max(history.kept().due_since.and_then(|at| Local.timestamp_opt(at, 0).single()))?;
+        let since = newest.max(history.saved().due_since.and_then(|at| Local.timestamp_opt(at, 0).single()))?;
         let tick = self.first_tick_since(since, now)?;
         if self.has_served_last_tick(history, now) { None } else { Some(tick) }
     }
@@ -76,7 +76,7 @@ impl Schedule {
     /// Whether a run has served the last tick before this time. A clock that was behind for a while makes that tick seem due.
     pub(in crate::task) fn has_served_last_tick(&self, history: &History, now: DateTime<Local>) -> bool {
         let Some(tick) = self.last_until(now) else { return false };
-        let mut ticked = history.kept().events.iter().filter(|event| event.has_trigger(Trigger::Schedule));
+        let mut ticked = history.saved().events.iter().filter(|event| event.has_trigger(Trigger::Schedule));
         ticked.any(|event| (tick..=now).contains(&event.start_time) && !event.is_interrupted())
     }
 
@@ -85,9 +85,9 @@ impl Schedule {
         let began = match run.trigger {
             Trigger::Schedule => run.began,
             Trigger::TakeOver | Trigger::Request => {
-                let mut interrupted = history.kept().events.iter().take_while(|event| event.is_interrupted());
+                let mut interrupted = history.saved().events.iter().take_while(|event| event.is_interrupted());
                 let began = interrupted.find(|event| event.has_trigger(Trigger::Schedule))?.start_time;
-                Some(began).filter(|began| Some(began.timestamp()) > history.kept().due_since)?
+                Some(began).filter(|began| Some(began.timestamp()) > history.saved().due_since)?
             }
             _ => return None,
         };
@@ -119,6 +119,6 @@ impl Schedule {
 
 /// The latest start of a scheduled run, by the clock of its leader. One that is hours ahead had a wrong clock.
 fn ticked_until(history: &History, now: DateTime<Local>) -> Option<DateTime<Local>> {
-    let ticked = history.kept().events.iter().filter(|event| event.has_trigger(Trigger::Schedule));
+    let ticked = history.saved().events.iter().filter(|event| event.has_trigger(Trigger::Schedule));
     ticked.map(|event| event.start_time).filter(|start| *start - now <= CLOCK_STEP_MAX).max()
 }

@@ -10,7 +10,7 @@ use crate::task::holds::Holds;
 use crate::task::outbox::Outbox;
 use crate::task::report::RunResult;
 use crate::task::scheduler::Scheduler;
-use crate::task::slot::{Former, Moment, Slot, Stage};
+use crate::task::slot::{Moment, Replaced, Slot, Stage};
 use crate::task::slots::{SlotId, Slots};
 use crate::task::sources::Sources;
 use crate::task::timers::Timers;
@@ -106,7 +106,7 @@ impl DefinitionHandler<'_> {
             if slot.definition.enabled {
                 slot.parked = None;
                 slot.end_back_off(at);
-                slot.ask(Trigger::Reload, None, at);
+                slot.add_trigger(Trigger::Reload, None, at);
             }
         }
         self.slots.request_review();
@@ -191,7 +191,7 @@ impl DefinitionHandler<'_> {
             // This is another task with the same name. It waits for the process that has not ended.
             slot.history = slot.history.into_remains();
             slot.definition.revision = None;
-            slot.run.iter_mut().for_each(|run| run.former = Some(Former::Task));
+            slot.run.iter_mut().for_each(|run| run.replaced = Some(Replaced::Task));
         }
         let old = &slot.definition.spec;
         let is_same_schedule = old.runs_only_on_schedule() && old.condition == spec.condition;
@@ -233,7 +233,7 @@ impl DefinitionHandler<'_> {
         }
         self.outbox.report_served(&mut slot);
         if slot.is_started() {
-            slot.forget();
+            slot.end_lease();
             slot.definition.stage = if slot.definition.is_hidden() { Stage::Discarded } else { Stage::Removed };
             self.slots.push(slot);
         } else {
@@ -264,16 +264,16 @@ impl DefinitionHandler<'_> {
 
 /// Drops what the former condition has triggered, because the task has become a scheduled command. Requests stay.
 fn drop_former_triggers(slot: &mut Slot, at: Moment) {
-    slot.history.sync().tick = None;
+    slot.history.sync_mut().tick = None;
     slot.history.attempts_mut().needs_repeat = false;
     slot.pending = None;
     if !slot.requests.tickets.is_empty() {
-        slot.ask(Trigger::Request, None, at);
+        slot.add_trigger(Trigger::Request, None, at);
     }
     if let Some(run) = slot.run.as_mut().filter(|run| !run.kind.is_trial() && run.request.tickets.is_empty()) {
-        run.former.get_or_insert(Former::Condition);
+        run.replaced.get_or_insert(Replaced::Condition);
         if !slot.is_started() {
-            slot.conclude(RunResult::Failure, at);
+            slot.end_run(RunResult::Failure, at);
         }
     }
 }
@@ -285,6 +285,6 @@ fn drop_pending(slot: &mut Slot, at: Moment) {
     slot.parked = None;
     slot.requests.refuse("the task was disabled");
     if !slot.is_started() {
-        slot.conclude(RunResult::Failure, at);
+        slot.end_run(RunResult::Failure, at);
     }
 }

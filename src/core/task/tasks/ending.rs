@@ -12,7 +12,7 @@ use crate::task::drift::DriftState;
 use crate::task::outbox::Outbox;
 use crate::task::report::RunResult;
 use crate::task::scheduler::Scheduler;
-use crate::task::slot::{Approval, Former, Moment, Run, Slot, Step};
+use crate::task::slot::{Approval, Moment, Replaced, Run, Slot, Step};
 use crate::task::{Level, Outcome, Output, RunId, RunKind, Trigger};
 
 /// Pause before an interrupted run starts again under the same lease, so that the cause has time to disappear.
@@ -51,12 +51,12 @@ impl Ending<'_> {
     /// Ends the run or schedules its next attempt, as the outcome of this attempt requires.
     pub(super) fn handle(&mut self, outcome: Outcome) {
         let is_check = self.slot.run.as_ref().is_some_and(|run| run.trigger == Trigger::DriftCheck);
-        let former = self.slot.run.as_ref().and_then(|run| run.former);
+        let replaced = self.slot.run.as_ref().and_then(|run| run.replaced);
         let skips_ticks = !is_check && !matches!(outcome, Outcome::Interrupted(_));
         let skipped = self.slot.own_run().and_then(|run| self.slot.schedule.first_tick_since(run.began, self.at.wall));
         match self.after_cancel(outcome) {
             outcome if self.slot.own_run().is_none() => self.tried(outcome),
-            outcome if former == Some(Former::Task) => self.of_former_task(&outcome),
+            outcome if replaced == Some(Replaced::Task) => self.of_deleted_task(&outcome),
             Outcome::Cancelled(by) => cut_short(self.slot, RunResult::Cancelled, &by, self.outbox, self.at),
             outcome if is_check => self.checked(outcome),
             Outcome::Success | Outcome::Drifted(_) => self.succeeded(RunResult::Success, "run succeeded".to_owned()),
@@ -92,7 +92,7 @@ impl Ending<'_> {
 
     /// Ends the run with a successful event.
     fn succeeded(&mut self, result: RunResult, text: String) {
-        self.slot.conclude(result, self.at);
+        self.slot.end_run(result, self.at);
         self.slot.history.attempts_mut().needs_repeat = false;
         self.log(Level::Info, text);
     }
@@ -123,7 +123,7 @@ impl Ending<'_> {
     }
 
     /// Ends the run of a deleted task, without an event for the task that has its name now.
-    fn of_former_task(&mut self, outcome: &Outcome) {
+    fn of_deleted_task(&mut self, outcome: &Outcome) {
         let tickets = self.slot.run.take().map(|run| run.request.tickets).unwrap_or_default();
         self.slot.requests.serve(tickets, outcome.result().1.as_deref());
         self.log(Level::Info, "the run of the deleted task with this name has ended".to_owned());
@@ -139,12 +139,12 @@ impl Ending<'_> {
             !assigner.is_here(home) || assigner.refusal(slot.name(), home, at.mono).is_some()
         });
         let pause = if is_gone { None } else { Some(Buffer { min: INTERRUPTED_PAUSE, max: INTERRUPTED_PAUSE }) };
-        let is_wanted = slot.run.as_ref().is_none_or(|run| run.former.is_none());
+        let is_wanted = slot.run.as_ref().is_none_or(|run| run.replaced.is_none());
         let trigger = slot.run.take().map_or(Trigger::TakeOver, |run| {
             // A run that never began leaves no event. One with a failed attempt has begun.
-            if run.attempt.ended.is_some() || !run.causes.is_empty() {
+            if run.attempt.ended.is_some() || !run.errors.is_empty() {
                 let event = run.event(RunResult::Interrupted, Some(why.to_owned()), at.wall);
-                slot.history.record_cut_off(event, run.attempt.basis);
+                slot.history.record_once(event, run.attempt.basis);
             }
             slot.requests.add(run.request.tickets, run.request.asked_by);
             run.trigger
@@ -152,8 +152,8 @@ impl Ending<'_> {
         // It is unknown what the run did. So the task runs again, even if nothing has changed.
         slot.history.attempts_mut().needs_repeat = is_wanted;
         slot.last_run.adopted_inputs = None;
-        if leads && is_wanted && slot.definition.is_wanted() && slot.pending.is_none() {
-            slot.ask(trigger, pause, at);
+        if leads && is_wanted && slot.definition.may_run() && slot.pending.is_none() {
+            slot.add_trigger(trigger, pause, at);
         }
         self.log(Level::Warn, format!("run interrupted: {why}"));
     }
@@ -163,14 +163,14 @@ impl Ending<'_> {
         let slot = &mut *self.slot;
         let at = self.at;
         let retry = slot.definition.spec.retry;
-        let is_wanted = slot.definition.is_wanted();
+        let is_wanted = slot.definition.may_run();
         let Some(run) = &mut slot.run else { return };
-        run.causes.push(cause.to_owned());
+        run.errors.push(cause.to_owned());
         slot.history.attempts_mut().add_partial(run.began, run.attempt.basis.answers.clone());
         if run.approval == Approval::Used {
             run.approval = Approval::Failed { exit_code: run.attempt.exit_code };
         }
-        let may_go_on = self.scheduler.lease == Some(run.epoch) && is_wanted && run.former.is_none();
+        let may_go_on = self.scheduler.lease == Some(run.epoch) && is_wanted && run.replaced.is_none();
         if may_go_on && !self.is_held && !run.is_marked && run.attempt.number < retry.retries {
             let wait = self.scheduler.back_off(retry, run.attempt.number);
             run.step = Step::Pausing(at.plus(wait));
@@ -192,20 +192,20 @@ impl Ending<'_> {
             Outcome::Drifted(text) => {
                 let level = if knew { Level::Info } else { Level::Warn };
                 let said = format!("drift: {text}");
-                conclude_check(slot, Ok(Some(text)), at);
+                end_drift_check(slot, Ok(Some(text)), at);
                 let corrects = slot.definition.spec.run.drift.is_some_and(|drift| drift.corrects);
-                if leads && slot.definition.is_wanted() && corrects {
-                    slot.ask(Trigger::Drift, None, at);
+                if leads && slot.definition.may_run() && corrects {
+                    slot.add_trigger(Trigger::Drift, None, at);
                 }
                 (level, said)
             }
             Outcome::Success | Outcome::Unchanged | Outcome::Planned(_) => {
-                conclude_check(slot, Ok(None), at);
+                end_drift_check(slot, Ok(None), at);
                 (Level::Info, if knew { "drift: none any more" } else { "drift: none" }.to_owned())
             }
             Outcome::Failure(why) | Outcome::TimedOut(why) => {
                 let said = format!("the drift check failed: {why}");
-                conclude_check(slot, Err(why), at);
+                end_drift_check(slot, Err(why), at);
                 (Level::Warn, said)
             }
             Outcome::Interrupted(why) | Outcome::Cancelled(why) => {
@@ -236,11 +236,11 @@ impl Ending<'_> {
             _ if let Some(run @ Run { kind: RunKind::Destroy, .. }) = &mut slot.run => {
                 // The resources match no inputs any more, so no later run is skipped.
                 run.attempt.basis.fingerprint = None;
-                run.causes.extend(error);
-                slot.conclude(result, at);
+                run.errors.extend(error);
+                slot.end_run(result, at);
             }
             Outcome::Success | Outcome::Planned(_) if applied && slot.definition.is_hidden() => {
-                slot.conclude(result, at);
+                slot.end_run(result, at);
             }
             _ => slot.run = None,
         }
@@ -255,7 +255,7 @@ impl Ending<'_> {
 /// Ends the run of a task as a failure, with the causes of its attempts.
 fn give_up(slot: &mut Slot, outbox: &mut Outbox, at: Moment) {
     let run = slot.run.as_ref().map(|run| run.id);
-    let error = slot.conclude(RunResult::Failure, at).unwrap_or_default();
+    let error = slot.end_run(RunResult::Failure, at).unwrap_or_default();
     let text = format!("could not apply changes for task {}: {error}", slot.name());
     outbox.log(Level::Error, slot.name(), run, text);
 }
@@ -264,23 +264,23 @@ fn give_up(slot: &mut Slot, outbox: &mut Outbox, at: Moment) {
 pub(super) fn end_retries(slot: &mut Slot, outbox: &mut Outbox, at: Moment) {
     let Some(trigger) = slot.own_run().map(|run| run.trigger) else { return };
     give_up(slot, outbox, at);
-    slot.ask(trigger, None, at);
+    slot.add_trigger(trigger, None, at);
 }
 
 /// Ends the run of a task with this result and this error, and without another attempt.
 pub(super) fn cut_short(slot: &mut Slot, result: RunResult, error: &str, outbox: &mut Outbox, at: Moment) {
     let Some(run) = &mut slot.run else { return };
     let id = run.id;
-    run.causes = vec![error.to_owned()];
-    slot.conclude(result, at);
+    run.errors = vec![error.to_owned()];
+    slot.end_run(result, at);
     let level = if result == RunResult::Cancelled { Level::Warn } else { Level::Error };
     outbox.log(level, slot.name(), Some(id), format!("run was stopped early: {error}"));
 }
 
 /// Ends a drift check and stores its result. `looked`: the difference that it has found, or why it has failed.
-fn conclude_check(slot: &mut Slot, looked: Result<Option<String>, String>, at: Moment) {
+fn end_drift_check(slot: &mut Slot, looked: Result<Option<String>, String>, at: Moment) {
     let Some(run) = slot.run.take() else { return };
-    let mut state = DriftState::after(slot.history.kept().drift.as_ref(), looked, run.id, at.wall);
+    let mut state = DriftState::after(slot.history.saved().drift.as_ref(), looked, run.id, at.wall);
     if let Some(found) = state.found.as_mut().filter(|found| found.run == run.id) {
         found.resources = run.resources.map(Arc::new);
     }

@@ -66,7 +66,7 @@ impl InputHandler<'_> {
             Update::Changed(before) => Some(before),
         };
         // A trial run may have other queries than its task.
-        for id in self.slots.tried().collect::<Vec<_>>() {
+        for id in self.slots.with_trial().collect::<Vec<_>>() {
             self.slots.touch(id);
         }
         for id in self.touch_users(query) {
@@ -131,7 +131,7 @@ impl InputHandler<'_> {
             && self.scheduler.leads()
         {
             let spec = &slot.definition.spec;
-            slot.ask(trigger, spec.buffer.or_else(|| buffer_for_related_answers(spec)), at);
+            slot.add_trigger(trigger, spec.buffer.or_else(|| buffer_for_related_answers(spec)), at);
         }
     }
 
@@ -152,7 +152,7 @@ impl InputHandler<'_> {
         }
         for task in order.unreported().difference(&before) {
             if let Some(id) = self.slots.named_if(task, |slot| slot.definition.runs_at_reload()) {
-                self.slots[id].ask(Trigger::Reload, None, at);
+                self.slots[id].add_trigger(Trigger::Reload, None, at);
             }
         }
     }
@@ -168,19 +168,19 @@ fn trigger_in_chain(slot: &mut Slot, changed: &Changed, origin: Origin, at: Mome
     if changed.has_other_instances
         && origin == Origin::Chain
         && !is_scheduled
-        && let Some(since) = slot.history.kept().sync.obstructed
+        && let Some(since) = slot.history.saved().sync.obstructed
     {
-        slot.history.sync().differs_since.get_or_insert(since);
+        slot.history.sync_mut().differs_since.get_or_insert(since);
     }
     let spec = &slot.definition.spec;
     let buffer = if origin == Origin::Source { spec.buffer } else { None };
     if changed.is_due {
-        slot.ask(Trigger::After, None, at);
+        slot.add_trigger(Trigger::After, None, at);
     } else if spec.condition.queries().iter().any(|query| changed.queries.contains(query)) {
-        slot.ask(Trigger::Services, buffer, at);
+        slot.add_trigger(Trigger::Services, buffer, at);
     } else if changed.has_other_instances && !is_scheduled {
         // Its instances are only a `module_input`, but other tasks wait until it has applied them.
-        slot.ask(Trigger::After, buffer, at);
+        slot.add_trigger(Trigger::After, buffer, at);
     }
 }
 

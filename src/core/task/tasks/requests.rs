@@ -8,7 +8,7 @@ use crate::task::manual::ManualRun;
 use crate::task::outbox::Outbox;
 use crate::task::report::{Activity, RunEvent, RunResult};
 use crate::task::scheduler::Scheduler;
-use crate::task::slot::{Former, Moment, Slot, Step, Trial};
+use crate::task::slot::{Moment, Replaced, Slot, Step, Trial};
 use crate::task::slots::{SlotId, Slots};
 use crate::task::sources::Sources;
 use crate::task::{Accepted, ObstacleKind, Outcome, RunId, RunKind, TaskName, Trigger, gate, guards};
@@ -70,7 +70,7 @@ impl RequestHandler<'_> {
     fn note_confirmed(&mut self, task: &str, ticket: u64) {
         if let Some(id) = self.slots.named(task) {
             self.slots[id].requests.confirmed = Some(ticket);
-            self.slots[id].history.sync().inspected = None;
+            self.slots[id].history.sync_mut().inspected = None;
         }
     }
 
@@ -98,7 +98,7 @@ impl RequestHandler<'_> {
         }
         slot.end_back_off(at);
         if slot.run.is_none() || slot.is_started() {
-            slot.ask(Trigger::Request, None, at);
+            slot.add_trigger(Trigger::Request, None, at);
         }
         self.slots.request_review();
         Ok(*self.last_ticket)
@@ -115,7 +115,7 @@ impl RequestHandler<'_> {
     pub(crate) fn force(&mut self, task: &str, ticket: u64, passes: &[ObstacleKind]) {
         let Some(slot) = self.slots.get_mut(task) else { return };
         let names = passes.iter().map(|kind| kind.name().to_owned());
-        match &mut slot.history.sync().forced {
+        match &mut slot.history.sync_mut().forced {
             Some((forced, known)) if *forced == ticket => known.extend(names),
             forced => *forced = Some((ticket, names.collect())),
         }
@@ -141,13 +141,13 @@ impl RequestHandler<'_> {
     /// Gives the requests of the run that has just failed one more run, with the same waivers. Call it before
     /// the next review, which would answer them.
     pub(crate) fn reopen_requests(&mut self, task: &str, at: Moment) {
-        let Some(id) = self.slots.named_if(task, |slot| slot.definition.is_wanted()) else { return };
+        let Some(id) = self.slots.named_if(task, |slot| slot.definition.may_run()) else { return };
         let slot = &mut self.slots[id];
         let served = std::mem::take(&mut slot.requests.served);
         if !served.is_empty() {
             let by = slot.history.newest().and_then(|event| event.asked_by.clone());
             slot.requests.add(served.into_iter().map(|(ticket, _)| ticket), by);
-            slot.ask(Trigger::Request, None, at);
+            slot.add_trigger(Trigger::Request, None, at);
         }
     }
 
@@ -223,7 +223,7 @@ impl RequestHandler<'_> {
         let slot = &mut self.slots[id];
         let before = slot.history.newest().map(|event| event.id);
         let pending = match &slot.pending {
-            Some(pending) if slot.definition.is_wanted() => Some(pending.trigger),
+            Some(pending) if slot.definition.may_run() => Some(pending.trigger),
             _ => None,
         };
         let Some(run) = &mut slot.run else {
@@ -237,7 +237,7 @@ impl RequestHandler<'_> {
             promised: !slot.requests.tickets.is_empty(),
             before,
             watched,
-            deleted: slot.definition.is_removed() || run.former == Some(Former::Task),
+            deleted: slot.definition.is_removed() || run.replaced == Some(Replaced::Task),
         };
         if !cancelling.started {
             ending::cut_short(slot, RunResult::Cancelled, &by, self.outbox, at);

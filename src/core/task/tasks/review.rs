@@ -38,7 +38,7 @@ impl Review<'_> {
         changed |= self.timers.advance(self.slots, comparison, self.scheduler, self.outbox, at);
         let mut concerned = self.slots.take_touched();
         for &id in &concerned {
-            changed |= self.note_obstacles(id, at);
+            changed |= self.update_obstacles(id, at);
             changed |= self.end_guarded_run(id, at);
             self.compare(id, at);
         }
@@ -65,7 +65,7 @@ impl Review<'_> {
         self.follow_rollout(at);
         while let Some((id, executor)) = self.scheduler.next_to_start(self.slots, at) {
             // An earlier start of this review may be in its way.
-            self.note_obstacles(id, at);
+            self.update_obstacles(id, at);
             if self.slots[id].ready().is_some() {
                 self.start(id, executor, at);
             }
@@ -114,14 +114,14 @@ impl Review<'_> {
             }
             for id in std::mem::take(&mut affected) {
                 self.slots.touch(id);
-                self.note_obstacles(id, at);
+                self.update_obstacles(id, at);
             }
             self.outbox.changed();
         }
     }
 
     /// Brings the obstacles of one task up to date. Returns whether they have changed.
-    fn note_obstacles(&mut self, id: SlotId, at: Moment) -> bool {
+    fn update_obstacles(&mut self, id: SlotId, at: Moment) -> bool {
         gate::update(id, self.slots, self.sources, self.holds, self.scheduler, at)
     }
 
@@ -133,7 +133,7 @@ impl Review<'_> {
             return false;
         }
         ending::end_retries(&mut self.slots[id], self.outbox, at);
-        self.note_obstacles(id, at);
+        self.update_obstacles(id, at);
         true
     }
 
@@ -141,13 +141,13 @@ impl Review<'_> {
     fn compare(&mut self, id: SlotId, at: Moment) {
         if self.scheduler.leads() && !self.slots[id].definition.is_removed() {
             let comparison = Comparison { sources: self.sources, rules: self.rules };
-            self.slots.review(id, |slot| comparison.update(slot, at));
+            self.slots.update(id, |slot| comparison.update(slot, at));
         }
     }
 
     /// Ends the trial runs that might wait for ever, because their callers wait too.
     fn fail_stuck_trials(&mut self) {
-        for id in self.slots.tried().collect::<Vec<_>>() {
+        for id in self.slots.with_trial().collect::<Vec<_>>() {
             if let Some(outcome) = self.gate().refuse_trial(&self.slots[id]) {
                 self.outbox.drop_trial(&mut self.slots[id], outcome);
                 self.slots.request_review();
@@ -160,7 +160,7 @@ impl Review<'_> {
         let leads = self.scheduler.leads();
         // An older member refuses a run with a trigger that it does not know.
         let may_retry = self.scheduler.assigner.is_none() || self.scheduler.version.allows(Feature::RetryLater);
-        self.slots.review(id, |slot| {
+        self.slots.update(id, |slot| {
             if slot.ready().is_none() {
                 slot.unplaced = None;
             }

@@ -142,7 +142,7 @@ impl TakeOverHandler<'_> {
         let is_promised = slot.definition.enabled && !slot.requests.tickets.is_empty();
         let asked_by = if is_promised { slot.requests.asked_by.clone() } else { slot.requests.asked_by.take() };
         let basis = Basis {
-            instances: instances.or_else(|| slot.history.kept().last_success.instances.clone()),
+            instances: instances.or_else(|| slot.history.saved().last_success.instances.clone()),
             ..Basis::default()
         };
         slot.run = Some(Run {
@@ -173,7 +173,7 @@ impl TakeOverHandler<'_> {
     }
 
     /// Makes a task wait for a former leader's run, which may be alive until `until`.
-    pub(crate) fn hold_until(&mut self, task: &str, executor: &MemberId, until: Duration, at: Moment) {
+    pub(crate) fn wait_for_former_run(&mut self, task: &str, executor: &MemberId, until: Duration, at: Moment) {
         if let Some(id) = self.slots.named_if(task, |slot| slot.run.is_none()) {
             self.slots[id].former_run = Some(RunWait::new(until, format!("waiting for the run of {executor}"), at));
         }
@@ -181,7 +181,7 @@ impl TakeOverHandler<'_> {
     }
 
     /// Ends the wait of a task for a former leader's run, which is known to be over.
-    pub(crate) fn handle_unfinished_over(&mut self, task: &str) {
+    pub(crate) fn end_wait_for_former_run(&mut self, task: &str) {
         if self.slots.named(task).and_then(|id| self.slots[id].former_run.take()).is_some() {
             self.slots.request_review();
         }
@@ -198,10 +198,10 @@ impl TakeOverHandler<'_> {
     }
 
     /// Adds the event of a former leader's run whose end nobody saw. Returns whether the event is new.
-    pub(crate) fn note_cut_off(&mut self, task: &str, event: RunEvent) -> bool {
+    pub(crate) fn record_former_run(&mut self, task: &str, event: RunEvent) -> bool {
         let Ok(id) = self.slots.existing(task) else { return false };
         let slot = &mut self.slots[id];
-        let is_news = slot.history.record_cut_off(event, Basis::default());
+        let is_news = slot.history.record_once(event, Basis::default());
         if is_news && slot.history.take_change() {
             self.outbox.push(Output::Recorded(slot.name().clone()));
             self.outbox.changed();
@@ -211,7 +211,7 @@ impl TakeOverHandler<'_> {
 
     /// Adds the event of a former leader's scheduled command that has succeeded, and has served the request with this ticket.
     /// The task then runs only for a later request or tick. Returns whether the event is new.
-    pub(crate) fn note_late_success(
+    pub(crate) fn record_late_success(
         &mut self,
         task: &str,
         mut event: RunEvent,
@@ -219,10 +219,10 @@ impl TakeOverHandler<'_> {
         at: Moment,
     ) -> bool {
         let is_scheduled = |slot: &Slot| slot.definition.exists() && slot.definition.spec.runs_only_on_schedule();
-        let Some(id) = self.slots.named_if(task, is_scheduled) else { return self.note_cut_off(task, event) };
+        let Some(id) = self.slots.named_if(task, is_scheduled) else { return self.record_former_run(task, event) };
         event.tickets.extend(ticket);
         event.asked_by = ticket.and_then(|ticket| self.slots[id].requests.serve_former(ticket));
-        let is_news = self.note_cut_off(task, event);
+        let is_news = self.record_former_run(task, event);
         drop_repeat(&mut self.slots[id], at);
         is_news
     }
@@ -231,7 +231,7 @@ impl TakeOverHandler<'_> {
 /// Triggers the first run of a task under this leader: for a missed tick, or else for the take-over.
 fn trigger_first_run(slot: &mut Slot, outbox: &mut Outbox, at: Moment) {
     let promised = slot.requests.promised.take();
-    if !slot.definition.is_wanted() {
+    if !slot.definition.may_run() {
         return slot.requests.serve(promised.map(|(ticket, _)| ticket), Some("the task is disabled"));
     }
     let is_owed = slot.history.attempts().needs_repeat || promised.is_some();
@@ -242,21 +242,21 @@ fn trigger_first_run(slot: &mut Slot, outbox: &mut Outbox, at: Moment) {
     if let Some(tick) = slot.schedule.missed_tick(&slot.history, at.wall) {
         slot.note_tick(tick);
         slot.schedule.last_tick = Some(tick);
-        slot.ask(Trigger::Schedule, None, at);
+        slot.add_trigger(Trigger::Schedule, None, at);
         // The unfinished run of a task that waits may be the run of this tick.
         if slot.former_run.is_none() {
             let text = format!("was due at {tick} while there was no leader: it runs now");
             outbox.log(Level::Info, slot.name(), None, text);
         }
     } else if is_owed || !slot.definition.spec.runs_only_on_schedule() {
-        slot.ask(Trigger::TakeOver, None, at);
+        slot.add_trigger(Trigger::TakeOver, None, at);
     }
 }
 
 /// Drops the tick that a take-over has found, because an adopted run serves it. A scheduled command then has nothing
 /// more to do. Any other task runs afterwards only if its inputs have changed.
 fn skip_ticks(slot: &mut Slot) {
-    slot.history.sync().tick = None;
+    slot.history.sync_mut().tick = None;
     if slot.definition.spec.runs_only_on_schedule() {
         slot.pending = None;
     } else if let Some(pending) = slot.pending.as_mut().filter(|pending| pending.trigger == Trigger::Schedule) {
@@ -267,7 +267,7 @@ fn skip_ticks(slot: &mut Slot) {
 /// Drops the repeat of a former leader's run that has succeeded after all. Requests and later ticks still trigger the task.
 fn drop_repeat(slot: &mut Slot, at: Moment) {
     slot.history.attempts_mut().needs_repeat = false;
-    slot.history.sync().tick = None;
+    slot.history.sync_mut().tick = None;
     if slot.pending.take().is_none() {
         return;
     }
@@ -275,8 +275,8 @@ fn drop_repeat(slot: &mut Slot, at: Moment) {
     slot.schedule.last_tick = slot.schedule.last_tick.max(missed);
     if let Some(tick) = missed {
         slot.note_tick(tick);
-        slot.ask(Trigger::Schedule, None, at);
+        slot.add_trigger(Trigger::Schedule, None, at);
     } else if !slot.requests.tickets.is_empty() {
-        slot.ask(Trigger::Request, None, at);
+        slot.add_trigger(Trigger::Request, None, at);
     }
 }

@@ -64,7 +64,7 @@ fn a_result_that_arrives_ends_the_hold_early() {
     let mut world = World::new(vec![command("a")]);
     let until = world.now.mono + Duration::from_secs(30);
     world.lead_after(2, vec![Unfinished { task: "a".into(), until, text: String::new() }]);
-    world.tasks.take_over().handle_unfinished_over("a");
+    world.tasks.take_over().end_wait_for_former_run("a");
     world.drain();
     assert_eq!(world.take_starts(), ["a take-over 0"]);
 }

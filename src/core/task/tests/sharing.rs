@@ -118,7 +118,7 @@ fn a_task_whose_run_was_not_taken_over_waits_until_that_is_over() {
     let until = world.now.mono + Duration::from_secs(1);
     world.lead_after(2, vec![Unfinished { task: "t".into(), until, text: String::new() }]);
     let until = world.now.mono + Duration::from_secs(5);
-    world.tasks.take_over().hold_until("t", &id("a2"), until, world.now);
+    world.tasks.take_over().wait_for_former_run("t", &id("a2"), until, world.now);
     world.pass(4.9);
     assert_eq!(world.starts, []);
     world.pass(0.2);
