@@ -60,7 +60,8 @@ pub enum Finished<W, R> {
     Read(R, Committed),
 }
 
-/// See the module. `W` and `R` are what the driver needs to answer the callers of writes and reads.
+/// The writes and reads that wait for their turn.
+/// `W` and `R` are what the driver needs to answer the callers of writes and reads.
 #[derive(Debug)]
 pub struct CommitQueue<W, R> {
     rules: Rules,
@@ -220,7 +221,8 @@ impl<W, R> CommitQueue<W, R> {
     fn committed(&self, prefix: &str, cluster: &Cluster) -> Committed {
         let own = cluster.registers().range(prefix.to_owned()..).take_while(|(key, _)| key.starts_with(prefix));
         let hides = self.rules.keep(Rule::WaitForEarlierWrites);
-        let before = |key: &String| self.proposed.values().find_map(|write| write.before.get(key)).filter(|_| hides);
+        let before =
+            |key: &String| if hides { self.proposed.values().find_map(|write| write.before.get(key)) } else { None };
         own.filter_map(|(key, (stamp, value))| {
             let (stamp, value) = before(key).cloned().unwrap_or_else(|| Some((*stamp, value.clone()?)))?;
             Some((key.clone(), stamp, value))

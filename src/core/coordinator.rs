@@ -143,7 +143,7 @@ impl Coordinator {
 
     // The cluster.
 
-    /// This agent leads. `released` and `leaderships` are those of the cluster at that moment.
+    /// Begins a leadership. `released` and `leaderships` are those of the cluster at that moment.
     pub fn handle_lease(&mut self, lease: Lease, released: Released, leaderships: PastLeaders, time: Time) {
         self.state.time = time;
         self.state.is_reloaded = false;
@@ -151,7 +151,7 @@ impl Coordinator {
         self.recovery.begin(lease.epoch(), released, leaderships, &mut self.state);
     }
 
-    /// The answer to [`Output::Recover`]. `Err`: why this agent cannot decrypt the stored data.
+    /// Takes over the data that [`Output::Recover`] has asked for. `Err`: why this agent cannot decrypt it.
     pub fn handle_stored(&mut self, epoch: Epoch, stored: Result<Stored, String>, time: Time) {
         self.state.time = time;
         if self.tenure.epoch() != Some(epoch) {
@@ -206,7 +206,7 @@ impl Coordinator {
         }
     }
 
-    /// The leadership is over, or this agent must end because of an error.
+    /// Ends the leadership in every machine, and answers all who waited. An agent that ends with an error calls it too.
     pub fn handle_lease_lost(&mut self, why: &str, time: Time) {
         self.state.time = time;
         self.shown = None;
@@ -345,7 +345,7 @@ impl Coordinator {
         }
     }
 
-    /// No process is left of the attempt of an [`Output::Run`]. `found`: what its caller gets.
+    /// Ends the attempt of an [`Output::Run`], of which no process is left. `found`: what its caller gets.
     pub fn handle_run_ended(&mut self, run: RunId, end: RunEnd, found: Option<TrialResult>, time: Time) {
         let state = &mut self.state;
         state.time = time;
@@ -393,8 +393,8 @@ impl Coordinator {
         copy: Option<ModuleCopy>,
         time: Time,
     ) -> Result<(Order, Arc<TaskRevision>), Reply> {
-        let kind = self.runs.get(run).map(|attempt| attempt.kind);
-        let (task, kind) = self.task_of(from, run).cloned().zip(kind).ok_or(Reply::NotLeading)?;
+        let task = self.task_of(from, run).ok_or(Reply::NotLeading)?.clone();
+        let kind = self.runs.get(run).ok_or(Reply::NotLeading)?.kind;
         let state = &mut self.state;
         state.time = time;
         let is_served = revisions::take_copy(&task, run, kind, copy, state);
@@ -420,7 +420,7 @@ impl Coordinator {
         idle.filter(|(spec, _)| !self.runs.has_task(&spec.name)).collect()
     }
 
-    /// Such a task last ran with this module.
+    /// Stores the module with which a task of [`Self::missing_modules`] last ran.
     pub fn handle_last_used(&mut self, task: &TaskName, module: ModuleSnapshot, content: Content, time: Time) {
         let state = &mut self.state;
         state.time = time;
@@ -455,7 +455,7 @@ impl Coordinator {
 
     // Time and outputs.
 
-    /// Time has passed.
+    /// Handles the timers of all machines.
     pub fn handle_timeout(&mut self, time: Time) {
         self.state.time = time;
         let takes_changes = self.tenure.takes_changes(&self.state);
@@ -516,6 +516,7 @@ impl Coordinator {
         }
     }
 
+    /// Lets the tasks act on the inputs so far, and carries out their outputs until none is left.
     fn drain_tasks(&mut self) {
         let state = &mut self.state;
         loop {
@@ -566,7 +567,7 @@ impl Coordinator {
         callers::answer_stuck(state);
     }
 
-    /// The writes before this are committed.
+    /// Carries out something that has waited for writes, now that they are committed.
     fn release(&mut self, held: Held) {
         let state = &mut self.state;
         match held {
@@ -586,7 +587,7 @@ impl Coordinator {
         }
     }
 
-    /// This leader will never know whether the writes before this are committed.
+    /// Drops or fails something that has waited for writes. This leader will never know whether they are committed.
     fn abandon(&mut self, held: Held) {
         let state = &mut self.state;
         match held {

@@ -30,7 +30,7 @@ struct Entry {
 /// Good tokens kept of each address.
 const VALID_TOKENS_MAX: usize = 16;
 
-/// See the module. `now` is a monotonic clock, `token` a short hash of the token.
+/// The wrong tokens of each address. `now` is a monotonic clock, `token` a short hash of the token.
 #[derive(Debug, Clone, Default)]
 pub struct Lockout {
     failed: BTreeMap<IpAddr, Entry>,

@@ -48,7 +48,8 @@ impl AfterRestore {
 
     /// Counts the ticks before the restore as served, and forgets what the runs before it have applied.
     pub(super) fn correct(&self, histories: &mut BTreeMap<TaskName, SavedHistory>, journal: &Journal, state: &State) {
-        let (Some(point), rules) = (&self.0, state.settings.rules) else { return };
+        let Some(point) = &self.0 else { return };
+        let rules = state.settings.rules;
         for (task, history) in histories {
             if rules.keep(Rule::RestoreServesTicks) {
                 // A run of this cluster may have begun while the restore was being written.

@@ -68,8 +68,10 @@ impl<'a> Context<'a> {
     /// Checks that no other task has a provider with `auto_commit` that this one names.
     pub(super) fn check_providers(&self, spec: &TaskSpec) -> Result<(), ChangeError> {
         let state = &*self.state;
-        let providers = state.tasks.slots.all_specs().map(|other| state.shared_provider([other, spec]));
-        let conflict = providers.take_while(|_| !state.settings.committing_providers.is_empty()).flatten().next();
+        if state.settings.committing_providers.is_empty() {
+            return Ok(());
+        }
+        let conflict = state.tasks.slots.all_specs().find_map(|other| state.shared_provider([other, spec]));
         conflict.map_or(Ok(()), |conflict| Err(ChangeError::Invalid(conflict)))
     }
 
@@ -107,6 +109,7 @@ impl<'a> Context<'a> {
         Ok(())
     }
 
+    /// Deletes a task with its records. A process under way goes on to its end.
     pub(super) fn delete(&mut self, task: &TaskName, by: &Caller) -> Result<(), ChangeError> {
         let time = self.state.time;
         super::rollout::check_removal(task, self.state)?;
@@ -127,6 +130,7 @@ impl<'a> Context<'a> {
         Ok(())
     }
 
+    /// Enables or disables a task, and stores that.
     pub(super) fn set_enabled(&mut self, task: &TaskName, enabled: bool, by: &Caller) -> Result<(), ChangeError> {
         let state = &mut *self.state;
         let is_new = enabled && state.roster.task(task).is_some_and(|before| !before.enabled);
@@ -140,7 +144,7 @@ impl<'a> Context<'a> {
         Ok(())
     }
 
-    /// A pause or a window stops the first run of a task that is created or enabled, so the task runs afterwards if it needs to.
+    /// Triggers a task that is created or enabled in a pause or outside of its window, so that it runs afterwards if it needs to.
     fn catch_up_later(&mut self, task: &TaskName) {
         let is_closed =
             self.state.tasks.slots.spec(task).is_some_and(|it| super::rollout::waits_for_window(it, self.state));
@@ -150,7 +154,7 @@ impl<'a> Context<'a> {
         }
     }
 
-    /// Rights were taken from Consul's token on purpose, so the next answers count although they lack something.
+    /// Lets the next answers for a task count although they lack something: rights were taken from Consul's token on purpose.
     pub(super) fn accept_hidden(&mut self, task: &TaskName, by: &Caller) -> Result<(), ChangeError> {
         let mut queries = self.task(task)?.queries();
         queries.retain(|query| self.state.tasks.sources.is_hidden(query));
@@ -234,6 +238,7 @@ impl<'a> Context<'a> {
         Ok(decided)
     }
 
+    /// Sets and stores whether a member gets new runs.
     pub(super) fn drain(&mut self, member: &MemberId, drained: bool, by: &Caller) -> Result<(), ChangeError> {
         let state = &mut *self.state;
         if state.tasks.scheduler.assigner().is_none() {
@@ -264,7 +269,7 @@ impl<'a> Context<'a> {
     }
 }
 
-/// A new task waits for the run of a deleted one with its name, whose leader has died.
+/// Makes a new task wait for the run of a deleted one with its name, whose leader has died.
 pub(super) fn wait_for_former_run(task: &TaskName, recovery: &Recovery, state: &mut State) {
     let time = state.time;
     if let Some(it) = recovery.alive(task, state) {

@@ -86,7 +86,7 @@ impl TaskEvent {
 }
 
 impl Happened {
-    /// `before`: the runs before it, newest first.
+    /// The end of a run, and whether its task recovers with it. `before`: the runs before it, newest first.
     fn ended<'a>(event: &RunEvent, before: impl IntoIterator<Item = &'a RunEvent>) -> Self {
         // A waiting plan is no success yet, and an interrupted run says nothing about the task.
         let is_good = |event: &RunEvent| event.result == RunResult::Success;
@@ -165,7 +165,7 @@ pub(super) struct Events {
 }
 
 impl Events {
-    /// A new leader has found these tasks.
+    /// Starts the events of a leadership that has found these tasks. Returns what the former leader may not have told.
     pub(super) fn begin(&mut self, epoch: Epoch, found: &Snapshot) -> Recap {
         let cursor = |task: &Arc<TaskReport>| {
             let newest = task.events.first().map(|it| (it.id, it.epoch));
@@ -173,11 +173,12 @@ impl Events {
             (task.name.clone(), Cursor { newest, drifts_since })
         };
         self.end();
-        (self.epoch, self.cursors) = (Some(epoch), found.tasks.iter().map(cursor).collect());
+        self.epoch = Some(epoch);
+        self.cursors = found.tasks.iter().map(cursor).collect();
         Recap::new(epoch, found, &self.members)
     }
 
-    /// The leadership is over.
+    /// Stops telling events, because the leadership is over.
     pub(super) fn end(&mut self) {
         *self = Self { members: std::mem::take(&mut self.members), ..Self::default() };
     }
@@ -195,7 +196,7 @@ impl Events {
         self.noted.extend(self.epoch.map(|_| TaskEvent { task: task.clone(), what }));
     }
 
-    /// A run enters the journal, or gets an end without that. Only the first call for a run counts.
+    /// Tells the start of a run that enters the journal, or gets an end without that. Only the first call for a run counts.
     pub(super) fn note_start(&mut self, task: &TaskName, id: RunId, tasks: &Tasks) {
         if self.epoch.is_none() || self.open.contains_key(&id) {
             return;
@@ -214,7 +215,7 @@ impl Events {
         self.open.insert(id, Open { task: task.clone(), run, last: None });
     }
 
-    /// Only the first caller that cancels a run counts.
+    /// Tells that a run is cancelled. Only the first caller that cancels it counts.
     pub(super) fn note_cancel(&mut self, task: &TaskName, id: RunId, by: &str, tasks: &Tasks) {
         self.note_start(task, id, tasks);
         if let Some(Open { run, .. }) = self.open.get_mut(&id).filter(|open| open.run.cancelled_by.is_none()) {
@@ -224,7 +225,7 @@ impl Events {
         }
     }
 
-    /// An attempt has ended. Another one may follow.
+    /// Remembers the outcome of an attempt, in case its run ends without an entry in any history.
     pub(super) fn note_attempt(&mut self, id: RunId, outcome: &Outcome, exit_code: Option<i32>) {
         if let Some(open) = self.open.get_mut(&id) {
             open.last = Some((outcome.clone(), exit_code));
@@ -232,7 +233,7 @@ impl Events {
         }
     }
 
-    /// The history of a task is written.
+    /// Tells the ends of runs and the drift that are new in this history since the last call.
     pub(super) fn note_history(&mut self, task: &TaskName, history: &SavedHistory) {
         if self.epoch.is_none() {
             return;
@@ -255,7 +256,7 @@ impl Events {
         }
     }
 
-    /// The holds of a task are written.
+    /// Tells which holds of a task are released, and which are new.
     pub(super) fn note_holds(&mut self, task: &TaskName, before: &[Hold], after: &[Hold]) {
         let lacks = |holds: &[Hold], hold: &Hold| {
             !holds.iter().any(|it| (it.reason, it.since_ms, it.run) == (hold.reason, hold.since_ms, hold.run))
@@ -267,7 +268,7 @@ impl Events {
         }
     }
 
-    /// A task is removed. Its run ends here if it is between two attempts.
+    /// Forgets a removed task. Its run gets its end here if it is between two attempts.
     pub(super) fn note_removed(&mut self, task: &TaskName) {
         self.cursors.remove(task);
         self.doubtful.extend(self.open.iter().filter(|(_, open)| open.task == *task).map(|(run, _)| *run));

@@ -28,7 +28,9 @@ pub(super) fn begin(task: TaskName, run: ManualRun, by: Caller, cx: &mut Context
     if spec.module().is_none() {
         return Err(ChangeError::Invalid(format!("task '{task}' runs a command: it has no module and no state")));
     }
-    if let (ManualRun::MoveState { from }, true) = (&run, cx.state.settings.keeps_states) {
+    if let ManualRun::MoveState { from } = &run
+        && cx.state.settings.keeps_states
+    {
         return Err(ChangeError::Conflict(format!(
             "the cluster stores no state of '{from}': see `quorate state list`. {}",
             ManualRun::way_from_other_backend(from)
@@ -52,7 +54,8 @@ pub(super) fn begin(task: TaskName, run: ManualRun, by: Caller, cx: &mut Context
 }
 
 impl Manual {
-    /// The run is over. `is_outdated`: another request has changed the task meanwhile.
+    /// Returns the answer about a manual run that is over, and enables the task again if a destruction was refused.
+    /// `is_outdated`: another request has changed the task meanwhile.
     pub(super) fn end(
         &self,
         task: &TaskName,
@@ -77,7 +80,7 @@ impl Manual {
         Err(refusal)
     }
 
-    /// What follows a successful run.
+    /// Records what a successful run has done to the state, and deletes the task if the caller has asked for that.
     fn finish(&self, task: &TaskName, is_outdated: bool, cx: &mut Context<'_>) -> Result<(), ChangeError> {
         if let ManualRun::MoveState { from } = &self.run {
             renames::note_state_gone(from, Some(task), cx);

@@ -59,7 +59,7 @@ impl Pausing {
         self.check_at
     }
 
-    /// A new leader has read the registers. Its tasks have no lease yet.
+    /// Continues the stored pause, or begins that of a cluster which was founded paused. Call it before the tasks get their lease.
     pub(super) fn take_over(stored: StoredPause, state: &mut State) {
         match stored {
             StoredPause::Paused(pause) if state.settings.rules.keep(Rule::PauseOutlivesLeader) => {
@@ -109,7 +109,7 @@ impl Pausing {
         Some(ended)
     }
 
-    /// The requested run with this ticket has `-force`, so it passes the obstacles that allow that.
+    /// Lets the requested run with this ticket pass the obstacles that `-force` passes, also under the next leader.
     pub(super) fn force(task: &TaskName, ticket: u64, state: &mut State) {
         let passes = state.tasks.requests().forceable(task, state.time.moment());
         if passes.is_empty() {
@@ -122,7 +122,7 @@ impl Pausing {
         state.tasks.requests().force(task, ticket, &passes);
     }
 
-    /// The tasks have their lease. The forced runs that the former leader has not finished start.
+    /// Lets the forced runs that the former leader has not finished pass the pause. Call it after the tasks have their lease.
     pub(super) fn continue_forced(state: &mut State) {
         let Some(pause) = state.leading.pause.current.clone() else { return };
         for (task, ticket) in &pause.forced {
@@ -149,8 +149,10 @@ impl Pausing {
         state.leading.pause.check_at = left.map(|left| state.time.now.mono + left.min(CLOCK_CHECK_INTERVAL));
     }
 
+    /// Replaces the pause in memory, and stops or releases the tasks.
     fn set(pause: Option<Pause>, state: &mut State) {
-        (state.leading.pause.current, state.is_outdated) = (pause.map(Arc::new), true);
+        state.leading.pause.current = pause.map(Arc::new);
+        state.is_outdated = true;
         state.tasks.holds.set_pause(state.leading.pause.current.as_deref().map(Pause::obstacle));
         Self::schedule(true, state);
     }

@@ -52,7 +52,9 @@ enum Comparison {
 
 /// The basis of a plan that this run would make now, without its revision.
 pub(super) fn basis_of(run: RunId, spec: &TaskSpec, inputs: &Inputs) -> Basis {
-    let (inputs, data) = spec.module().map(|_| (inputs.hash(spec), inputs.data_hash(spec))).unzip();
+    let is_module = spec.module().is_some();
+    let data = is_module.then(|| inputs.data_hash(spec));
+    let inputs = is_module.then(|| inputs.hash(spec));
     Basis { plan: run, review: spec.run.review.clone(), inputs, data, revision: None, is_state_replaced: false }
 }
 

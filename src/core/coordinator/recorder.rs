@@ -80,7 +80,7 @@ impl Recorder {
         self.epoch = Some(epoch);
     }
 
-    /// The leadership is over. Returns what still waited.
+    /// Drops the writes that are not committed, because the leadership is over. Returns what waited for them.
     pub(super) fn end(&mut self) -> VecDeque<Held> {
         let Self { mut current, mut next, .. } = std::mem::replace(self, Self::new(self.rules));
         current.held.append(&mut next.held);
@@ -99,7 +99,7 @@ impl Recorder {
         }
     }
 
-    /// The present decision is complete.
+    /// Closes the present decision. Later writes may go into another batch.
     pub(super) fn end_decision(&mut self) {
         if !self.entries.is_empty() {
             self.next.decisions.push_back(std::mem::take(&mut self.entries));
@@ -161,7 +161,7 @@ impl Recorder {
         if self.is_due { VecDeque::new() } else { std::mem::take(&mut self.current.held) }
     }
 
-    /// The outcome of the batch. Returns what waited for it.
+    /// Goes on after a committed batch, or repeats a refused one later. Returns what need not wait any longer.
     pub(super) fn handle_written(
         &mut self,
         epoch: Epoch,

@@ -125,8 +125,11 @@ pub(super) struct Recovery {
 }
 
 impl Recovery {
+    /// Notes what the cluster knows about former leaders, and has the driver read the stored data.
     pub(super) fn begin(&mut self, epoch: Epoch, released: Released, leaderships: PastLeaders, state: &mut State) {
-        (self.since, self.released, self.leaderships) = (state.time.now.mono, released, leaderships);
+        self.since = state.time.now.mono;
+        self.released = released;
+        self.leaderships = leaderships;
         state.emit(Output::Recover(epoch));
     }
 
@@ -134,8 +137,8 @@ impl Recovery {
         self.former.clear();
     }
 
-    /// The tasks are now the stored ones, and changes of this agent's files count. `executors`: the members that have
-    /// reported to this leader so far.
+    /// Replaces the tasks in memory by the stored ones, lets changes of this agent's files count, and gives the tasks their
+    /// lease. `executors`: the members that have reported to this leader so far.
     pub(super) fn take_over(
         &mut self,
         epoch: Epoch,
@@ -146,7 +149,9 @@ impl Recovery {
     ) {
         let Stored { mut histories, journal, requests, cancellations, drained, .. } = stored;
         let at = state.time.moment();
-        (state.is_recovered, state.is_outdated, state.leading) = (true, true, stored.leading);
+        state.is_recovered = true;
+        state.is_outdated = true;
+        state.leading = stored.leading;
         state.leading.note_last_agents(&histories, &journal);
         let reads_holds = state.settings.rules.keep(Rule::HoldOutlivesLeader);
         let mut after_restore = stored.after_restore;
@@ -293,18 +298,18 @@ impl Recovery {
         if is_it && can_go_on { self.former.remove(task) } else { None }
     }
 
-    /// An agent reports that no run that it started under this epoch is alive.
+    /// Ends the waits for the runs that an agent started under this epoch, because it reports that none is alive.
     pub(super) fn handle_released(&mut self, epoch: Epoch, by: &MemberId, state: &mut State) {
         self.released.insert((epoch, by.clone()));
         self.end_wait(by, state, |run| run.placed.is_none() && run.epoch == epoch);
     }
 
-    /// An executor reports the end of a run that this leader has not adopted. An inspection has no result for it to keep.
+    /// Ends the wait for a former leader's inspection whose executor reports its end. Other runs are adopted first.
     pub(super) fn handle_unknown_end(&mut self, run: RunId, by: &MemberId, state: &mut State) {
         self.end_wait(by, state, |entered| entered.run == run && is_inspection(entered));
     }
 
-    /// A guardian reports that nothing is left of the runs that a process executed.
+    /// Ends the waits for the runs that a process executed, because its guardian reports that nothing is left of them.
     pub(super) fn handle_process_ended(&mut self, process: &ExecutorProcess, state: &mut State) {
         if self.ended.len() >= ENDED_MAX {
             self.ended.pop_first();
@@ -313,6 +318,7 @@ impl Recovery {
         self.end_wait(&process.id, state, |run| run.placed.as_ref().is_some_and(|it| it.boot == process.boot));
     }
 
+    /// Ends the waits for those runs of an agent that are over. One that has used up its grace was killed, so its task is marked.
     fn end_wait(&mut self, by: &MemberId, state: &mut State, is_over: impl Fn(&JournalEntry) -> bool) {
         let now = state.time.now;
         for (task, it) in &mut self.former {
@@ -351,7 +357,7 @@ impl Recovery {
         !over.is_empty()
     }
 
-    /// A task starts again, so its former run is over.
+    /// Closes the former run of a task that starts again. That run is over, or the task would still wait.
     pub(super) fn close_before_start(&mut self, task: &TaskName, state: &mut State) {
         if let Some(it) = self.former.remove(task) {
             self.note_lost_apply(task, &it.run, state);
@@ -359,6 +365,7 @@ impl Recovery {
         }
     }
 
+    /// Marks the task of a run that changes resources, if neither the journal nor a guardian has reported its end.
     fn note_lost_apply(&self, task: &TaskName, run: &JournalEntry, state: &mut State) {
         let JournalEntry { epoch, agent, finished, .. } = run;
         let was_ended = match &run.placed {

@@ -38,6 +38,7 @@ struct Removal {
 pub(super) struct Removals(Vec<Removal>);
 
 impl Removals {
+    /// Starts to remove a member, or refuses that.
     pub(super) fn begin(&mut self, caller: CallId, member: MemberId, by: &Caller, state: &mut State) {
         let voter = state.view.voter_set.iter().find(|voter| voter.id == member).cloned();
         if let Err(refusal) = check(&member, voter.is_some(), &state.view) {
@@ -48,7 +49,7 @@ impl Removals {
         self.handle_timeout(state);
     }
 
-    /// The leadership is over.
+    /// Tells the waiting callers that the leadership is over.
     pub(super) fn end(&mut self, state: &mut State) {
         for removal in self.0.drain(..) {
             state.emit(Output::Answer(removal.caller, Err(ChangeError::Lost)));
@@ -66,7 +67,7 @@ impl Removals {
 }
 
 impl Removal {
-    /// One round. Returns whether the caller has its answer.
+    /// Answers the caller if the member is gone or the time is up, and otherwise asks the cluster again. Returns whether it answered.
     fn advance(&mut self, state: &mut State) -> bool {
         let view = state.view.clone();
         let member = &self.member;
@@ -86,7 +87,8 @@ impl Removal {
             return true;
         }
         state.emit(Output::Cluster(ClusterCommand::ForceLeave(member.clone())));
-        (self.rounds, self.next_round) = (self.rounds + 1, time.now.mono + PERIOD);
+        self.rounds = self.rounds + 1;
+        self.next_round = time.now.mono + PERIOD;
         false
     }
 }

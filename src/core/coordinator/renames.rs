@@ -97,7 +97,10 @@ fn has_applied(history: &SavedHistory) -> bool {
 
 /// Stores new suspects. A suspect that is renamed again passes its former tasks on.
 fn note(suspects: BTreeMap<TaskName, Rename>, state: &mut State) {
-    for (task, mut rename) in suspects.into_iter().filter(|_| state.settings.mode == super::Mode::Daemon) {
+    if state.settings.mode != super::Mode::Daemon {
+        return;
+    }
+    for (task, mut rename) in suspects {
         let earlier =
             rename.from.iter().filter_map(|former| state.leading.rename(&former.name)).flat_map(|it| &it.from);
         for former in earlier.cloned().collect::<Vec<_>>() {
@@ -128,7 +131,7 @@ pub(super) fn read_states(state: &mut State) {
     }
 }
 
-/// A leader with other files leaves a suspect as it is.
+/// Whether this leader can decide about a suspect. One with other files leaves it as it is.
 fn is_decidable(task: &TaskName, state: &State) -> bool {
     state.roster.has(task) && !state.leading.is_undecodable(task)
 }
@@ -173,7 +176,7 @@ pub(super) fn decide(read: &StatesRead, may_run: impl Fn(&TaskName) -> bool, sta
     }
 }
 
-/// The state of a task is deleted, or moved to the task `to`.
+/// Updates all that refers to the state of a task, because that is deleted, or moved to the task `to`.
 pub(super) fn note_state_gone(former: &TaskName, to: Option<&TaskName>, cx: &mut Context<'_>) {
     super::applied::pass_on_baseline(former, to, cx.state);
     super::workspaces::note_state_gone(former, to, cx.state);
@@ -203,6 +206,7 @@ pub(super) fn note_state_gone(former: &TaskName, to: Option<&TaskName>, cx: &mut
     }
 }
 
+/// Ends the check of a suspect. It is held if a former task is left that it may continue, and released otherwise.
 fn hold_or_release(task: &TaskName, mut rename: Rename, state: &mut State) {
     if rename.from.is_empty() {
         state.leading.entry(task).rename = None;
@@ -217,6 +221,7 @@ fn hold_or_release(task: &TaskName, mut rename: Rename, state: &mut State) {
     state.tasks.holds.lift(task, ObstacleKind::RenameCheck);
 }
 
+/// The hold of a task that may continue one of these removed ones, with the commands that a person can choose from.
 fn hold(task: &TaskName, from: &[FormerTask], state: &State) -> Hold {
     let former = &from[0].name;
     let dismiss = dismiss_command(task);

@@ -14,7 +14,7 @@ use crate::rollout::{Order, Outputs, Progress, Targets};
 use crate::rules::Rule;
 use crate::task::{ObstacleKind, RunKind, TaskName};
 
-/// A new leader has read the registers. Each run without an end holds its targets until `recovery` closes it.
+/// Restores the chains and targets from the registers. Each run without an end holds its targets until `recovery` closes it.
 pub(super) fn take_over(mut stored: BTreeMap<TaskName, Progress>, journal: &Journal, epoch: Epoch, state: &mut State) {
     let rules = state.settings.rules;
     let time = state.time;
@@ -28,7 +28,9 @@ pub(super) fn take_over(mut stored: BTreeMap<TaskName, Progress>, journal: &Jour
         let ago = std::time::Duration::from_micros(ago.try_into().unwrap_or_default());
         targets.inherit(&entry.targets, (!entry.finished).then_some((task, entry.run)), ago, time.now.mono);
     }
-    stored.retain(|_, _| rules.keep(Rule::ProgressOutlivesLeader));
+    if !rules.keep(Rule::ProgressOutlivesLeader) {
+        stored.clear();
+    }
     for (task, progress) in &mut stored {
         progress.note_journal(journal.0.get(task).map(|entry| entry.run));
     }
@@ -69,7 +71,7 @@ pub(super) fn waits_for_window(spec: &TaskSpec, state: &State) -> bool {
     spec.run.rollout.windows().next().is_some() && refusals().iter().map(|it| it.kind).eq([ObstacleKind::Window])
 }
 
-/// A task can be created and enabled outside of its windows. Its first run then waits for one, and the caller does not.
+/// Turns `run=now` into a later run for a task that is created or enabled outside of its windows, so the caller does not wait.
 pub(super) fn postpone_first_run(mut request: Request, state: &State) -> Request {
     let is_closed = |spec: TaskSpec| !spec.enabled && waits_for_window(&spec, state);
     match &mut request {

@@ -76,6 +76,7 @@ struct Ending {
 }
 
 impl Attempt {
+    /// The attempt of this start, with its journal entry. `executor`: `None` if this agent runs it.
     pub(super) fn new(start: &Start, executor: Option<ExecutorProcess>, state: &State) -> Self {
         let task = &start.task;
         let run = start.run;
@@ -109,6 +110,80 @@ impl Attempt {
 
     fn agent(&self, state: &State) -> MemberId {
         self.executor.as_ref().map_or(&state.settings.me, |process| &process.id).clone()
+    }
+
+    /// Whether this agent still leads under the epoch of the attempt, and so can write its end.
+    fn is_of_this_leadership(&self, state: &State) -> bool {
+        state.recorder.epoch() == Some(self.epoch)
+    }
+
+    /// Whether the task for which it was started is still there. That of a first apply is provisional.
+    fn has_its_task(&self, state: &State) -> bool {
+        if self.kind == RunKind::FirstApply {
+            state.tasks.slots.is_provisional(&self.task)
+        } else {
+            state.roster.has(&self.task)
+        }
+    }
+
+    /// Tells the task how the process has ended. Returns the outcome, which is an interruption if the journal cannot get it.
+    fn note_process_end(&self, end: &RunEnd, state: &mut State) -> Outcome {
+        let run = self.entry.run;
+        let is_ours = self.is_of_this_leadership(state);
+        // This agent may lead again, and have taken the success like that of any former leader.
+        let is_taken = end.outcome == WireOutcome::Success
+            && self.success.is_some()
+            && state.is_recovered
+            && state.tasks.slots.history(&self.task).is_some_and(|it| it.ends_with_success_of(run));
+        let journalled = if is_ours || is_taken { Ok(()) } else { Err(ProposeError::NotLeader) };
+        let outcome = journal::outcome(end.outcome.clone().into(), journalled);
+        let keeps_fingerprint = match &self.basis {
+            Some(basis) if is_ours && self.kind.applies() => {
+                plans::handle_end(&self.task, &basis.review, &outcome, state)
+            }
+            _ => true,
+        };
+        let fingerprint = if keeps_fingerprint { end.fingerprint } else { None };
+        let agent = self.agent(state);
+        if let Some(slot) = state.tasks.slots.with_run_mut(run) {
+            slot.note_process_end(agent, end.exit_code, fingerprint, state.time.wall);
+        }
+        outcome
+    }
+
+    /// Writes the end to the journal, with what a success has applied. The records of a deleted task go now.
+    fn record_end(&self, outcome: &Outcome, was_stopped: bool, state: &mut State) {
+        if self.is_entered {
+            // After a failed attempt the next leader makes the next attempt. After a check it has nothing to do.
+            let interrupted = (was_stopped || state.tasks.slots.is_open(self.entry.run)) && self.kind.applies();
+            state.record_run(&self.task, &self.entry.clone().ended(interrupted));
+        }
+        let exists = state.roster.has(&self.task);
+        if !exists && !state.tasks.slots.is_provisional(&self.task) {
+            state.forget_task(&self.task);
+            state.recorder.write(records::forget(Owner::Run, &self.task));
+        }
+        if *outcome == Outcome::Success && self.kind.applies() {
+            if exists {
+                state.leading.entry(&self.task).last_agent = Some(self.agent(state));
+            }
+            if self.has_its_task(state) {
+                super::applied::record_success(&self.task, state);
+            }
+        }
+    }
+
+    /// What becomes of the run's log after this attempt.
+    fn log_end(&self, outcome: &Outcome, state: &State) -> LogEnd {
+        let is_open = state.tasks.slots.is_open(self.entry.run);
+        match self.is_entered {
+            true if self.has_its_task(state) && self.kind.keeps_log(outcome) => {
+                LogEnd::Store { epoch: self.epoch, is_over: !is_open }
+            }
+            false if is_open => LogEnd::Continue,
+            false if !self.kind.is_trial() => LogEnd::Close,
+            _ => LogEnd::Discard,
+        }
     }
 }
 
@@ -190,7 +265,7 @@ impl Runs {
             return state.emit(Output::Reply(id, Reply::Refused("that is for executors".to_owned())));
         };
         let run = *run;
-        let is_ours = self.get(run).is_some_and(|attempt| state.recorder.epoch() == Some(attempt.epoch));
+        let is_ours = self.get(run).is_some_and(|attempt| attempt.is_of_this_leadership(state));
         let task = if is_ours { self.task_at(from, run).cloned() } else { None };
         let Some(task) = task else {
             return state.emit(Output::Reply(id, Reply::NotLeading));
@@ -260,12 +335,12 @@ impl Runs {
         state.events.note_start(&attempt.task, run, &state.tasks);
     }
 
-    /// A new task has the name of a deleted one. No later leader takes the run of that one for a run of the new task.
+    /// Marks the attempts of a deleted task, so that no later leader takes one for a run of the new task with that name.
     pub(super) fn disown(&mut self, task: &TaskName, state: &mut State) {
         for attempt in self.attempts.values_mut().filter(|attempt| attempt.task == *task) {
             attempt.entry.disown();
             // The entry of an earlier leadership is a former run to this one, and may have been closed.
-            if attempt.is_entered && state.recorder.epoch() == Some(attempt.epoch) {
+            if attempt.is_entered && attempt.is_of_this_leadership(state) {
                 state.record_run(task, &attempt.entry);
             }
         }
@@ -298,13 +373,13 @@ impl Runs {
         }
     }
 
-    /// Nothing is left of an attempt, and it is unknown what it did. The reason is for people.
+    /// Ends an attempt as interrupted: nothing is left of it, and it is unknown what it did. The reason is for people.
     pub(super) fn end_unseen(&mut self, run: RunId, why: String, state: &mut State) {
         let counts = self.get(run).is_some_and(|attempt| attempt.is_entered && attempt.kind.is_counted());
         self.end(run, RunEnd { counts, interrupted: true, ..RunEnd::not_begun(why) }, state);
     }
 
-    /// The next leader decides about an attempt on another member, which may go on.
+    /// Stops following an attempt on another member, without an end in the journal. It may go on under the next leader.
     pub(super) fn abandon(&mut self, run: RunId, state: &mut State) {
         if let Some(attempt) = self.attempts.get_mut(&run) {
             attempt.is_entered = false;
@@ -314,82 +389,36 @@ impl Runs {
 
     /// This end, if it is the success of a scheduled command under a leadership that this agent has lost.
     pub(super) fn late_success(&self, run: RunId, end: &RunEnd, state: &State) -> Option<Success> {
-        let is_late = |attempt: &&Attempt| attempt.is_entered && state.recorder.epoch() != Some(attempt.epoch);
+        let is_late = |attempt: &&Attempt| attempt.is_entered && !attempt.is_of_this_leadership(state);
         let attempt = self.get(run).filter(is_late)?;
         if end.outcome == WireOutcome::Success { attempt.success } else { None }
     }
 
-    /// Nothing is left of an attempt. Its end goes to the journal and to its task.
+    /// Ends an attempt of which nothing is left: in its task, in the journal, and for the driver.
     pub(super) fn end(&mut self, run: RunId, end: RunEnd, state: &mut State) {
         self.cancels.remove(&run);
         let Some(attempt) = self.attempts.remove(&run) else { return };
-        let at = state.time.moment();
-        let is_entered = attempt.is_entered;
-        let is_ours = state.recorder.epoch() == Some(attempt.epoch);
-        let mut outcome = Outcome::from(end.outcome);
-        let success = if is_entered && outcome == Outcome::Success { attempt.success } else { None };
-        if is_entered {
-            // This agent may lead again, and have taken the success like that of any former leader.
-            let is_taken = success.is_some()
-                && state.is_recovered
-                && state.tasks.slots.history(&attempt.task).is_some_and(|it| it.ends_with_success_of(run));
-            let journalled = if is_ours || is_taken { Ok(()) } else { Err(ProposeError::NotLeader) };
-            outcome = journal::outcome(outcome, journalled);
-            let keeps_fingerprint = match &attempt.basis {
-                Some(basis) if is_ours && attempt.kind.applies() => {
-                    plans::handle_end(&attempt.task, &basis.review, &outcome, state)
-                }
-                _ => true,
-            };
-            let fingerprint = if keeps_fingerprint { end.fingerprint } else { None };
-            let agent = attempt.agent(state);
-            if let Some(slot) = state.tasks.slots.with_run_mut(run) {
-                slot.note_process_end(agent, end.exit_code, fingerprint, at.wall);
-            }
-        }
+        let is_ours = attempt.is_of_this_leadership(state);
+        let outcome = if attempt.is_entered { attempt.note_process_end(&end, state) } else { end.outcome.into() };
         if is_ours && !matches!(outcome, Outcome::Unchanged | Outcome::Interrupted(_)) {
             // It may have failed before it was in the journal.
             state.events.note_start(&attempt.task, run, &state.tasks);
         }
         state.events.note_attempt(run, &outcome, end.exit_code);
-        let is_first_run = state.tasks.slots.is_provisional(&attempt.task);
-        state.tasks.handle_run_finished(run, outcome.clone(), at);
+        state.tasks.handle_run_finished(run, outcome.clone(), state.time.moment());
         if is_ours && state.tasks.slots.get(&attempt.task).and_then(Slot::pending_trigger) == Some(Trigger::Reload) {
             state.end_cancellation(&attempt.task);
         }
         revisions::note_outcome(run, &attempt, &outcome, state);
         revisions::end(&attempt.task, run, &attempt.agent(state), &outcome, state);
-        let is_open = state.tasks.slots.is_open(run);
-        let exists = state.roster.has(&attempt.task);
-        if is_entered && is_ours {
-            // After a failed attempt the next leader makes the next attempt. After a check it has nothing to do.
-            let interrupted = (end.interrupted || is_open) && attempt.kind.applies();
-            state.record_run(&attempt.task, &attempt.entry.clone().ended(interrupted));
+        if is_ours {
+            attempt.record_end(&outcome, end.interrupted, state);
         }
-        if is_ours && !exists && !is_first_run {
-            state.forget_task(&attempt.task);
-            state.recorder.write(records::forget(Owner::Run, &attempt.task));
-        }
-        if is_ours && exists && outcome == Outcome::Success && attempt.kind.applies() {
-            let agent = attempt.agent(state);
-            state.leading.entry(&attempt.task).last_agent = Some(agent);
-        }
-        let has_task = if attempt.kind == RunKind::FirstApply { is_first_run } else { exists };
-        if is_ours && has_task && outcome == Outcome::Success && attempt.kind.applies() {
-            super::applied::record_success(&attempt.task, state);
-        }
-        let log = match is_entered {
-            true if has_task && attempt.kind.keeps_log(&outcome) => {
-                LogEnd::Store { epoch: attempt.epoch, is_over: !is_open }
-            }
-            false if is_open => LogEnd::Continue,
-            false if !attempt.kind.is_trial() => LogEnd::Close,
-            _ => LogEnd::Discard,
-        };
-        let begun = end.counts.then_some(attempt.since);
-        let success = if is_ours { success } else { None };
+        let has_succeeded = is_ours && attempt.is_entered && outcome == Outcome::Success;
+        let success = if has_succeeded { attempt.success } else { None };
         self.ending.push(Ending { run, is_here: attempt.executor.is_none(), success });
-        let report = RunReport { task: attempt.task, run, outcome, begun, log };
+        let log = attempt.log_end(&outcome, state);
+        let report = RunReport { task: attempt.task, run, outcome, begun: end.counts.then_some(attempt.since), log };
         if is_ours { state.recorder.hold(Held::Ended(report)) } else { self.report(report, true, state) }
     }
 

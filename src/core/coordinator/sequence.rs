@@ -50,6 +50,7 @@ impl Sequence {
         self.current.as_ref().is_some_and(|(current, ..)| *current == run)
     }
 
+    /// Reports the result of the present task, and goes on with the next one. A failure ends the sequence.
     pub(super) fn handle_tried(&mut self, outcome: Outcome, plan: &Plan, state: &mut State) {
         let Some((_, task, kind)) = self.current.take() else { return };
         match ChangeError::of_trial(outcome) {
@@ -63,6 +64,7 @@ impl Sequence {
         self.start_next(state);
     }
 
+    /// Starts the trial run of the next task that needs one, or ends the sequence.
     fn start_next(&mut self, state: &mut State) {
         let once = state.settings.mode == Mode::Once;
         while let Some(spec) = self.tasks.pop_front() {

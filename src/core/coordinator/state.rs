@@ -142,7 +142,7 @@ impl State {
         self.recorder.hold(Held::Answer { id, result, otherwise: ChangeError::NotLeading });
     }
 
-    /// The take-over is decided. Events follow from here on.
+    /// Starts telling events, first a recap of what this leader has found.
     pub(super) fn begin_events(&mut self, epoch: Epoch) {
         let found = self.snapshot();
         let recap = self.events.begin(epoch, &found);
@@ -163,6 +163,7 @@ impl State {
         }
     }
 
+    /// Lets an event wait until the writes so far are committed.
     fn hold_event(&mut self, output: Output) {
         if self.settings.rules.keep(Rule::TellCommitted) {
             self.recorder.hold(Held::Event(output));
@@ -178,7 +179,7 @@ impl State {
         self.emit(Output::Watch(queries));
     }
 
-    /// The files of this leader apply.
+    /// Has the driver prepare the disabled tasks, which no run would do.
     pub(super) fn prepare_disabled(&mut self) {
         let disabled: Vec<TaskSpec> = self.roster.tasks().into_iter().filter(|task| !task.enabled).collect();
         if !disabled.is_empty() && self.settings.mode == Mode::Daemon {
@@ -186,6 +187,7 @@ impl State {
         }
     }
 
+    /// The tasks as they are now. The part that comes from the roster is built again only after a change of the roster.
     pub(super) fn snapshot(&mut self) -> Arc<Snapshot> {
         let version = Some(self.roster.version());
         if self.shown.version != version {
@@ -216,7 +218,7 @@ impl State {
 
     // Writes.
 
-    /// These tasks run, also under the next leader.
+    /// Triggers tasks whose definition has changed. The next leader runs them too, even if their last run was cancelled.
     pub(super) fn trigger_changed(&mut self, tasks: &[&TaskName]) {
         for task in tasks {
             self.end_cancellation(task);
@@ -224,7 +226,7 @@ impl State {
         self.tasks.definitions().handle_reload(tasks.iter().copied(), self.time.moment());
     }
 
-    /// A module is disabled so that a person can change its state. So the run that follows its enabling is not skipped.
+    /// Forbids skipping the next run of a module that was just enabled. People disable a module to change its state.
     pub(super) fn expect_edited_state(&mut self, task: &TaskName) {
         if self.roster.task(task).is_some_and(|spec| spec.enabled && spec.module().is_some()) {
             super::applied::forbid_skip(task, self);
@@ -236,7 +238,7 @@ impl State {
         self.recorder.write(records::journal::entries(task, entry, &self.view.version));
     }
 
-    /// A task has the trigger of a reload, so no later leader leaves it alone because its newest run was cancelled.
+    /// Deletes the stored cancellation of a task that a reload has triggered, so that a later leader runs it too.
     pub(super) fn end_cancellation(&mut self, task: &TaskName) {
         if self.tasks.slots.get_mut(task).is_some_and(Slot::end_cancellation) {
             self.recorder.write([records::CANCELLATION.delete(task)]);
@@ -254,7 +256,7 @@ impl State {
         is_new
     }
 
-    /// A task is about to be removed. Its baseline stays with its state, and the holds that are not about that state end.
+    /// Prepares the removal of a task: its baseline stays with its state, and the holds that are not about that state end.
     pub(super) fn begin_removal(&mut self, task: &TaskName) {
         super::applied::keep_baseline(task, self);
         let ending: Vec<Hold> = self.tasks.holds.of(task).iter().filter(|it| !it.reason.is_behind()).cloned().collect();
@@ -282,7 +284,7 @@ impl State {
         }
     }
 
-    /// A task has this plan, or this decision about it. The caller writes it.
+    /// Remembers and shows the plan of a task, or the decision about it. The caller writes it.
     pub(super) fn set_plan(&mut self, task: &TaskName, plan: PlanView) {
         let plan = Arc::new(plan);
         self.tasks.requests().set_approved(task, plan.is_approved());
@@ -350,8 +352,8 @@ impl State {
         self.record_holds(task, &holds);
     }
 
-    /// Nobody saw the end of an apply, and no guardian says that it had time to save its state. For a state that the
-    /// cluster stores, the lock knows better (`state::holds`).
+    /// Marks a task whose apply may have ended without saving its state. For a state that the cluster stores, the lock
+    /// knows better (`state::holds`).
     pub(super) fn note_lost_apply(&mut self, task: &TaskName, run: RunId, agent: &MemberId) {
         if !self.settings.keeps_states && self.roster.task(task).is_some_and(|spec| spec.module().is_some()) {
             super::workspaces::note_lost_run(task, self);
@@ -359,6 +361,7 @@ impl State {
         }
     }
 
+    /// Replaces the holds of a task: writes them, tells their changes, and stops or releases the task.
     fn record_holds(&mut self, task: &TaskName, holds: &[Hold]) {
         self.recorder.write([records::holds(task, holds)]);
         if self.roster.has(task) {
@@ -392,7 +395,7 @@ impl State {
         }
     }
 
-    /// An older leader would start the run without its options.
+    /// Refuses a task that the cluster version does not allow. An older leader would start its run without its options.
     fn check_version(&self, spec: &TaskSpec) -> Result<(), ChangeError> {
         self.tasks.scheduler.check_version(spec).map_err(|why| ChangeError::Conflict(why.to_string()))
     }

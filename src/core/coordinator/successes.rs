@@ -47,7 +47,7 @@ pub(super) struct Successes {
 }
 
 impl Successes {
-    /// `is_own`: this agent has executed the run, and has lost its leadership.
+    /// Remembers a success, and has it told to the voters. `is_own`: this agent has executed the run, and has lost its leadership.
     pub(super) fn note(&mut self, success: Success, is_own: bool, at: DateTime<Local>) {
         let heard = Heard { success, at, is_own, tellings_left: TELLINGS };
         match self.heard.iter_mut().find(|it| it.success.run == success.run) {

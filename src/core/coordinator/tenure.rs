@@ -162,6 +162,7 @@ impl Tenure {
 
     // The lease.
 
+    /// Begins a leadership with its first lease.
     pub(super) fn begin(&mut self, lease: Lease, state: &mut State) {
         self.leading = Some(Leading {
             epoch: lease.epoch(),
@@ -178,6 +179,7 @@ impl Tenure {
         self.extend(lease, state);
     }
 
+    /// Passes a new lease on to the driver, unless the successor may lead already.
     pub(super) fn extend(&mut self, lease: Lease, state: &mut State) {
         let Some(leading) = self.leading.as_mut().filter(|it| it.hand_over != Some(HandOver::Released)) else { return };
         state.emit(Output::Lease(Some(lease)));
@@ -186,6 +188,7 @@ impl Tenure {
         }
     }
 
+    /// Takes the lease away, and keeps the leadership.
     pub(super) fn suspend(&mut self, state: &mut State) {
         if let Some(leading) = &mut self.leading {
             leading.lease = None;
@@ -194,6 +197,7 @@ impl Tenure {
         state.emit(Output::Publish);
     }
 
+    /// Ends the leadership: stops its runs, and answers those who have asked it to step down.
     pub(super) fn end(&mut self, why: &str, state: &mut State) {
         self.suspend(state);
         let epoch = self.epoch();
@@ -204,7 +208,8 @@ impl Tenure {
         }
     }
 
-    /// This leader has no key for the stored data. It still votes, because encrypted data is replicated without a key.
+    /// Gives up the leadership for good, because this agent has no key for the stored data. It still votes, because
+    /// encrypted data is replicated without a key.
     pub(super) fn give_up(&mut self, why: &str, state: &mut State) {
         let why = format!("this agent gives up the leadership for good: {why}");
         if state.settings.mode != Mode::Daemon {
@@ -218,7 +223,8 @@ impl Tenure {
 
     // Hand-over.
 
-    /// The cluster asks for a hand-over. `after_runs`: it is to a lower id, and no run may be interrupted for it.
+    /// Begins or postpones the hand-over that the cluster asks for. `after_runs`: it is to a lower id, and no run may be
+    /// interrupted for it.
     pub(super) fn hand_over(&mut self, successor: Option<&MemberId>, after_runs: bool, runs: &Runs, state: &mut State) {
         let Some(leading) = &mut self.leading else { return };
         let now = state.time.now.mono;
@@ -231,7 +237,8 @@ impl Tenure {
             {
                 info!(%member, "the member with the lower id gets the leadership {until}");
             }
-            (leading.postponed, leading.is_postponed) = (postponed, true);
+            leading.postponed = postponed;
+            leading.is_postponed = true;
             return state.emit(Output::Cluster(ClusterCommand::ActiveRuns(true)));
         }
         state.tasks.holds.begin_hand_over();
@@ -284,6 +291,7 @@ impl Tenure {
         }
     }
 
+    /// Hands the leadership over at an operator's request, or says why no other voter can take it.
     pub(super) fn step_down(&mut self, caller: CallId, state: &mut State) {
         let me = &state.settings.me;
         let view = &state.view;
@@ -318,9 +326,10 @@ impl Tenure {
         state.emit(Output::Answer(caller, Err(ChangeError::Failed(refusal))));
     }
 
-    /// This agent leads now, after such a request or a long time after it. The clocks of the machines may differ.
+    /// Keeps the leadership from the member that has last stepped down, for the rest of its cooldown.
     pub(super) fn note_stepped_down(&mut self, record: Option<SteppedDown>, state: &mut State) {
-        let (Some(leading), Some(SteppedDown { member, at })) = (&mut self.leading, record) else { return };
+        let Some(leading) = &mut self.leading else { return };
+        let Some(SteppedDown { member, at }) = record else { return };
         match MemberId::new(member) {
             Ok(member) if member != state.settings.me => {
                 let left = cooldown_left(at, state.time.wall.timestamp());
@@ -334,6 +343,7 @@ impl Tenure {
 
     // The end of the agent.
 
+    /// Begins the shutdown of this agent, with a hand-over if it leads.
     pub(super) fn stop(&mut self, state: &mut State) {
         if self.stopping.is_some() {
             return;
@@ -348,6 +358,7 @@ impl Tenure {
         state.emit(Output::Cluster(ClusterCommand::StepDown { why: STOPS.to_owned(), leaving: true }));
     }
 
+    /// Begins to leave the cluster for good, unless the other voters could not go on without this agent.
     pub(super) fn leave(&mut self, caller: CallId, state: &mut State) {
         let me = &state.settings.me;
         let voters = || state.view.members.iter().filter(|member| member.voter);
@@ -389,7 +400,11 @@ impl Tenure {
             state.emit(Output::Cluster(ClusterCommand::RunSucceeded(success)));
         }
         // The next leader need not wait for the runs of a lost epoch any longer. It then repeats those without a success.
-        if let Some(epoch) = self.lost.take_if(|_| runs.none_here() && state.successes.own_are_told()) {
+        if let Some(epoch) = self.lost
+            && runs.none_here()
+            && state.successes.own_are_told()
+        {
+            self.lost = None;
             state.emit(Output::Cluster(ClusterCommand::RunsEnded(epoch)));
         }
         self.advance_leaving(state);
@@ -507,7 +522,8 @@ impl Leading {
         }
         let is_stored = self.lease.is_some() && state.recorder.is_idle() && !load.writes_logs;
         if matches!(self.hand_over, Some(HandOver::Writes(until)) if is_stored || now >= until) {
-            (self.hand_over, self.lease) = (Some(HandOver::Released), None);
+            self.hand_over = Some(HandOver::Released);
+            self.lease = None;
             state.emit(Output::Lease(None));
             state.emit(Output::Publish);
             state.emit(Output::Cluster(ClusterCommand::RunsStopped));

@@ -16,7 +16,8 @@ use crate::task::{ObstacleKind, RunKind, SavedHistory, TaskName, Trigger};
 use crate::workspace::Workspace;
 use crate::workspace::usage::Claim;
 
-/// A new leader has these records and holds. It may have another backend, so its runs search for missing states again.
+/// Takes the stored locations, and releases the holds for missing states. This leader may have another backend, so its runs
+/// search again.
 pub(super) fn take_over(
     stored: BTreeMap<TaskName, Workspace>,
     holds: &mut BTreeMap<TaskName, Vec<Hold>>,
@@ -42,6 +43,7 @@ pub(super) fn for_run(spec: &TaskSpec, state: &State) -> Option<Arc<Workspace>> 
     Some(Arc::new(workspace))
 }
 
+/// The stored record of a task. Without one, its events say whether it has a state somewhere.
 fn record_of(task: &TaskName, state: &State) -> Workspace {
     match state.leading.workspaces.get(task) {
         Some(workspace) => Workspace::clone(workspace),
@@ -82,6 +84,7 @@ fn owner_of<'a>(claim: &Claim, state: &'a State) -> Option<&'a TaskName> {
     claimants.map(|(task, _)| task).find(|task| state.roster.has(task) || state.tasks.slots.has_run(task))
 }
 
+/// Stores the record of a task, and shows the lock that its last run has met.
 fn keep(task: &TaskName, workspace: Workspace, state: &mut State) {
     match &workspace.usage.blocked_by {
         Some(lock) => state.tasks.holds.place(task, ObstacleKind::StateLocked.by_person(&lock.command, &lock.text)),
@@ -105,14 +108,15 @@ pub(super) fn note_lost_run(task: &TaskName, state: &mut State) {
     }
 }
 
-/// A person has dismissed the hold `state-not-found`. A task that was held for another's URL has not lost its own state.
+/// Forgets where a state was, because a person has dismissed `state-not-found`. A task that was held for another's URL
+/// has not lost its own state.
 pub(super) fn handle_dismissal(task: &TaskName, state: &mut State) {
     if record_of(task, state).usage.claim != Some(Claim::Refused) {
         forget_location(task, state);
     }
 }
 
-/// The next run of a task goes on with whatever its backend has.
+/// Forgets where the state of a task was, so that its next run goes on with whatever its backend has.
 fn forget_location(task: &TaskName, state: &mut State) {
     if !are_stored(state) || state.leading.is_undecodable(task) {
         return;
@@ -122,7 +126,7 @@ fn forget_location(task: &TaskName, state: &mut State) {
     keep(task, workspace, state);
 }
 
-/// The state of a task is deleted, or moved to the task `to`.
+/// Forgets the location of a state that is deleted or moved. The task `to`, which gets it, expects its version.
 pub(super) fn note_state_gone(former: &TaskName, to: Option<&TaskName>, state: &mut State) {
     let version = state.leading.workspaces.get(former).and_then(|workspace| workspace.version().cloned());
     forget_location(former, state);
@@ -133,7 +137,7 @@ pub(super) fn note_state_gone(former: &TaskName, to: Option<&TaskName>, state: &
     }
 }
 
-/// The resources of a task are destroyed. That stays known when its events are deleted.
+/// Stores that the resources of a task are destroyed. That stays known when its events are deleted.
 pub(super) fn note_destroyed(task: &TaskName, state: &mut State) {
     if let Some(mut workspace) = state.leading.workspaces.get(task).map(|workspace| Workspace::clone(workspace)) {
         workspace.note_destroyed();
@@ -141,9 +145,10 @@ pub(super) fn note_destroyed(task: &TaskName, state: &mut State) {
     }
 }
 
-/// In mode `alive`, two leaders could store different locations.
+/// Whether the cluster stores where states live. In mode `alive`, two leaders could store different locations.
 fn are_stored(state: &State) -> bool {
-    let (settings, view) = (&state.settings, &state.view);
+    let settings = &state.settings;
+    let view = &state.view;
     settings.mode == Mode::Daemon
         && (!settings.clustered || view.mode == LeadershipMode::Quorum)
         && view.version.allows(Feature::StateLocations)

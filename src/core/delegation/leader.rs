@@ -91,7 +91,7 @@ impl Delegations {
     /// or is being written already.
     pub fn enter(&mut self, it: &Attempt) -> bool {
         let is_it = self.of(it).is_some_and(|held| !held.withdrawn && held.step == Step::Assigned);
-        if let Some(held) = self.held.get_mut(&it.run).filter(|_| is_it) {
+        if is_it && let Some(held) = self.held.get_mut(&it.run) {
             held.step = Step::Entering;
         }
         is_it

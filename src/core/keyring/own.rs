@@ -4,7 +4,7 @@ use quorate_proto::seal::{Fingerprint, Key, RING_MAX, Ring};
 
 use super::{Agreed, FirstSeen, Report};
 
-/// See the module.
+/// The keys with which this agent encrypts and decrypts its traffic.
 #[derive(Debug, Clone)]
 pub struct OwnKeys {
     ring: Ring,

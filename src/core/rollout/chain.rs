@@ -70,7 +70,8 @@ impl<'a> Chains<'a> {
         }
         let named_by = self.reach(task, TaskSpec::depends_on);
         let Some(last) = named_by.get(&task.name) else { return Ok(()) };
-        let back = std::iter::successors(Some(last), |name| named_by.get(**name).filter(|_| ***name != task.name));
+        let back =
+            std::iter::successors(Some(last), |name| if ***name == task.name { None } else { named_by.get(**name) });
         let mut cycle: Vec<TaskName> = [&task.name].into_iter().chain(back.copied()).cloned().collect();
         cycle.reverse();
         Err(ChainError::Cycle(cycle))

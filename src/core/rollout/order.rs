@@ -97,8 +97,8 @@ impl Order {
     pub fn new(stored: BTreeMap<TaskName, Progress>, epoch: Epoch, restored: Epoch, rules: Rules) -> Self {
         let link = |(task, progress): (TaskName, Progress)| {
             let announced = progress.begun_after().clone();
-            let (is_restored, mut link) =
-                (progress.epoch < restored.0, Link { progress, announced, ..Link::default() });
+            let is_restored = progress.epoch < restored.0;
+            let mut link = Link { progress, announced, ..Link::default() };
             link.update(if is_restored { Progress::distrust } else { |_: &mut Progress| () });
             (task, link)
         };
@@ -126,7 +126,8 @@ impl Order {
             self.unsaved.insert(task);
         }
         while let Some((task, place)) = places.pop_first() {
-            let (is_new, served) = (!self.links.contains_key(&task), self.successes(&place.after));
+            let is_new = !self.links.contains_key(&task);
+            let served = self.successes(&place.after);
             let link = self.links.entry(task.clone()).or_default();
             link.place = place;
             if is_new {
@@ -216,7 +217,8 @@ impl Order {
                 changed.has_other_instances &= !link.place.earlier.is_empty() || !link.place.later.is_empty();
                 changed.has_other_outputs = std::mem::take(&mut link.has_other_outputs);
                 changed.is_due = has_news(&successes, &link.announced);
-                (link.choice, link.announced) = (choice, successes);
+                link.choice = choice;
+                link.announced = successes;
             }
             changes.push(changed);
         }

@@ -131,7 +131,8 @@ impl Progress {
     }
 
     pub(super) fn join(&mut self, present: Listed) {
-        (self.basis, self.possible) = (Basis::Joined, present);
+        self.basis = Basis::Joined;
+        self.possible = present;
     }
 
     pub(super) fn distrust(&mut self) {
@@ -152,10 +153,13 @@ impl Progress {
         }
         let Some(attempt) = self.attempt.take() else { return };
         if effect == Effect::Applied {
-            (self.success, self.outputs) = (Some(attempt.run), attempt.outputs);
+            self.success = Some(attempt.run);
+            self.outputs = attempt.outputs;
         }
         if matches!(effect, Effect::Applied | Effect::Confirmed) {
-            (self.basis, self.certain, self.possible) = (Basis::Success, ids(&attempt.instances), attempt.instances);
+            self.basis = Basis::Success;
+            self.certain = ids(&attempt.instances);
+            self.possible = attempt.instances;
         }
         if effect != Effect::None {
             self.served = attempt.serves;

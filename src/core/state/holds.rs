@@ -86,7 +86,7 @@ impl Cause {
             document.version(None).map(|version| version.size).filter(|size| is_near(*size, limit))
         };
         let warning =
-            near(after).filter(|_| before.current != after.current).and_then(|size| size_warning(size, limit));
+            if before.current == after.current { None } else { near(after).and_then(|size| size_warning(size, limit)) };
         let warning = warning.map(|text| Hold { blocks: false, ..Hold::new(task, Reason::StateNearLimit, text) });
         if near(before).is_some() && near(after).is_none() {
             released.push(Change::Release(Reason::StateNearLimit));

@@ -124,7 +124,7 @@ impl Assigner {
         &self.me
     }
 
-    /// A new leadership begins. `homes`: the last executor of each task, from the journal. `alive`: the members that
+    /// Starts afresh for a leadership. `homes`: the last executor of each task, from the journal. `alive`: the members that
     /// are here or may report soon. [`Assigner::handle_members`] adds those that have already reported.
     pub fn begin(
         &mut self,
@@ -359,7 +359,7 @@ impl Assigner {
         self.runs.remove(&run);
     }
 
-    /// The member has executed this run of the task, so its refusals are forgotten.
+    /// Forgets that a member has refused a task, because it has now executed this run of it.
     pub fn forget_refusals(&mut self, task: &str, run: RunId) {
         if let Some(member) = self.runs.get(&run) {
             self.refusals.remove(&(task.into(), member.clone()));

@@ -186,6 +186,7 @@ impl History {
         }
     }
 
+    /// Adds an event as the newest one, and drops the oldest beyond the limit.
     fn push(&mut self, mut event: RunEvent) {
         event.error = event.error.map(end_of);
         // A run has one event. It is here already if a majority knew it before this leadership began.
@@ -263,13 +264,13 @@ impl History {
         self.saved.cancelled.as_ref().filter(|run| newest == Some(run.event.id))
     }
 
-    /// Something has triggered the task since its newest run. Returns whether that run was cancelled.
+    /// Forgets the stored cancellation, because something has triggered the task. Returns whether the newest run was cancelled.
     pub(super) fn end_cancellation(&mut self) -> bool {
         self.saved.cancelled = None;
         self.newest().is_some_and(|event| event.result == RunResult::Cancelled)
     }
 
-    /// Adds an interrupted run. Returns whether it is new.
+    /// Adds the event of a run, unless the history has one for it. Returns whether it is new.
     pub(super) fn record_once(&mut self, event: RunEvent, basis: Basis) -> bool {
         if self.saved.events.iter().any(|known| known.id == event.id) {
             return false;

@@ -267,6 +267,7 @@ impl ChangeCounts {
         }
     }
 
+    /// Adds a changed instance to the causes, with its address.
     fn name_instance(&mut self, change: Change, instance: &Instance) {
         let address = match (short(&instance.address), instance.port) {
             (host, 0) => host,
@@ -292,6 +293,7 @@ impl ChangeCounts {
         }
     }
 
+    /// Adds the differences between two answers to one query.
     fn data(&mut self, before: Option<&Data>, now: Option<&Data>) {
         match before.or(now) {
             Some(Data::Services(_)) => {
@@ -325,6 +327,7 @@ impl ChangeCounts {
         }
     }
 
+    /// The changes, with at most [`NAMES_MAX`] names. The rest is only counted.
     fn first(self) -> InputChanges {
         let more = u32::try_from(self.counts.len().saturating_sub(NAMES_MAX)).unwrap_or(u32::MAX);
         let names = self.counts.into_iter().take(NAMES_MAX);

@@ -47,7 +47,8 @@ mod tests {
 
     #[test]
     fn the_map_is_sorted_regardless_of_the_order_of_arrival() {
-        let (a, b) = (member("a"), member("b"));
+        let a = member("a");
+        let b = member("b");
         let rendered = render(&[b.clone(), a.clone()]).to_string();
         assert_eq!(rendered, render(&[a, b]).to_string());
         assert_eq!(

@@ -22,7 +22,7 @@ impl Outbox {
         self.0.iter().any(|output| matches!(output, Output::Tried { .. }))
     }
 
-    /// The reports may have changed.
+    /// Says that the reports may have changed, unless that is the last output already.
     pub(super) fn changed(&mut self) {
         if !matches!(self.0.back(), Some(Output::Changed)) {
             self.push(Output::Changed);

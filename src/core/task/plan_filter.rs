@@ -20,14 +20,22 @@ pub struct PlanFilter {
     kept: Vec<u8>,
     depth: usize,
     string: Option<OpenString>,
-    /// The depth of the field whose value is being left out, and whether that value belongs to a change.
-    skipped: Option<(usize, bool)>,
+    skipped: Option<Skipped>,
     in_changes: bool,
     /// Where the present resource begins in `kept`.
     resource: usize,
     is_unchanged: bool,
     /// The values of changes that are left out. Two plans that differ in them must not look the same.
     left_out: Option<blake3::Hasher>,
+}
+
+/// A value that is being left out.
+#[derive(Debug, Clone, Copy)]
+struct Skipped {
+    /// The depth of its field.
+    depth: usize,
+    /// It belongs to a change, so it counts for the hash of what is left out.
+    is_of_change: bool,
 }
 
 struct OpenString {
@@ -60,20 +68,21 @@ impl PlanFilter {
         self.kept
     }
 
+    /// Adds bytes to the smaller plan, unless they belong to a value that is left out.
     fn keep(&mut self, bytes: &[u8]) {
         match self.skipped {
             None => self.kept.extend_from_slice(bytes),
-            Some((_, true)) => {
+            Some(Skipped { is_of_change: true, .. }) => {
                 self.left_out.get_or_insert_default().update(bytes);
             }
-            Some((_, false)) => {}
+            Some(_) => {}
         }
     }
 
     /// Takes a byte outside of a string.
     fn push_byte(&mut self, byte: u8) {
         if matches!(byte, b',' | b'}') {
-            self.skipped.take_if(|(depth, _)| *depth == self.depth);
+            self.skipped.take_if(|skipped| skipped.depth == self.depth);
         }
         if self.in_changes && self.depth == DEPTH.0 {
             // Resources are dropped, so their commas are written here.
@@ -103,17 +112,18 @@ impl PlanFilter {
         }
     }
 
+    /// Decides at the start of a field's value whether it is left out, and writes what stands in for it.
     fn begin_value(&mut self) {
         let field = |names: &[&[u8]]| names.iter().position(|name| self.kept.ends_with(name));
         if self.depth == 1 {
             self.in_changes = self.kept.ends_with(b"\"resource_changes\":");
             if field(&UNREAD).is_some() {
                 self.kept.extend(b"null");
-                self.skipped = Some((self.depth, false));
+                self.skipped = Some(Skipped { depth: self.depth, is_of_change: false });
             }
         } else if self.in_changes && self.depth == DEPTH.1 && self.resource > VALUES_MAX && field(&VALUES).is_some() {
             self.kept.extend(b"\"(left out)\"");
-            self.skipped = Some((self.depth, !self.is_unchanged));
+            self.skipped = Some(Skipped { depth: self.depth, is_of_change: !self.is_unchanged });
         }
     }
 

@@ -188,7 +188,8 @@ impl ResourceChanges {
     pub fn and(mut self, next: Self) -> Self {
         self.named.extend(next.named);
         self.named.sort();
-        let (summary, more) = (self.summary.plus(next.summary), self.more.saturating_add(next.more));
+        let summary = self.summary.plus(next.summary);
+        let more = self.more.saturating_add(next.more);
         Self { summary, named: self.named, more }.naming(NAMED_MAX)
     }
 }

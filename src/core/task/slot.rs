@@ -339,6 +339,7 @@ impl Slot {
             .or(self.trial.as_ref().map(|trial| trial.id))
     }
 
+    /// Whether its run has a process now.
     pub(super) fn is_started(&self) -> bool {
         self.run.as_ref().is_some_and(|run| matches!(run.step, Step::Started))
     }
@@ -551,6 +552,7 @@ impl Slot {
         self.schedule.next_retry != before
     }
 
+    /// Whether a failed task could run again: it is idle, and has no lasting obstacle.
     fn may_retry(&self) -> bool {
         self.is_idle() && !self.stopped_by(RunKind::Apply).any(Obstacle::is_lasting)
     }
@@ -563,6 +565,7 @@ impl Slot {
         Some(self.parked.filter(|until| until.mono > due.mono).unwrap_or(due))
     }
 
+    /// Whether it may run, and has no trigger, no run, and no run of a former leader.
     fn is_idle(&self) -> bool {
         self.definition.may_run() && self.former_run.is_none() && self.pending.is_none() && self.run.is_none()
     }

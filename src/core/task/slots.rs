@@ -81,6 +81,7 @@ impl Slots {
         id
     }
 
+    /// Takes a slot out of the list and of all indexes.
     pub(super) fn remove(&mut self, id: SlotId) -> Slot {
         let Entry { slot, keys } = *self.all.remove(&id).expect("the slot exists");
         self.indexes.remove(id, keys);
@@ -305,6 +306,7 @@ impl Slots {
 
     // Changes.
 
+    /// Has the next review look at a slot, and its report built again.
     pub(super) fn touch(&mut self, id: SlotId) {
         self.touched.insert(id);
         self.outdated.insert(id);

@@ -138,7 +138,7 @@ impl Sources {
         self.versions.get(task).copied().unwrap_or_default()
     }
 
-    /// A hash of the present data that the condition of a task watches.
+    /// A hash of the present data that the condition of a task watches, for "in sync". The output of health checks does not count.
     pub(super) fn digest(&self, spec: &TaskSpec) -> u64 {
         let members = if matches!(spec.condition, Condition::Members { .. }) { self.members_digest } else { 0 };
         spec.condition
@@ -199,7 +199,7 @@ impl Sources {
         })
     }
 
-    /// A hash of what its condition sees. Other inputs trigger nothing, so they do not count.
+    /// A hash of all that the condition of a task sees, to notice any trigger after a cancellation.
     pub(super) fn watched(&self, spec: &TaskSpec) -> Fingerprint {
         let mut hasher = blake3::Hasher::new();
         for query in spec.condition.queries() {

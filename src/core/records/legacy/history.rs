@@ -279,7 +279,8 @@ pub(in crate::records) fn read(task: &str, newest: &[u8], values: &Values) -> Op
     let last = newest.count.saturating_sub(1) / EVENTS_PER_BLOCK;
     // In the form of version 1, the newest events may not reach back to the last block.
     let has_gap = !old.is_empty() && (events.len() as u64) < newest.count - last * EVENTS_PER_BLOCK;
-    for number in (last.saturating_sub(BLOCKS)..last).rev().filter(|_| !has_gap) {
+    let first = if has_gap { last } else { last.saturating_sub(BLOCKS) };
+    for number in (first..last).rev() {
         let Some(block) = block(number).get(values, task).filter(|block| block.number == number) else { break };
         events.extend(block.events);
     }

@@ -121,7 +121,10 @@ impl PartialTask {
                 by: "an earlier release".to_owned(),
                 ..TaskRevision::new(spec, &own.machine().providers)
             };
-            let Some(module) = self.module.as_ref().filter(|_| spec.module().is_some()) else { return plain };
+            if spec.module().is_none() {
+                return plain;
+            }
+            let Some(module) = &self.module else { return plain };
             TaskRevision {
                 number: module.number.max(1),
                 at: module.origin.at,
@@ -244,7 +247,8 @@ impl PartialTask {
     /// what the task watches is to be noted.
     pub fn write(&mut self, name: &TaskName, task: &mut Task, instance: Option<&str>) -> Vec<Entry> {
         let is_gone = task.record.deleted && task.record.offers.counted().definition.is_none();
-        let (record, mut entries) = (Self::new(&task.record).record.filter(|_| !is_gone), Vec::new());
+        let record = if is_gone { None } else { Self::new(&task.record).record };
+        let mut entries = Vec::new();
         if self.record != record {
             entries.push(record.as_ref().map_or_else(|| TASK.delete(name), |record| TASK.put(name, record)));
             self.record = record;
@@ -265,7 +269,9 @@ impl PartialTask {
             self.module = Some(ModuleSnapshot::clone(module));
         }
         let now = watched_by(&current.spec);
-        if let Some(instance) = instance.filter(|_| task.is_of_files() && current.spec.module().is_some())
+        if let Some(instance) = instance
+            && task.is_of_files()
+            && current.spec.module().is_some()
             && self.watched.as_ref().is_none_or(|known| known.current != now)
         {
             let earlier = self.watched.iter().flat_map(|known| known.replaced.iter().chain([&known.current]));
@@ -279,7 +285,7 @@ impl PartialTask {
     /// The deletions of what the task does not need any more when it is stored whole.
     pub fn delete(self, name: &TaskName, task: &Task) -> Vec<Entry> {
         let is_used = task.revisions.iter().flat_map(|it| &it.layers).any(|layer| *name == layer.key);
-        let content = self.module.as_ref().filter(|_| !is_used).map(|_| REVISION_CONTENT.delete(name));
+        let content = (self.module.is_some() && !is_used).then(|| REVISION_CONTENT.delete(name));
         let record = self.record.map(|_| TASK.delete(name));
         [record, content, self.module.map(|_| MODULE.delete(name)), self.watched.map(|_| WATCHED.delete(name))]
             .into_iter()

@@ -35,8 +35,14 @@ impl Requests {
     pub(in crate::task) fn serve_former(&mut self, ticket: u64) -> Option<String> {
         let promised = self.promised.take_if(|(promised, _)| *promised == ticket);
         let waited = self.tickets.extract_if(.., |it| *it == ticket).count() > 0;
-        self.serve((promised.is_some() || waited).then_some(ticket), None);
-        promised.and_then(|(_, by)| by).or_else(|| self.asked_by.take_if(|_| waited && self.tickets.is_empty()))
+        if promised.is_some() || waited {
+            self.serve([ticket], None);
+        }
+        match promised {
+            Some((_, Some(by))) => Some(by),
+            _ if waited && self.tickets.is_empty() => self.asked_by.take(),
+            _ => None,
+        }
     }
 
     /// Answers all waiting requests with this error.

@@ -27,6 +27,7 @@ pub(crate) struct Run {
     pub(in crate::task) epoch: Epoch,
     pub(in crate::task) began: DateTime<Local>,
     pub(in crate::task) attempt: Attempt,
+    /// Why each of its attempts has failed.
     pub(in crate::task) errors: Vec<String>,
     pub(in crate::task) request: RunRequest,
     /// Inputs that have changed since the run before; `None`: unknown.

@@ -434,7 +434,11 @@ fn a_guard_compares_with_an_adopted_run() {
         );
         next.lead(2);
         let adopted = AdoptedRun {
-            instances: former.tasks.slots.run(start.run).and_then(Run::instances).filter(|_| is_stored).cloned(),
+            instances: if is_stored {
+                former.tasks.slots.run(start.run).and_then(Run::instances).cloned()
+            } else {
+                None
+            },
             task: "a".into(),
             run: start.run,
             executor: quorate_proto::MemberId::new("b").unwrap(),

@@ -96,8 +96,10 @@ proptest! {
         delegates in any::<bool>(),
     ) {
         let [mut few, mut all] = [(); 2].map(|()| World::with(specs(), Settings { max_parallel: 2, ..Settings::default() }));
-        for world in [&mut few, &mut all].into_iter().filter(|_| delegates) {
-            world.tasks.delegate_with(Assigner::new(MemberId::new("a1").unwrap(), executor()));
+        if delegates {
+            for world in [&mut few, &mut all] {
+                world.tasks.delegate_with(Assigner::new(MemberId::new("a1").unwrap(), executor()));
+            }
         }
         for (epoch, input) in (1..).zip(inputs) {
             all.tasks.slots.touch_all();

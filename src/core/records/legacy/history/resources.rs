@@ -64,7 +64,9 @@ fn size<T: Wire>(value: &T) -> usize {
 /// One run with as many names as fit into the register.
 fn shortened(run: [u8; 8], resources: &ResourceChanges) -> StoredResources {
     let mut stored = StoredResources { run, resources: resources.clone() };
-    while let Some(fewer) = stored.resources.named.len().checked_sub(1).filter(|_| size(&stored) > REGISTER_SIZE_MAX) {
+    while size(&stored) > REGISTER_SIZE_MAX
+        && let Some(fewer) = stored.resources.named.len().checked_sub(1)
+    {
         stored.resources = stored.resources.naming(fewer);
     }
     stored

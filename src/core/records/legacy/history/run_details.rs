@@ -101,7 +101,10 @@ impl StoredExecutors {
             let known = made.agents.iter().position(|known| known == agent);
             size += RUN_SIZE + if known.is_none() { agent.as_str().len() + 1 } else { 0 };
             let place = known.unwrap_or(made.agents.len());
-            let Some(place) = u8::try_from(place).ok().filter(|_| size <= REGISTER_SIZE_MAX) else { break };
+            if size > REGISTER_SIZE_MAX {
+                break;
+            }
+            let Ok(place) = u8::try_from(place) else { break };
             if known.is_none() {
                 made.agents.push(agent.clone());
             }
