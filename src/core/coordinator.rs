@@ -12,7 +12,7 @@
 //! | [`after_restore`] | what the data of a snapshot does not prove |
 //! | [`workspaces`] | where the state of each task lives |
 //! | [`renames`] | whether a new task of the files must wait for the state of a removed one |
-//! | [`applied`] | when that which a task has applied is stored, and what its state keeps of it after a removal or a rename |
+//! | [`applied`] | when a task's history is stored, and which baseline its state keeps after a removal or a rename |
 //! | [`plans`] | which plans wait for a person, and when one is out of date |
 //! | [`pausing`] | when the pause of the cluster begins and ends, and which requests pass it |
 //! | [`removals`] | requests to remove a member that is down |

@@ -4,6 +4,18 @@
 //! importantly [`Start`]. The coordinator has each `Start` carried out, and reports its end
 //! exactly once.
 //!
+//! | module | has or decides |
+//! |---|---|
+//! | [`slot`], [`slots`] | one task with its definition, trigger, run and [`history`]; all of them, with indexes |
+//! | [`applied`], [`attempts`] | the two values in a history that say what the task has applied |
+//! | [`sources`] | the newest inputs |
+//! | [`holds`] | what the coordinator has put in the way of tasks |
+//! | [`gate`] | all obstacles of a task |
+//! | [`guards`], [`skip`], [`comparison`] | from the inputs and those two values: whether a run is refused, or needless, and "in sync" |
+//! | [`timers`] | which timers and ticks are due |
+//! | [`scheduler`] | which ready task starts, and where |
+//! | [`tasks`] | owns these parts, and has one handler for each kind of input |
+//!
 //! # Invariants
 //!
 //! - Without a lease nothing starts.

@@ -1,6 +1,6 @@
 //! The memory of one leadership. It is read at the take-over and dropped with the lease, and a deleted task loses its one entry.
 //!
-//! The roster and the scheduler outlive it: a follower has files too, and a process may outlast the lease.
+//! The roster and the tasks outlive it: a follower has files too, and a process may outlast the lease.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;

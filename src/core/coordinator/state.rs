@@ -38,7 +38,7 @@ pub(super) struct State {
     pub(super) is_reloaded: bool,
     /// Which tasks exist.
     pub(super) roster: Roster,
-    /// When they run.
+    /// Their inputs, holds, runs and histories.
     pub(super) tasks: Tasks,
     /// What it knows as the leader.
     pub(super) leading: LeaderState,

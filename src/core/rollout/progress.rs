@@ -4,7 +4,8 @@
 //! are in its last success and in every apply since, and it *may* have those that are in any of them.
 //!
 //! An attempt is recorded by the decision that chooses its inputs. No other task can choose in between, and the record is
-//! committed before the journal entry, without which no process starts.
+//! committed before the journal entry, without which no process starts. That is why it is apart from the task's history,
+//! which is stored after a run and has no instances that a new leader could give to an earlier task.
 
 mod stored;
 

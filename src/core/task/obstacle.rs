@@ -1,6 +1,6 @@
 //! What is in the way of a task, and what ends the wait.
 //!
-//! A new obstacle is one row of the table below, and the line that finds it in `tasks/gate.rs`. Scheduler, requests,
+//! A new obstacle is one row of the table below, and the line that finds it in `gate.rs`. Scheduler, requests,
 //! reports, metrics and notices follow from the row.
 
 use std::fmt;
