@@ -87,7 +87,7 @@ impl Removal {
             return true;
         }
         state.emit(Output::Cluster(ClusterCommand::ForceLeave(member.clone())));
-        self.rounds = self.rounds + 1;
+        self.rounds += 1;
         self.next_round = time.now.mono + PERIOD;
         false
     }

@@ -67,7 +67,7 @@ pub(crate) struct TakeOverHandler<'a> {
 impl TakeOverHandler<'_> {
     // Before the lease.
 
-    /// Replaces the histories of the tasks by those that former leaders stored.  
+    /// Replaces the histories of the tasks by those that former leaders stored.
     /// `interrupted`: tasks whose newest run was interrupted. They run again, even if nothing has changed.
     pub(crate) fn restore(&mut self, histories: BTreeMap<TaskName, SavedHistory>, interrupted: &BTreeSet<TaskName>) {
         self.slots.restore_histories(histories);
