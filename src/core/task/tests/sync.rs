@@ -142,6 +142,33 @@ fn a_module_input_puts_a_scheduled_task_behind_only_at_its_tick() {
 }
 
 #[test]
+fn a_tick_is_skipped_only_if_no_input_has_changed_since_the_newest_apply() {
+    let Condition::Services { services, .. } = balancer().condition else { panic!("it watches services") };
+    let inputs = vec![ModuleInput::Services(services)];
+    let mut world = World::in_sync(module(TaskSpec { inputs, ..on_schedule("a", "* * * * *") }));
+    world.web(&["w2"]);
+    world.web(&["w1"]);
+    world.pass(60.0);
+    let start = world.started();
+    assert_eq!(start.trigger, Trigger::Schedule, "a change counts although it was undone");
+    world.finish(&start, Outcome::Success);
+    world.pass(60.0);
+    assert!(world.starts.is_empty() && world.events("a")[0].is_skipped);
+}
+
+#[test]
+fn an_inherited_baseline_guards_each_next_task_of_its_name() {
+    let mut world = World::calm(Vec::new());
+    world.tasks.slots.edit_history(&"a".into(), |history| history.last_success_mut().inherited = Some([1, 2].into()));
+    for _ in 0..2 {
+        world.replace(vec![balancer()]);
+        world.web(&["green"]);
+        assert_eq!(world.reason("a"), Some("guard"));
+        world.replace(Vec::new());
+    }
+}
+
+#[test]
 fn a_tick_counts_also_while_a_guard_stops_the_run_of_a_take_over() {
     let Condition::Services { services, .. } = balancer().condition else { panic!("it watches services") };
     let (inputs, condition) = (vec![ModuleInput::Services(services)], on_schedule("a", "*/5 * * * *").condition);
