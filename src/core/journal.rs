@@ -45,7 +45,7 @@ pub struct JournalEntry {
     /// Its start, if its leader stored that.
     #[serde(default, skip_serializing_if = "is_default")]
     pub begun: Option<Begun>,
-    /// The number of its revision, if it was delegated.
+    /// The number of its revision. Earlier releases store it only for a delegated run.
     #[serde(default, skip_serializing_if = "is_default")]
     pub revision: Option<u64>,
     /// The targets that it holds until it is over.

@@ -16,6 +16,7 @@ fn runs_are_listed_and_an_invalid_run_id_is_refused() {
         (&runs[0]["state"], &runs[0]["outcome"], &runs[0]["log"]),
         (&"running".into(), &Value::Null, &Value::Null)
     );
+    assert_eq!(runs[0]["revision_number"], 4);
     assert_eq!(agent.get("/v1/runs?task=db").json()["runs"], serde_json::json!([]));
     assert_eq!(agent.get(&format!("/v1/runs/{RUN}")).json()["run"]["trigger"], "services");
     let simple = RUN.replace('-', "");

@@ -123,6 +123,7 @@ pub(super) fn tasks() -> Arc<[Arc<TaskReport>]> {
                 cancelled_by: None,
                 changed: None,
                 agent: None,
+                revision_number: Some(4),
             }),
             grace: Duration::from_secs(1),
             timeout: Some(Duration::from_mins(10)),

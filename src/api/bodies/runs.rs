@@ -78,7 +78,7 @@ pub struct RunBody {
     /// The id of the revision that it used; null: it has not ended, or had none.
     #[serde(default)]
     pub revision: Option<String>,
-    /// The number of its revision in the history of the task; null: it has not ended, or that is unknown.
+    /// The number of its revision in the history of the task; null: that is unknown.
     #[serde(default)]
     pub revision_number: Option<u64>,
     /// Inputs that have changed since the run before; null: unknown.

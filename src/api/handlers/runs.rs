@@ -226,6 +226,7 @@ pub(crate) fn active(task: &str, run: &ActiveRun, known: &AtLeader<'_>) -> RunBo
         epoch: Some(cluster.view.epoch.0),
         trigger: Some(run.trigger.as_str().to_owned()),
         error: run.cancelled_by.clone(),
+        revision_number: run.revision_number,
         // Without delegation, the leader executes the runs.
         agent: run.agent.as_ref().or(cluster.leading.then_some(&cluster.view.observer)).map(ToString::to_string),
         ..with_reasons(run.id, task, &run.tickets, run.changed.as_deref(), known.roles)

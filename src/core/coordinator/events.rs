@@ -308,6 +308,7 @@ impl Open {
             tickets: run.tickets,
             changed: run.changed,
             agent: run.agent,
+            revision_number: run.revision_number,
             exit_code,
             ..RunEvent::new(run.id, result, run.trigger.as_str(), epoch.0, run.start_time)
         };

@@ -438,7 +438,9 @@ fn close(task: &TaskName, run: &JournalEntry, state: &mut State) {
         state.record_run(task, &run.clone().ended(interrupted));
     }
     let Some(event) = event_of(run, state.time.wall) else { return };
-    let event = RunEvent { revision: state.roster.entry(task).current().and_then(|current| current.id()), ..event };
+    let revisions = state.roster.entry(task);
+    let used = run.revision.map_or_else(|| revisions.current(), |number| revisions.numbered(number));
+    let event = RunEvent { revision: used.and_then(|used| used.id()), ..event };
     let id = event.id;
     let word = if success.is_some() { "success, although" } else { "interrupted:" };
     let line = format!("{word} {LEADER_LOST}");
@@ -473,6 +475,7 @@ fn event_of(run: &JournalEntry, end_time: DateTime<Local>) -> Option<RunEvent> {
         end_time,
         error: Some(LEADER_LOST.to_owned()),
         agent: Some(run.agent.clone()),
+        revision_number: run.revision,
         ..RunEvent::new(run.run, RunResult::Interrupted, &begun.trigger, run.epoch.0, began)
     })
 }
@@ -491,6 +494,12 @@ mod tests {
         let agent = MemberId::new("a1").unwrap();
         let begun = Some(journal::Begun { trigger: "request".to_owned(), at: 0, only_looks });
         JournalEntry { begun, ..JournalEntry::new(Epoch(1), run, agent, 0).ended(false) }
+    }
+
+    #[test]
+    fn a_lost_run_has_the_number_of_its_revision() {
+        let lost = JournalEntry { revision: Some(3), ..entered(1, false) };
+        assert_eq!(event_of(&lost, DateTime::UNIX_EPOCH.into()).unwrap().revision_number, Some(3));
     }
 
     #[test]

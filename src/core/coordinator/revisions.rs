@@ -103,10 +103,10 @@ pub(super) fn adopt_run(task: &TaskName, run: RunId, number: Option<u64>, state:
     }
 }
 
-/// Notes the number of the revision that an attempt uses, for the event of its run.
+/// Notes the number of the revision that an attempt uses, for the report and the event of its run.
 fn note_number(run: RunId, number: Option<u64>, state: &mut State) {
     if let Some(run) = state.tasks.slots.run_mut(run) {
-        run.set_revision_number(number);
+        state.is_outdated |= run.set_revision_number(number);
     }
 }
 

@@ -327,7 +327,7 @@ impl Runs {
         let Some(attempt) = self.attempts.get_mut(&run) else { return };
         let outlives_ms = millis(state.settings.delegation.outlives);
         attempt.entry.placed = attempt.executor.as_ref().map(|process| Placed { boot: process.boot, outlives_ms });
-        attempt.entry.revision = attempt.executor.as_ref().and(state.leading.revisions.of_run(run)).map(|it| it.number);
+        attempt.entry.revision = state.leading.revisions.of_run(run).map(|it| it.number);
         attempt.is_entered = true;
         super::deployments::note_entered(&attempt.task, run, state);
         state.tasks.scheduler.note_begun(run, state.time.moment());

@@ -172,6 +172,8 @@ pub struct ActiveRun {
     pub changed: Option<Arc<InputChanges>>,
     /// The member that executes it, if members execute runs.
     pub agent: Option<MemberId>,
+    /// The number of the revision that its newest attempt uses, if that is stored.
+    pub revision_number: Option<u64>,
 }
 
 /// Status by CTS's rule over the last five events.

@@ -97,6 +97,7 @@ fn report() -> TaskReport {
             tickets: Vec::new(),
             changed: None,
             agent: None,
+            revision_number: None,
         }),
         grace: Duration::ZERO,
         timeout: None,

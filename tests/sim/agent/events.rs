@@ -56,6 +56,12 @@ impl Told {
         stored.is_some_and(|stored| stored.events.iter().any(|event| event.id == run))
     }
 
+    /// Whether a run shows a revision, and the next leader would find the same. Only a journal in JSON has a field for it.
+    fn journal_has_revision(&self, task: &TaskName, shown: Option<u64>) -> bool {
+        let is_json = self.committed[&RUN.register.key(task)].starts_with(b"{\"");
+        shown.is_some() && (!is_json || RUN.get(&self.committed, task).unwrap().revision == shown)
+    }
+
     /// `stays`: the task is never deleted, which may take its records in the same write.
     fn add(&mut self, TaskEvent { task, what }: TaskEvent, stays: bool) -> Result<(), String> {
         match what {
@@ -64,6 +70,9 @@ impl Told {
                 // Only this task is cancelled, which may happen before its run is in the journal.
                 if stays && task != GUARDED && !is_entered && !self.is_in_history(&task, run.id) {
                     return Err(format!("the start of {} of {task} is told before its commit", run.id));
+                }
+                if stays && task != GUARDED && is_entered && !self.journal_has_revision(&task, run.revision_number) {
+                    return Err(format!("{} of {task} does not show the revision that the journal has", run.id));
                 }
                 if self.ended.contains(&run.id) || self.open.insert(run.id, task).is_some() {
                     return Err(format!("{} starts again", run.id));

@@ -59,6 +59,7 @@ impl Slot {
             cancelled_by: run.cancelled.clone(),
             tickets: run.request.tickets.clone(),
             changed: run.changed.clone(),
+            revision_number: run.attempt.revision_number,
             agent: self.last_run.home.clone(),
         })
     }

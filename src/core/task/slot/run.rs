@@ -122,9 +122,9 @@ impl Run {
         self.attempt.basis.instances.as_ref()
     }
 
-    /// Sets the number of the revision that the present attempt uses.
-    pub(crate) fn set_revision_number(&mut self, number: Option<u64>) {
-        self.attempt.revision_number = number;
+    /// Sets the number of the revision that the present attempt uses. Returns whether it has changed.
+    pub(crate) fn set_revision_number(&mut self, number: Option<u64>) -> bool {
+        std::mem::replace(&mut self.attempt.revision_number, number) != number
     }
 
     /// Adds the resources that the present attempt has changed, or has found drifted.
