@@ -45,7 +45,7 @@ const USES_MAX: usize = 10_000;
 /// Path on which an agent tells the leader which tokens were used there. Only over the control connection.
 pub const USED_PATH: &str = "/internal/tokens-used";
 
-/// See the module.
+/// Finds out who has sent a request, and which role that caller has.
 #[derive(Debug)]
 pub struct Authorizer {
     /// `None`: everybody may do everything.

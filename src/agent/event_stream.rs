@@ -71,7 +71,7 @@ struct Ring {
     entries: VecDeque<Entry>,
 }
 
-/// See the module.
+/// The latest events, in their order.
 #[derive(Debug, Default)]
 pub struct EventStream {
     ring: Mutex<Ring>,

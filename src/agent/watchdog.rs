@@ -14,7 +14,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// No register has this prefix, so the answer is empty.
 const NO_KEY: &str = "pulse/";
 
-/// See the module.
+/// Asks the agent's loop and the gossip thread whether they still answer.
 #[derive(Debug, Clone)]
 pub struct Watchdog {
     pub(super) replica: Replica,

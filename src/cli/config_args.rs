@@ -6,7 +6,7 @@ use clap::Args;
 
 use crate::config::Overrides;
 
-/// See the module.
+/// The flags that select and override the configuration.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Args)]
 pub(super) struct ConfigArgs {
     /// File or directory with the configuration; repeatable, later files override earlier ones

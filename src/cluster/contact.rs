@@ -8,7 +8,7 @@ use std::time::Duration;
 /// Agents that start together find each other sooner.
 const CONTACT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// See the module.
+/// Notices that no other agent has answered this process, and says what to check.
 #[derive(Debug)]
 pub(super) struct Contact {
     report_after: Duration,

@@ -79,7 +79,7 @@ use super::tiebreaker::Answer;
 use crate::RunId;
 use crate::Success;
 
-/// See the module.
+/// This agent's part in elections, leases and replication.
 #[derive(Debug)]
 #[cfg_attr(feature = "testing", derive(Clone, Hash))]
 pub struct Leadership {

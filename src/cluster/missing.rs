@@ -12,7 +12,7 @@ use super::membership::Membership;
 use super::settings::GossipTiming;
 use super::view::MemberView;
 
-/// See the module.
+/// The voters that gossip does not know.
 #[derive(Debug)]
 pub(super) struct MissingVoters {
     /// Until then, a voter may just not have been found yet. Gossip needs this time to notice that a member is down.

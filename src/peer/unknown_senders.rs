@@ -10,7 +10,7 @@ const INTERVAL: Duration = Duration::from_mins(1);
 /// Addresses named within an interval.
 const NAMED_MAX: usize = 8;
 
-/// See the module.
+/// Decides which unknown senders get a line in the log.
 #[derive(Debug, Default)]
 pub(crate) struct UnknownSenders {
     /// When each was named, on the monotonic clock.

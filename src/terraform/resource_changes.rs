@@ -6,7 +6,7 @@ use serde::Deserialize;
 
 use crate::task::resource_changes::{Action, ResourceChange};
 
-/// See the module.
+/// Collects the changed resources from the steps of one attempt.
 #[derive(Debug, Clone, Default)]
 pub struct Collector {
     planned: BTreeSet<ResourceChange>,

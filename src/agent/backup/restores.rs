@@ -57,7 +57,7 @@ struct Staging {
     used_at: Duration,
 }
 
-/// See the module.
+/// Receives a snapshot on the leader, and has the cluster restore it.
 #[derive(Debug)]
 pub struct Restores {
     cluster: Cluster,

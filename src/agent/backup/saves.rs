@@ -19,7 +19,7 @@ struct Save {
     used_at: Duration,
 }
 
-/// See the module.
+/// The snapshots that this agent is sending.
 #[derive(Debug)]
 pub struct Saves {
     cluster: Cluster,

@@ -92,7 +92,7 @@ enum End {
     GuardianLost(String),
 }
 
-/// See the module.
+/// Passes each input to the coordinator, and carries out its outputs.
 pub(super) struct EventLoop {
     me: MemberId,
     settings: coordinator::Settings,

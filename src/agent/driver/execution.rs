@@ -35,7 +35,7 @@ use crate::run::traces::{Span, Traces};
 use crate::task::RunId;
 use crate::terraform::revision::Sources;
 
-/// See the module.
+/// The parts with which this agent executes runs and stores their logs.
 pub(super) struct Execution {
     pub(super) runner: Arc<Runner>,
     executor: Arc<Executor>,

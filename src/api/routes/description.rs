@@ -18,7 +18,7 @@ pub(super) struct StatusByTask(BTreeMap<String, TaskStatus>);
 
 type SchemaOf = fn(&mut SchemaGenerator) -> Schema;
 
-/// See the module.
+/// The documentation of one route in `openapi.json`.
 #[derive(Default)]
 pub(super) struct Description {
     pub(super) id: &'static str,

@@ -14,7 +14,7 @@ use crate::api::limits::{self, Body};
 /// The method of rows that fit every method.
 const ANY: &str = "ANY";
 
-/// See the module.
+/// One route of the API.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Route {
     pub(super) method: &'static str,

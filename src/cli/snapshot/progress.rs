@@ -8,7 +8,7 @@ const WIDTH: u64 = 30;
 /// Less data moves too quickly for a bar.
 const TOTAL_MIN: u64 = 1 << 20;
 
-/// See the module. It is erased when it is dropped.
+/// A progress bar for the transfer of a snapshot. It is erased when it is dropped.
 #[derive(Debug)]
 pub(super) struct Progress {
     label: &'static str,

@@ -50,7 +50,7 @@ pub(super) fn has_changes(inspection: &Value) -> bool {
     inspection["changes_present"] == true
 }
 
-/// See the module.
+/// One command for several tasks.
 pub(super) struct Batch {
     verb: &'static str,
     /// Standard output is for a program, so all text goes to standard error.

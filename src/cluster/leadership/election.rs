@@ -45,7 +45,7 @@ pub(crate) enum Role {
     Leading(Box<Leading>),
 }
 
-/// See the module.
+/// This agent's role in the election, and its grants to others.
 #[derive(Debug)]
 #[cfg_attr(feature = "testing", derive(Clone, Hash))]
 pub(crate) struct Election {

@@ -49,7 +49,7 @@ struct Raise {
     batch: Seq,
 }
 
-/// See the module.
+/// The state of this agent while it leads under one epoch.
 #[derive(Debug, Clone, Hash)]
 pub(crate) struct Leading {
     since: Duration,

@@ -69,7 +69,7 @@ pub(crate) struct Voting {
     pub(crate) replace_after: Duration,
 }
 
-/// See the module.
+/// The settings, voter, disk and peers of this agent, which all parts of the protocol share.
 #[derive(Debug, Clone)]
 pub(crate) struct Node {
     pub(crate) me: Process,

@@ -43,7 +43,7 @@ pub(super) struct Sender {
     while_down: Series,
 }
 
-/// See the module.
+/// The senders and destinations of the datagrams that have arrived.
 #[derive(Debug, Default)]
 pub(super) struct ArrivalLog {
     senders: BTreeMap<MemberId, Sender>,

@@ -10,7 +10,7 @@ use tracing::info;
 use crate::cluster::View;
 use crate::peer::unknown_senders::UnknownSenders;
 
-/// See the module.
+/// The addresses that the gossip thread knows.
 pub struct Addresses {
     pub(super) seeds: BTreeSet<SocketAddr>,
     /// Addresses of members and seeds, for the task that accepts control connections.

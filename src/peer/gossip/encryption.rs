@@ -9,7 +9,7 @@ use quorate_proto::seal::{Fingerprint, Opened, Opener, Refused, Ring, SealError,
 /// [`quorate_proto::seal::Opener::refill`].
 const REFILL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// See the module.
+/// Encrypts outgoing datagrams, and decrypts incoming ones.
 pub struct Encryption {
     /// The traffic keys; `None`: nothing is encrypted.
     ring: Option<Ring>,

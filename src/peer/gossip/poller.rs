@@ -17,7 +17,7 @@ use rustix::event::{EventfdFlags, Timespec, eventfd};
 const SOCKET: u64 = 0;
 const WAKER: u64 = 1;
 
-/// See the module.
+/// Waits for a datagram, a command or a deadline.
 pub(super) struct Poller {
     epoll: OwnedFd,
     /// Ends the current or the next [`Poller::wait`].

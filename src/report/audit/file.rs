@@ -12,7 +12,7 @@ use rustix::fs::OFlags;
 
 use super::{FileSettings, Sink};
 
-/// See the module.
+/// The file of the audit trail, which is rotated by size.
 #[derive(Debug)]
 pub struct LogFile {
     settings: FileSettings,

@@ -47,7 +47,7 @@ impl Outcome {
     }
 }
 
-/// See the module. Fields without a value are left out.
+/// One line of the audit trail. Fields without a value are left out.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 pub struct Line {
     /// When it was written.

@@ -24,7 +24,7 @@ struct Entry {
     unwritten: u64,
 }
 
-/// See the module. `None` stands for what has no address.
+/// Counts the refused requests of each address, to limit their lines. `None` stands for what has no address.
 #[derive(Debug, Default)]
 pub(super) struct Refusals {
     entries: BTreeMap<Option<IpAddr>, Entry>,

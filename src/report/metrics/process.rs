@@ -12,7 +12,7 @@ use rustix::time::{ClockId, clock_gettime};
 use super::scrape::gauge;
 use crate::clock;
 
-/// See the module. Created when the process starts.
+/// Collects the metrics of the agent's own process. Created when the process starts.
 #[derive(Debug)]
 pub(super) struct Process {
     /// The start of the process, in seconds since 1970.

@@ -36,7 +36,7 @@ pub struct Sources {
     pub tokens: watch::Receiver<Arc<TokenTable>>,
 }
 
-/// See the module.
+/// Collects the metrics that are read anew for each scrape.
 #[derive(Debug, Default)]
 pub(super) struct Scrape {
     sources: OnceLock<Sources>,

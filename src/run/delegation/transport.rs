@@ -22,7 +22,7 @@ const CANCEL_TIMEOUT: Duration = Duration::from_secs(1);
 /// A call for the coordinator of this agent, and who gets the reply.
 pub(crate) type LeaderCall = (Call, oneshot::Sender<Reply>);
 
-/// See the module. Cheap to clone.
+/// Sends a call about a run to another member, or to this agent's own coordinator. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(crate) struct Transport {
     pub(crate) me: MemberId,

@@ -50,7 +50,7 @@ pub enum NoLog {
     Unreadable(String),
 }
 
-/// See the module.
+/// Reads the current and past runs, and their logs.
 #[derive(Debug)]
 pub struct LogReader {
     logs: Arc<Logs>,

@@ -73,7 +73,7 @@ struct Stored {
     pad: Vec<u8>,
 }
 
-/// See the module.
+/// The compressed output of one run.
 #[derive(Debug, Clone)]
 pub(super) struct Text {
     /// Limit of the compressed size in bytes.

@@ -32,7 +32,7 @@ const PRUNE_INTERVAL: Duration = Duration::from_mins(10);
 const PRUNE_BATCH_MAX: usize = 500;
 const END_LOST: &str = "the run has ended; the rest of its log was lost with a leader";
 
-/// See the module.
+/// Stores the logs of runs in batches.
 pub(crate) struct LogWriter {
     logs: Arc<Logs>,
     bounds: Bounds,

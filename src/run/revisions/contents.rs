@@ -34,7 +34,7 @@ pub(crate) enum ContentError {
     Silent(MemberId),
 }
 
-/// See the module.
+/// Gets the files of revisions.
 #[derive(Debug)]
 pub(crate) struct Contents {
     pub(crate) copies: Arc<Copies>,

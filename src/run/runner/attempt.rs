@@ -24,7 +24,7 @@ use crate::guardian::Spawn;
 use crate::task::{Outcome, RunKind, Start};
 use crate::{attempt, clock};
 
-/// See the module.
+/// One attempt of a run, as this agent carries it out.
 pub(super) struct Attempt<'a> {
     runner: &'a Runner,
     start: &'a Start,

@@ -12,7 +12,7 @@ use crate::cluster::Lease;
 use crate::run::delegation::DelegatedLeases;
 use crate::task::{RunId, Start};
 
-/// See the module.
+/// The leases under which this agent may start the processes of runs.
 pub(crate) struct Authority {
     pub(crate) own: watch::Receiver<Option<Lease>>,
     /// The authority that leaders have lent to this agent.

@@ -34,7 +34,7 @@ pub(super) enum Verdict {
     PlanAgain,
 }
 
-/// See the module.
+/// Checks the plan of a revision's first apply in a new place.
 pub(super) struct FirstRun<'a> {
     workspace: &'a WorkingDir<'a>,
     last: LastApply,

@@ -7,7 +7,7 @@ use crate::task::resource_changes::{ResourceChange, ResourceChanges};
 use crate::task::{Outcome, RunKind};
 use crate::terraform::resource_changes::Collector;
 
-/// See the module. It is empty until Terraform says something about resources.
+/// The resources that one attempt has changed so far. It is empty until Terraform says something about resources.
 #[derive(Debug, Default)]
 pub(super) struct ChangedResources(Mutex<Option<Collector>>);
 

@@ -12,7 +12,7 @@ use crate::attempt::SavedPlans;
 use crate::terraform;
 use crate::terraform::binary::{self, BinaryError};
 
-/// See the module.
+/// The program, settings and locks that all runs of modules share.
 pub(crate) struct TerraformTools {
     pub(crate) settings: terraform::Settings,
     /// The program, once a run has needed it.

@@ -124,7 +124,7 @@ impl Slot {
     }
 }
 
-/// See the module.
+/// The waiting requests to Consul, by urgency and time.
 #[derive(Debug, Default)]
 pub(super) struct QuerySchedule(BTreeSet<(Class, Duration, Endpoint)>);
 

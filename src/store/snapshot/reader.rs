@@ -52,7 +52,7 @@ enum Next {
     End,
 }
 
-/// See the module.
+/// Reads and verifies one snapshot, piece by piece.
 #[derive(Default)]
 pub struct Reader {
     next: Next,

@@ -83,7 +83,7 @@ impl Drop for LargeValue {
     }
 }
 
-/// See the module.
+/// Writes one snapshot, piece by piece.
 pub struct Writer {
     size: u64,
     registers: VecDeque<(String, Contents)>,

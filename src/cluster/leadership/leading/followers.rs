@@ -82,7 +82,7 @@ impl Follower {
     }
 }
 
-/// See the module.
+/// What the leader knows about each other member.
 #[derive(Debug, Clone, Hash)]
 pub(crate) struct Followers {
     members: BTreeMap<MemberId, Follower>,

@@ -30,7 +30,7 @@ pub(crate) struct Refusal {
     pub(crate) remaining: Duration,
 }
 
-/// See the module.
+/// What this agent has promised, granted and stored as a voter.
 #[derive(Debug, Clone, Hash)]
 pub(crate) struct Acceptor {
     pub(crate) durable: Durable,

@@ -28,7 +28,7 @@ const UNUSED_TTL: Duration = Duration::from_secs(30);
 /// After this time contents are requested again, from another member. A driver that still receives them ignores that.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// See the module.
+/// Tracks which large values this agent must fetch, and which it can delete.
 #[derive(Debug, Clone, Hash, Default)]
 pub(crate) struct Blobs {
     wanted: BTreeMap<BlobHash, Wanted>,

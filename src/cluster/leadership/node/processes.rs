@@ -13,7 +13,7 @@ const MEMBERS_MAX: usize = 1_024;
 /// The shortest time between two reports about impossible numbers of one member.
 const REPORT_INTERVAL: Duration = Duration::from_mins(1);
 
-/// See the module.
+/// The known process of each other member.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Processes {
     pub(crate) directories: Directories,

@@ -57,7 +57,7 @@ use crate::settings::LeadershipMode;
 /// Registers that are written again in one batch.
 const BATCH_KEYS: usize = 500;
 
-/// See the module.
+/// How far the leader is with forgetting old deletions.
 #[derive(Debug, Clone, Default, Hash)]
 pub(crate) struct Forgetting(Option<Progress>);
 

@@ -14,7 +14,7 @@ use crate::member::MemberState;
 use crate::settings::{LeadershipMode, Settings};
 use crate::tiebreaker::{Found, Record, Request};
 
-/// See the module.
+/// What this agent knows about the witness in Consul.
 #[derive(Debug, Clone, Hash)]
 pub(crate) struct Tiebreaker {
     /// This agent can ask the register.
