@@ -13,10 +13,12 @@
 //! | `install`, `installed`, `placement`, `manifest`, `lock` | write the directory of a task |
 //! | `sending` | packs a module with those that it calls, for a deployment |
 //! | `capture` | reads it back |
+//! | `code_in_place` | notices when a linked package is overwritten during a run |
 //! | `data_sources` | finds those that ask a server |
 //! | `providers` | keeps one copy of each provider for all tasks |
 
 mod capture;
+mod code_in_place;
 mod data_sources;
 mod files;
 mod ignore;
@@ -36,6 +38,7 @@ mod sources;
 mod tests;
 mod tree;
 
+pub use self::code_in_place::{CHECK_FILE, CodeInPlace};
 pub use self::data_sources::{installed_modules_ask_server, stored_modules_ask_server};
 pub use self::files::{PackError, PackageDigests, list_packed};
 pub use self::install::{InstallError, Installation, Program};

@@ -42,6 +42,21 @@ pub enum StepKind {
 }
 
 impl StepKind {
+    /// Whether this result of the step says nothing about the run's revision if the module has changed meanwhile: it is a
+    /// plan, or an error before anything was applied.
+    pub fn is_void_if_module_changed(self, exit: super::Exit, stdout: &[u8]) -> bool {
+        let has_failed = matches!(exit, super::Exit::Code(code) if code != 0);
+        match self {
+            Self::Plan | Self::SavePlan => true,
+            Self::Apply => {
+                // Terraform reports the reading of a data source like an apply.
+                let stdout = String::from_utf8_lossy(stdout);
+                has_failed && (stdout.contains(super::revision::CHECK_FILE) || !super::events::applies(&stdout))
+            }
+            _ => has_failed && self.is_setup(),
+        }
+    }
+
     /// Whether it sets up the directory or the state, before anything is planned.
     pub fn is_setup(self) -> bool {
         matches!(

@@ -35,6 +35,7 @@ use super::directory::{Directory, DirectoryError};
 use super::hcl::{Body, quoted};
 use super::inputs::Inputs;
 use super::literal::LiteralError;
+use super::revision::CHECK_FILE;
 use super::template::is_template_variable;
 use super::{Binary, Settings, last_backend};
 
@@ -162,6 +163,8 @@ fn put(dir: &Path, files: Vec<(&'static str, Option<String>)>) -> Result<Written
     if holds_a_module(&directory) {
         return Err(WorkspaceError::NotGenerated(dir.to_owned()));
     }
+    // An agent that died during an apply has left it.
+    directory.remove(CHECK_FILE)?;
     let mut changed = BTreeSet::new();
     for (name, text) in files {
         let differs = match text {
@@ -178,7 +181,8 @@ fn put(dir: &Path, files: Vec<(&'static str, Option<String>)>) -> Result<Written
 /// Whether a task's directory gets a file of this name.
 pub fn is_generated_name(name: &str) -> bool {
     let values = [TFVARS, "terraform.tfvars.tmpl", "providers.auto.tfvars", "variables.auto.tfvars"];
-    ["main.tf", "variables.tf", "variables.module.tf", super::outputs::FILE].contains(&name) || values.contains(&name)
+    let configuration = ["main.tf", "variables.tf", "variables.module.tf", super::outputs::FILE, CHECK_FILE];
+    configuration.contains(&name) || values.contains(&name)
 }
 
 /// Whether the directory has Terraform files, and neither this program nor CTS has written there.

@@ -1,5 +1,6 @@
 //! The revision of one run: asks the leader for it, installs it, and has a draft stored before anything is planned.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quorate_proto::codec;
@@ -17,7 +18,7 @@ use crate::roster::plain_variables;
 use crate::run::delegation::DelegatedLeases;
 use crate::run::revisions::Copies;
 use crate::task::{RunId, Start};
-use crate::terraform::revision::{InstallError, Installation, Placement, Program, Providers, Writing};
+use crate::terraform::revision::{CodeInPlace, InstallError, Installation, Placement, Program, Providers, Writing};
 use crate::terraform::{self, RequiredProvider};
 
 /// Gives runs their revisions.
@@ -29,7 +30,7 @@ pub(crate) struct RunRevisions {
     pub(super) data_sources: DataSources,
 }
 
-/// See the module.
+/// The revision with which one run plans and applies.
 pub(super) struct RunRevision {
     run: RunId,
     /// The task with the module and the variables of the revision.
@@ -51,6 +52,16 @@ struct Progress {
     is_unchecked: bool,
     /// The directories of this agent into which the run may write.
     writing: Option<Vec<Writing>>,
+    expected: ExpectedCode,
+}
+
+/// What must stay as it is in the directories that run in place.
+#[derive(Clone)]
+enum ExpectedCode {
+    /// Until the first plan: all their code, as its hash by directory.
+    Whole(BTreeMap<String, Digest>),
+    /// From then on the module's programs run, and may write there. So only what Terraform plans with is compared.
+    Planned(Arc<CodeInPlace>),
 }
 
 /// A completed draft.
@@ -88,8 +99,13 @@ impl RunRevisions {
         let spec = Arc::new(spec);
         let prepared = self.prepared.get(&start.task).filter(|it| it.revision.providers == revision.providers);
         let prepared = Prepared::if_intact(prepared).await;
-        let progress =
-            Mutex::new(Progress { order, content: content.map(Arc::new), is_unchecked: false, writing: None });
+        let progress = Mutex::new(Progress {
+            order,
+            content: content.map(Arc::new),
+            is_unchecked: false,
+            writing: None,
+            expected: ExpectedCode::Whole(BTreeMap::new()),
+        });
         let (run, copies, leader) = (start.run, self.copies.clone(), self.leader.clone());
         let revision = RunRevision { run, spec: spec.clone(), definition: pinned, copies, leader, prepared, progress };
         Ok(Some((Box::new(Start { spec, ..start.clone() }), Arc::new(revision))))
@@ -127,6 +143,8 @@ impl RunRevision {
         let installation = self.installation(program);
         let draft = order.draft.map(|draft| ModuleSnapshot { is_validated: false, ..draft });
         let revision = draft.as_ref().or(order.stored.as_ref()).ok_or_else(unreadable)?;
+        let own_code = installation.own_code(revision);
+        lock(&self.progress).expected = ExpectedCode::Whole(own_code);
         let install = || {
             if let Some((stored, draft)) = order.stored.as_ref().zip(draft.as_ref()) {
                 installation.set_aside(stored, draft)?;
@@ -201,6 +219,36 @@ impl RunRevision {
         blocking(move || this.installation(&program).placement().map(|placement| look(&placement))).await
     }
 
+    /// Interrupts the run if a module that runs in place has changed since it was installed. The next run reads the
+    /// module again, together with the task's other files.
+    pub(super) async fn check_not_overwritten(self: &Arc<Self>, program: &Program) -> Result<(), Stopped> {
+        let this = self.clone();
+        let program = program.clone();
+        let expected = lock(&self.progress).expected.clone();
+        let compare = move || match expected {
+            ExpectedCode::Whole(before) => this.installation(&program).is_overwritten(&before),
+            ExpectedCode::Planned(before) => CodeInPlace::read(&this.installation(&program)).map(|now| now != *before),
+        };
+        // A failed `init` may have left no list of modules, and then its own error says more.
+        if blocking(compare).await.unwrap_or(false) {
+            return Err(Stopped::Interrupted("the module has changed on the disk while Terraform read it".to_owned()));
+        }
+        Ok(())
+    }
+
+    /// The files that the plans of this run must read in place. The first call checks that they are still the installed ones.
+    pub(super) async fn code_in_place(self: &Arc<Self>, program: &Program) -> Result<Arc<CodeInPlace>, Stopped> {
+        if let ExpectedCode::Planned(code) = &lock(&self.progress).expected {
+            return Ok(code.clone());
+        }
+        let this = self.clone();
+        let own_program = program.clone();
+        let code = Arc::new(blocking(move || CodeInPlace::read(&this.installation(&own_program))).await?);
+        self.check_not_overwritten(program).await?;
+        lock(&self.progress).expected = ExpectedCode::Planned(code.clone());
+        Ok(code)
+    }
+
     /// From now on, what changes in the directories that run in place may be the output of this run.
     pub(super) async fn begin_writing(self: &Arc<Self>, program: &Program) -> Result<(), Stopped> {
         if lock(&self.progress).writing.is_none() {
@@ -245,6 +293,7 @@ impl RunRevision {
             }
             (progress.order.clone(), progress.content.clone())
         };
+        self.check_not_overwritten(&program).await?;
         let (this, is_kept, base) = (self.clone(), order.is_kept, order.stored.as_ref().map(ModuleSnapshot::id));
         let read = tokio::task::spawn_blocking(move || this.read_back(&program, order, content.as_deref())).await;
         let read = read.map_err(|error| Stopped::Failed(error.to_string()))?;

@@ -22,7 +22,7 @@ use crate::state::holds::mebibytes;
 use crate::task::RunKind;
 use crate::task::plan_filter::PlanFilter;
 use crate::terraform::directory::Directory;
-use crate::terraform::revision::{Program, Providers};
+use crate::terraform::revision::{CodeInPlace, Program, Providers};
 use crate::terraform::{self, Chosen, StepKind, initialised, last_backend};
 
 /// The JSON of a plan is kept whole up to this size, which the guardian can pass to a policy.
@@ -30,7 +30,7 @@ const JSON_MAX: usize = 7 << 20;
 /// The file in the task's directory from which a policy reads a larger one.
 pub(super) const JSON_FILE: &str = "quorate.tfplan.json";
 
-/// See the module.
+/// The directory of a run with its files written, and all that Terraform needs to run there.
 pub(super) struct WorkingDir<'a> {
     pub(super) run: &'a RunContext<'a>,
     pub(super) terraform: &'a TerraformTools,
@@ -61,18 +61,60 @@ impl WorkingDir<'_> {
         if !self.state.has_workspaces() || is_copy { steps.without_workspaces() } else { steps }
     }
 
-    /// Runs one step until it ends. Nothing is planned before the directory is known to have the stored revision.
-    /// `printed` gets the output of a step that prints data.
+    /// Runs one step until it ends. Nothing is planned before the directory is known to have the stored revision, and a
+    /// step that has read another module interrupts the run. `printed` gets the output of a step that prints data.
     pub(super) async fn step(
+        &self,
+        step: terraform::Step,
+        env: &[(String, String)],
+        printed: &mut Vec<u8>,
+    ) -> Result<ProcessResult, Stopped> {
+        let kind = step.kind;
+        if !kind.is_setup() {
+            self.settle_revision().await?;
+        }
+        let has_check = kind == StepKind::Apply && self.write_module_check().await?;
+        let ended = Box::pin(self.step_with_repairs(step, env, printed)).await;
+        if has_check {
+            let dir = self.run.dir().to_owned();
+            if let Err(why) = blocking(move || CodeInPlace::remove_check(&dir)).await {
+                debug!(
+                    task = self.run.start.task.as_str(),
+                    reason = why.text(),
+                    "the next run removes the module's check"
+                );
+            }
+        }
+        let ended = ended?;
+        if let Some(revision) = &self.run.revision
+            && kind.is_void_if_module_changed(exit_of(&ended), &ended.stdout)
+        {
+            self.run.wait_for(revision.check_not_overwritten(&self.program)).await??;
+        }
+        Ok(ended)
+    }
+
+    /// Has the next `terraform apply` check the modules that run in place. Returns whether there are any.
+    async fn write_module_check(&self) -> Result<bool, Stopped> {
+        let Some(revision) = &self.run.revision else { return Ok(false) };
+        let code = revision.code_in_place(&self.program).await?;
+        if code.is_empty() {
+            return Ok(false);
+        }
+        let dir = self.run.dir().to_owned();
+        blocking(move || code.write_check(&dir)).await?;
+        self.run.chown_directory().await?;
+        Ok(true)
+    }
+
+    /// Runs a step, and repeats it after releasing a stale lock of the state or an outdated version of a provider.
+    async fn step_with_repairs(
         &self,
         mut step: terraform::Step,
         env: &[(String, String)],
         printed: &mut Vec<u8>,
     ) -> Result<ProcessResult, Stopped> {
         use StepKind::Init;
-        if !step.kind.is_setup() {
-            self.settle_revision().await?;
-        }
         if step.kind == StepKind::Validate && self.run.start.inputs.exports {
             super::outputs::export(self).await?;
         }
@@ -210,6 +252,7 @@ impl WorkingDir<'_> {
         for line in self.run.wait_for(revision.settle(self.program.clone())).await?? {
             self.run.note(&line);
         }
+        revision.code_in_place(&self.program).await?;
         revision.begin_writing(&self.program).await
     }
 

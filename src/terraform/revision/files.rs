@@ -6,7 +6,7 @@ use std::path::Path;
 
 use super::pack::{self, Item, Pack, Packer, UNPACKED_MAX};
 use super::path_uses::{Access, PathUse};
-use super::selection::{self, Role, Uses, split, was_left_out};
+use super::selection::{self, Role, Uses, is_program, split, was_left_out};
 use super::tree::{Entry, Inode, Kind, Tree};
 use crate::revision::{Digest, FILES_SIZE_MAX, Listing};
 use crate::terraform::initialised::is_configuration;
@@ -129,6 +129,21 @@ impl Files {
     pub(super) fn code_digest(&self) -> Digest {
         let is_code = |path: &str| !self.written_in_runs.contains(path) && !self.uses.is_unread_document(path);
         digest(self.versions().filter(|(entry, _)| is_code(&entry.name())))
+    }
+
+    /// The hash of the configuration, the files that it reads, and the programs. Others, such as a log, may change at any time.
+    pub(super) fn executed_digest(&self) -> Digest {
+        let is_executed = |path: &str, mode| {
+            is_configuration(path) || is_program(path, mode) || self.uses.all().any(|it| it.reads_by_name(path))
+        };
+        let of_people = self.versions().filter(|(entry, _)| !self.written_in_runs.contains(&*entry.name()));
+        digest(of_people.filter(|(entry, (_, mode))| is_executed(&entry.name(), *mode)))
+    }
+
+    /// The paths of the documents that no module reads.
+    pub(super) fn documents(&self) -> BTreeSet<String> {
+        let paths = self.versions().map(|(entry, _)| entry.name().into_owned());
+        paths.filter(|path| self.uses.is_unread_document(path)).collect()
     }
 
     pub(super) fn listing(&self) -> Listing {

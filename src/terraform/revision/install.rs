@@ -1,5 +1,6 @@
 //! The packages and the lock file in the directory of one task.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -318,6 +319,19 @@ impl Installation<'_> {
         let copies = revision.packages.iter().filter_map(copy).collect();
         let (manifest, lock) = (self.manifest_digest(revision), self.lock_digest()?);
         Ok(modules.write_marks(&Marks { manifest, copies, lock, compared: modules.marks.compared.clone() })?)
+    }
+
+    /// Hashes the code that this agent has now in the place of each local package of a revision, by directory.
+    pub fn own_code(&self, revision: &ModuleSnapshot) -> BTreeMap<String, Digest> {
+        let paths = revision.packages.iter().filter_map(|(key, package)| self.path_of(key, package));
+        paths.filter_map(|path| Some((path.to_owned(), self.sources.files(path)?.executed_digest()))).collect()
+    }
+
+    /// Whether a package that runs in place has other code than [`Self::own_code`] has found `before`.
+    pub fn is_overwritten(&self, before: &BTreeMap<String, Digest>) -> Result<bool, InstallError> {
+        let linked = self.placement()?.linked();
+        let mut in_place = before.iter().filter(|(path, _)| linked.contains(path));
+        Ok(in_place.any(|(path, code)| self.sources.files(path).is_none_or(|now| now.executed_digest() != *code)))
     }
 
     /// Where the installed modules are.

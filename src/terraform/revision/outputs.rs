@@ -7,13 +7,12 @@
 //! A new file that the module reads may be a person's, so it is an edit. It is only noted, for roll-backs to pass over.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
 use super::files::{Files, Version};
 use super::path_uses::Access;
-use super::selection::{Role, Uses};
+use super::selection::{Role, Uses, is_program};
 use super::tree::Stamp;
 use crate::terraform::initialised::is_configuration;
 
@@ -95,7 +94,6 @@ fn may_write(uses: &Uses, path: &str, original: Option<Version>) -> bool {
         return false;
     }
     let Some((_, mode)) = original else { return true };
-    let is_program = mode & 0o100 != 0 || Path::new(path).extension().is_some_and(|it| it == "sh" || it == "py");
     let has_writer = uses.all().any(|it| it.access == Access::Other || it.access == Access::Write && it.covers(path));
-    has_writer && !is_program && !uses.names(path)
+    has_writer && !is_program(path, mode) && !uses.names(path)
 }

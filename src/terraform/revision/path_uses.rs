@@ -54,6 +54,11 @@ impl PathUse {
         parts.try_fold(rest, |rest, part| Some(rest.split_once(part)?.1)).is_some_and(|rest| rest.ends_with(last))
     }
 
+    /// Whether a function reads this file by a path that is not wholly computed.
+    pub(super) fn reads_by_name(&self, path: &str) -> bool {
+        self.access == Access::Read && self.is_specific() && self.covers(path)
+    }
+
     /// Whether it matches this path or a directory above it.
     pub(super) fn covers(&self, path: &str) -> bool {
         self.matches(path) || path.match_indices('/').any(|(end, _)| self.matches(&path[..end]))

@@ -1,6 +1,7 @@
 //! Decides which entries of a package are stored, and which are compared.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
 use super::path_uses::{self, Access, PathUse};
 use super::tree::{Entry, Inode, Kind, Tree};
@@ -137,6 +138,11 @@ pub(super) fn roles(entries: &[Entry], uses: &Uses, is_local: bool, variable_fil
         needed.extend((*role != Role::Private).then(|| split(&entry.name()).0.to_owned()));
     }
     roles
+}
+
+/// Whether a file with this path and mode is a script or another program.
+pub(super) fn is_program(path: &str, mode: u32) -> bool {
+    mode & 0o100 != 0 || Path::new(path).extension().is_some_and(|it| it == "sh" || it == "py")
 }
 
 /// The directory and the last name of a path.

@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
+use chrono::DateTime;
 use tracing::{info, warn};
 
 use super::files::{self, Files, PackError, PackageDigests};
@@ -101,6 +103,21 @@ impl Sources {
     /// The files of a package. `None`: they cannot be read.
     pub fn list(&self, path: &str) -> Option<Listing> {
         Some(self.read(path).ok()?.1.listing())
+    }
+
+    /// The documents in a package that no module reads.
+    pub fn documents(&self, path: &str) -> BTreeSet<String> {
+        self.files(path).map(|files| files.documents()).unwrap_or_default()
+    }
+
+    /// The time since a compared file of a package was written, or an entry of its directory was added or removed.
+    /// `None`: it cannot be read, or that time is in the future.
+    pub fn unchanged_for(&self, path: &str) -> Option<Duration> {
+        let directory = rustix::fs::stat(path).ok()?;
+        let files = self.files(path)?;
+        let times = files.versions().map(|(entry, _)| (entry.stamp.1, entry.stamp.2));
+        let (seconds, nanoseconds) = times.chain([(directory.st_ctime, directory.st_ctime_nsec)]).max()?;
+        (clock::utc() - DateTime::from_timestamp(seconds, nanoseconds.try_into().ok()?)?).to_std().ok()
     }
 
     /// Reads a package, and puts its files into `content` under this key if they can be stored.

@@ -1,0 +1,142 @@
+//! Notices when somebody overwrites a module that a run uses in place, so that the new module does not run with the old
+//! variables.
+//!
+//! After `terraform plan`, the agent compares the files again. But `terraform apply` reads the module and applies it in one
+//! process. So for that step the task's directory gets one more file, [`CHECK_FILE`], with which Terraform itself compares
+//! them: after it has read the module, and before it changes anything.
+
+use std::collections::BTreeMap;
+use std::io::Read as _;
+use std::path::Path;
+
+use sha2::{Digest as _, Sha256};
+
+use super::files::Files;
+use super::path_uses::Access;
+use super::selection::{Role, split};
+use super::tree::Tree;
+use super::{InstallError, Installation};
+use crate::terraform::directory::{Directory, DirectoryError};
+use crate::terraform::hcl::quoted;
+use crate::terraform::initialised::is_configuration;
+
+/// The file in the task's directory that makes `terraform apply` fail if the module has changed.
+pub const CHECK_FILE: &str = "quorate.check.tf";
+/// The most files of one package that are compared, and the size of the largest. Terraform hashes them in every run.
+const FILES_MAX: usize = 1000;
+const FILE_SIZE_MAX: u64 = 16 << 20;
+
+/// What Terraform reads for a plan from the operator's directories, at one moment. Paths are as Terraform sees them.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct CodeInPlace {
+    /// The SHA-256 of each file.
+    hashes: BTreeMap<String, String>,
+    /// The number of configuration files in the directory of each module, which shows a new one.
+    counts: BTreeMap<String, usize>,
+}
+
+impl CodeInPlace {
+    /// Reads the packages of an initialised directory that are links. Blocks on the disk.
+    pub fn read(installation: &Installation<'_>) -> Result<Self, InstallError> {
+        let placement = installation.placement()?;
+        let mut code = Self::default();
+        for key in placement.list.packages().map(|module| &module.key) {
+            // Terraform keeps the link of a module that is not called any more, so its directory may be gone.
+            if let Some(path) = placement.modules.link_target(key)
+                && let Ok((tree, files)) = installation.sources.read(&path)
+            {
+                let link = installation.program.data_dir.join("modules").join(key);
+                code.add_package(&link, &tree, &files, &placement.list.directories(key));
+            }
+        }
+        Ok(code)
+    }
+
+    /// Adds the package behind this link. `modules`: the directories in it that are called.
+    fn add_package(&mut self, link: &Path, tree: &Tree, files: &Files, modules: &[String]) {
+        let in_task = |path: &str| link.join(path).to_string_lossy().into_owned();
+        for module in modules {
+            let names = files.all.iter().map(|file| file.entry.name());
+            let count = names.filter(|path| split(path).0 == module && is_loaded_configuration(path)).count();
+            self.counts.insert(in_task(module), count);
+        }
+        for path in planned_files(files, modules).into_iter().take(FILES_MAX) {
+            let mut content = Vec::new();
+            if tree.open(path.as_bytes()).and_then(|mut file| file.read_to_end(&mut content)).is_ok() {
+                self.hashes.insert(in_task(&path), quorate_proto::hex(&Sha256::digest(&content)));
+            }
+        }
+    }
+
+    /// Whether no package runs in place.
+    pub fn is_empty(&self) -> bool {
+        self.counts.is_empty()
+    }
+
+    /// Writes [`CHECK_FILE`] into a task's directory.
+    pub fn write_check(&self, dir: &Path) -> Result<(), DirectoryError> {
+        Directory::open(dir)?.replace(CHECK_FILE, self.check_text().as_bytes()).map(drop)
+    }
+
+    /// Removes [`CHECK_FILE`] from a task's directory, if it is there.
+    pub fn remove_check(dir: &Path) -> Result<(), DirectoryError> {
+        Directory::open(dir)?.remove(CHECK_FILE).map(drop)
+    }
+
+    /// A data source without instances leaves nothing in the plan or the state. A count that depends on `timestamp()` is
+    /// an error only during the plan, so a later change does not disturb an apply that has begun.
+    fn check_text(&self) -> String {
+        let mut conditions = Vec::new();
+        // Terraform normalises Unicode in strings, and may then not find the file.
+        for (path, hash) in self.hashes.iter().filter(|(path, _)| path.is_ascii()) {
+            let path = quoted(path);
+            // A file that the user of the run may not read is none that the module needs.
+            conditions.push(format!(r#"try(filesha256({path}) == "{hash}", fileexists({path}), true)"#));
+        }
+        for (dir, count) in &self.counts {
+            let names = format!(r#"fileset({}, "[^.]*.{{tf,tf.json,tofu,tofu.json}}")"#, quoted(dir));
+            conditions.push(format!("try(length({names}) <= {count}, true)"));
+        }
+        let conditions = conditions.join(",\n    ");
+        format!(
+            r#"# Generated by Quorate for one `terraform apply`, which it stops if the module has just changed.
+# If no run is under way, you can delete this file.
+
+locals {{
+  quorate_module_has_changed = contains([
+    {conditions},
+  ], false)
+}}
+
+data "terraform_remote_state" "quorate_module_check" {{
+  count   = local.quorate_module_has_changed ? 0 * length(timestamp()) : 0
+  backend = "local"
+}}
+"#
+        )
+    }
+}
+
+/// The configuration of these modules, and then the templates and other files that their functions read. The latter are
+/// left out if a module gives its path to a program, which may write them during the plan.
+fn planned_files(files: &Files, modules: &[String]) -> Vec<String> {
+    let uses: Vec<_> = modules.iter().flat_map(|module| files.uses.of_module(module)).collect();
+    let has_program = uses.iter().any(|it| matches!(it.access, Access::Other | Access::Write));
+    let mut configuration = Vec::new();
+    let mut inputs = Vec::new();
+    for file in files.all.iter().filter(|file| file.version.is_some() && file.entry.stamp.0 <= FILE_SIZE_MAX) {
+        let path = file.entry.name().into_owned();
+        let is_read = uses.iter().any(|it| it.reads_by_name(&path));
+        if is_loaded_configuration(&path) && modules.iter().any(|module| module == split(&path).0) {
+            configuration.push(path);
+        } else if is_read && !has_program && file.role == Role::Source && !files.written_in_runs.contains(&path) {
+            inputs.push(path);
+        }
+    }
+    [configuration, inputs].concat()
+}
+
+/// Whether Terraform loads this file with its module. It passes over hidden ones, such as the locks of an editor.
+fn is_loaded_configuration(path: &str) -> bool {
+    is_configuration(path) && !split(path).1.starts_with('.')
+}
