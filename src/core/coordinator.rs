@@ -433,7 +433,7 @@ impl Coordinator {
     /// Takes the leader's regular reading of its modules, to show which tasks need a reload. Edits count only with a run.
     pub fn handle_modules_read(&mut self, copies: &ModuleCopies, time: Time) {
         self.state.time = time;
-        if self.tenure.takes_changes(&self.state) && definitions::leader(&self.state).stores_modules {
+        if self.tenure.takes_changes(&self.state) {
             for (task, copy) in copies {
                 self.state.roster.note_need_of_reload(task, copy);
             }
@@ -446,6 +446,11 @@ impl Coordinator {
         if self.tenure.takes_changes(&self.state) {
             self.state.roster.retry_due(&definitions::leader(&self.state));
         }
+    }
+
+    /// Whether this agent compares its local modules with its loaded configuration, which `-once` and `-inspect` need not.
+    pub fn reads_modules(&self) -> bool {
+        self.state.settings.mode == Mode::Daemon && !self.state.settings.is_witness
     }
 
     /// Whether this agent uses no stored revisions.

@@ -17,7 +17,7 @@
 mod digest;
 mod layer;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_proto::bincode_derive::{Decode, Encode};
 use quorate_proto::message::VALUE_MAX;
@@ -351,6 +351,8 @@ pub struct Packed {
     pub content: Content,
     /// The files of the task's own package.
     pub listing: Listing,
+    /// Those of them that are documents which the module does not read.
+    pub documents: BTreeSet<String>,
     /// See [`ModuleSnapshot::module_hash`].
     pub module_hash: Option<(Digest, Digest)>,
 }

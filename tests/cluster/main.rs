@@ -32,6 +32,7 @@ mod leftovers;
 mod manual;
 mod module;
 mod notify;
+mod overwritten;
 mod partition;
 mod pause;
 mod placement;

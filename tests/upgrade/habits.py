@@ -235,6 +235,43 @@ def rollback_to_the_release(trial: Trial) -> None:
     require(trial.applied("edge") == ["1", "2", "1"], f"the first value is back: {trial.applied('edge')}")
 
 
+def change_during_a_pause(trial: Trial) -> None:
+    """The release stores a new value that it does not apply. After the upgrade only that task is behind."""
+
+    def configure(value: str) -> None:
+        changed = trial.recording_task("edge", "var.value", f'variables = {{ value = "{value}" }}')
+        trial.site.configuration = changed + trial.recording_task("same", '"1"', "")
+
+    configure("1")
+    leader = next(trial.stages(not_in=(FIRST, SECOND, THIRD)))
+    for name in ("edge", "same"):
+        succeed(leader, name)
+    command(leader, "pause", "-reason", "maintenance")
+    configure("2")
+    for program in (leader.program, trial.new):
+        leader.stop()
+        leader.start(program)
+        until("the second revision", lambda: len(leader.get("/v1/tasks/edge/history")["revisions"]) == 2)
+    states = {it["name"]: it["sync"]["state"] for it in leader.get("/v1/cluster/tasks")["tasks"]}
+    require(states == {"edge": "behind", "same": "in-sync"}, f"only edge is behind: {states}")
+    command(leader, "resume")
+    trial.wait_for("edge", "2")
+
+
+def readme_after_a_rollback(trial: Trial) -> None:
+    """A README that comes with the upgrade does not bring back what was rolled back."""
+    trial.site.configuration = trial.recording_task("edge", '"good"')
+    leader = next(trial.stages(not_in=(FIRST, SECOND, THIRD)))
+    succeed(leader, "edge")
+    trial.recording_task("edge", '"bad"')
+    succeed(leader, "edge")
+    command(leader, "task", "rollback", "-auto-approve", "edge")
+    leader.stop()
+    trial.write("edge", {"README.md": "A note.\n"})
+    succeed(trial.site.start(trial.new), "edge")
+    require(trial.applied("edge") == ["good", "bad", "good"], f"the roll-back stays: {trial.applied('edge')}")
+
+
 def waiting_plan(trial: Trial) -> None:
     """The first plan of a task waits through the upgrade, and one approval applies it."""
     trial.site.configuration = trial.recording_task("edge", '"made"', f'approval = "always"\n{ON_REQUEST}')
@@ -308,6 +345,8 @@ HABITS: list[tuple[Callable[[Trial], None], int]] = [
     (secret_for_an_application, 1),
     (deployment_and_back, 3),
     (rollback_to_the_release, 3),
+    (change_during_a_pause, 1),
+    (readme_after_a_rollback, 1),
     (waiting_plan, 1),
     (definition_of_the_leader, 3),
     (own_arguments, 3),

@@ -91,13 +91,14 @@ impl Files {
     ) -> impl Future<Output = Result<(Reloaded, ModuleCopies), String>> + use<> {
         let this = self.clone();
         let mut roster = coordinator.roster().clone();
-        let reads = !coordinator.runs_own_files();
+        let reads = coordinator.reads_modules();
+        let packs = !coordinator.runs_own_files();
         async move {
             let reload = this.reload.ok_or("this agent has no configuration files to reload")?;
             let loaded =
                 tokio::task::spawn_blocking(move || reload.load()).await.map_err(|error| error.to_string())??;
             roster.set_files(loaded.tasks.clone());
-            Ok((loaded, this.copies.read(if reads { roster.to_read() } else { Vec::new() }, true).await))
+            Ok((loaded, this.copies.read(if reads { roster.to_read() } else { Vec::new() }, packs).await))
         }
     }
 
@@ -108,7 +109,8 @@ impl Files {
     ) -> impl Future<Output = Result<Option<Box<Stored>>, Unreadable>> + use<> {
         let this = self.clone();
         let roster = coordinator.roster().clone();
-        let reads = !coordinator.runs_own_files();
+        let reads = coordinator.reads_modules();
+        let packs = !coordinator.runs_own_files();
         async move {
             let values = this.replica.values(records::OF_COORDINATOR).await?;
             let decode = tokio::task::spawn_blocking(move || Box::new(Stored::decode(&values)));
@@ -121,7 +123,7 @@ impl Files {
                 }
             }
             if reads {
-                stored.copies = this.copies.read(stored.tasks.roster(&roster).to_read(), true).await;
+                stored.copies = this.copies.read(stored.tasks.roster(&roster).to_read(), packs).await;
             }
             Ok(Some(stored))
         }
@@ -182,7 +184,7 @@ impl Files {
         let tenure = coordinator.tenure();
         let follows =
             tenure.lease().is_none() && !tenure.is_stopping() && self.transport.views.borrow().leader.is_some();
-        if leads && !coordinator.runs_own_files() {
+        if leads && coordinator.reads_modules() {
             let compare = self.clone().compare_as_leader(roster);
             tokio::spawn(async move { (compare.await, turn) });
         } else if follows {

@@ -66,6 +66,7 @@ impl Revisions {
             };
         }
         let (contents, finder) = (self.contents.clone(), self.finder.clone());
+        let packs = !coordinator.runs_own_files();
         tokio::spawn(async move {
             if let Some((spec, agent)) = last_used {
                 let task = spec.name.clone();
@@ -74,7 +75,10 @@ impl Revisions {
                     Err(why) => warn!(task = task.as_str(), %agent, "{why}: this agent's module is used"),
                 }
             }
-            let copy = contents.copies.read(module.into_iter().collect(), true).await.into_values().next();
+            let copy = match module {
+                Some(module) => contents.copies.read_for_run(module, packs).await,
+                None => None,
+            };
             drop(finder.send(Found::Copy { from, run, copy, reply }));
         });
     }

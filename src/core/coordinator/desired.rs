@@ -1,9 +1,11 @@
 //! Tells the scheduler which revision each task should have applied. It compares that with the task's last success.
 
 use super::definitions::runs_own_files;
+use super::revisions::number_of_event;
 use super::state::State;
 use crate::revision::Digest;
 use crate::roster::Secrets;
+use crate::task::report::RunResult;
 use crate::task::{RevisionKey, TaskName};
 
 /// Passes the present revision of a task on. Call it after each change of the task in the roster.
@@ -21,17 +23,29 @@ pub(super) fn note_created(task: &TaskName, state: &mut State) {
     }
 }
 
-/// Completes the last successes of earlier releases, which name no revision. They had the one that this leader has found
-/// stored, not one that its own files have made since.
+/// Completes the last successes of earlier releases, which name no revision.
 pub(super) fn take_over(state: &mut State) {
     for task in state.roster.names() {
         let Some(mut key) = revision_key(&task, state) else { continue };
         if !runs_own_files(state)
-            && let Some(stored) = state.roster.before_changes(&task).and_then(|before| before.wanted())
+            && let Some(number) = last_applied_number(&task, state)
         {
-            key.number = stored.number;
+            key.number = number;
         }
         state.tasks.definitions().assume_applied_revision(&task, key);
+    }
+}
+
+/// The number of the revision that an earlier release has applied. That is the stored one, and not one that this leader's
+/// files have made since, unless the last successful run had another module, other variables or another command.
+fn last_applied_number(name: &TaskName, state: &State) -> Option<u64> {
+    let task = state.roster.before_changes(name).cloned().unwrap_or_else(|| state.roster.entry(name));
+    let stored = task.wanted()?;
+    let mut events = state.tasks.slots.history(name).into_iter().flat_map(|history| &history.events);
+    let success = events.find(|event| event.result == RunResult::Success);
+    match success.and_then(|event| task.numbered(number_of_event(event, &task)?)) {
+        Some(applied) if !applied.does_the_same_as(stored) => Some(applied.number),
+        _ => Some(stored.number),
     }
 }
 

@@ -12,12 +12,14 @@ use tracing::warn;
 use super::definitions::{self, leader};
 use super::runs::Attempt;
 use super::state::State;
-use super::{callers, deployments, first_init};
+use super::{Mode, callers, deployments, first_init};
 use crate::definition::TaskSpec;
 use crate::delegation::calls::Reply;
 use crate::records::REVISION_CONTENT;
 use crate::revision::{Deploying, ModuleSnapshot, Order, RevisionId};
-use crate::roster::{Leader, ModuleCopy, RevisionOutcome, Roster, Standing, TaskId, TaskRevision, ToRead, UntilReload};
+use crate::roster::{
+    Leader, ModuleCopy, RevisionOutcome, Roster, Standing, Task, TaskId, TaskRevision, ToRead, UntilReload,
+};
 use crate::rules::Rule;
 use crate::task::report::{RunEvent, RunResult};
 use crate::task::{Outcome, RunId, RunKind, Start, TaskName, Trigger};
@@ -128,7 +130,8 @@ pub(super) fn last_used(task: &TaskName, state: &State) -> Option<(TaskSpec, Mem
 pub(super) fn reads(task: &TaskName, run: RunId, takes_edits: bool, state: &State) -> RunReads {
     let lacks_module = state.leading.revisions.of_run(run).is_some_and(|revision| revision.module.is_none());
     let module = match state.leading.callers.trial(run).and_then(|trial| trial.submission.as_ref()) {
-        _ if !leader(state).stores_modules => None,
+        _ if state.settings.mode != Mode::Daemon => None,
+        Some(_) if !leader(state).stores_modules => None,
         Some(submission) => submission.to_read(&state.roster),
         None if takes_edits || lacks_module => state.roster.own().to_read(task, &state.roster.entry(task)),
         None => None,
@@ -148,6 +151,11 @@ pub(super) fn take_copy(
     let leader = leader(state);
     let Some(used) = state.leading.revisions.used.get_mut(&run) else { return false };
     if !leader.stores_modules {
+        // The run uses the files on the disk, so the reading only decides whether it must wait for a reload.
+        if let Some(copy) = copy {
+            state.roster.note_need_of_reload(task, &copy);
+            state.roster.set_copy(task, copy);
+        }
         return false;
     }
     // An edit since the plan of a deployment waits for the next run.
@@ -205,8 +213,14 @@ fn adopt_module_edit(task: &TaskName, copy: Option<ModuleCopy>, roster: &mut Ros
     }
 }
 
-/// Stops a run that needs the module on the leader's disk, while that belongs to a configuration that is not loaded.
+/// Stops a run that needs the module on the leader's disk, while that belongs to another configuration than the run has.
 pub(super) fn check_files_are_loaded(task: &TaskName, run: RunId, state: &mut State) -> Result<(), Reply> {
+    if let Some(used) = state.leading.revisions.of_run(run).filter(|used| used.module.is_none())
+        && state.leading.callers.trial(run).is_none()
+        && state.roster.revision(task).is_some_and(|wanted| wanted.number > used.number)
+    {
+        return Err(Reply::Postponed("the task was reloaded before its run read the module".to_owned()));
+    }
     let needs_reload = match state.leading.callers.submission(run) {
         Some(submission) => submission.needs_reload(),
         None => state.roster.until_reload(task) == Some(UntilReload::Waits),
@@ -303,16 +317,18 @@ pub(super) fn note_outcome(run: RunId, attempt: &Attempt, outcome: &Outcome, sta
     state.roster.note_outcome(task, used.revision.number, outcome, state.time.wall.timestamp());
 }
 
+/// The number of the revision with which the run of this event has run, if that is known.
+pub(super) fn number_of_event(event: &RunEvent, task: &Task) -> Option<u64> {
+    // Earlier releases did not note the number. A run takes edits after its start, so only a module's name can tell.
+    let time = if event.revision.is_some() { event.end_time } else { event.start_time };
+    let is_it = |it: &&Arc<TaskRevision>| it.at <= time.timestamp() && it.id() == event.revision;
+    event.revision_number.or_else(|| Some(task.revisions.iter().rfind(is_it)?.number))
+}
+
 /// Takes the outcomes of a task's revisions from its events. That covers the runs which [`note_outcome`] has not seen:
 /// those under an earlier release, and the one that has created the task.
 pub(super) fn note_outcomes_in_history(name: &TaskName, state: &mut State) {
     let task = state.roster.entry(name);
-    // Earlier releases did not note the number. A run takes edits after its start, so only a module's name can tell.
-    let revision_of = |event: &RunEvent| {
-        let time = if event.revision.is_some() { event.end_time } else { event.start_time };
-        let is_it = |it: &&Arc<TaskRevision>| it.at <= time.timestamp() && it.id() == event.revision;
-        event.revision_number.or_else(|| Some(task.revisions.iter().rfind(is_it)?.number))
-    };
     for event in state.tasks.slots.history(name).into_iter().flat_map(|history| &history.events) {
         let outcome = match event.result {
             _ if event.has_trigger(Trigger::Destroy) => continue,
@@ -320,7 +336,7 @@ pub(super) fn note_outcomes_in_history(name: &TaskName, state: &mut State) {
             RunResult::Planned => RevisionOutcome::NotRun,
             _ => RevisionOutcome::Failed,
         };
-        if let Some(number) = revision_of(event) {
+        if let Some(number) = number_of_event(event, &task) {
             state.roster.note_outcome(name, number, outcome, state.time.wall.timestamp());
         }
     }

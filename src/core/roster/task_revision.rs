@@ -249,6 +249,11 @@ impl TaskRevision {
         self.module.as_ref().map(|module| module.id())
     }
 
+    /// Whether it has the module, the providers and the variables of another revision, or its command.
+    pub(crate) fn does_the_same_as(&self, other: &Self) -> bool {
+        self.id() == other.id() && (self.id().is_some() || portable(&self.spec).work == portable(&other.spec).work)
+    }
+
     /// The hash of everything that it defines.
     pub fn digest(&self) -> Digest {
         let mut spec = TaskSpec { enabled: true, ..portable(&self.spec) };

@@ -3,6 +3,7 @@
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use quorate_proto::codec;
 use serde::{Deserialize, Serialize};
@@ -17,6 +18,10 @@ use crate::revision::{Cause, Content, Digest, ModuleSnapshot, Origin, Package, P
 use crate::roster::{ModuleCopies, ModuleCopy, Providers, Roster, ToRead, plain_variables};
 use crate::terraform::revision::{Installation, PackageDigests, Program, Sources};
 use crate::terraform::{self, fingerprint};
+
+/// A run takes an edited module when its files have not changed for so long, or after so many waits.
+const QUIET_PERIOD: Duration = Duration::from_secs(1);
+const QUIET_WAITS_MAX: u32 = 3;
 
 /// What an agent reports about its copies.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,6 +49,8 @@ pub(crate) struct Copies {
     providers: Providers,
     /// The tasks as this agent last saw them. `None` just after the start, when a missing task means nothing.
     known: Mutex<Option<Roster>>,
+    /// The last usable reading of each module that the cluster does not store.
+    unstored: Mutex<ModuleCopies>,
 }
 
 /// What one pass has read, by directory. Many tasks may share a module.
@@ -65,11 +72,17 @@ pub(crate) fn providers(settings: &terraform::Settings) -> Providers {
 
 impl Copies {
     pub(crate) fn new(sources: Sources, config: Option<Arc<dyn ConfigOnDisk>>, settings: &terraform::Settings) -> Self {
-        Self { sources: sources.into(), config, providers: providers(settings), known: Mutex::default() }
+        Self {
+            sources: sources.into(),
+            config,
+            providers: providers(settings),
+            known: Mutex::default(),
+            unstored: Mutex::default(),
+        }
     }
 
     /// Reads local modules on another thread. `packs`: also the files of those that may make a revision.
-    pub(crate) async fn read(self: &Arc<Self>, wanted: Vec<ToRead>, packs: bool) -> ModuleCopies {
+    pub(crate) async fn read(self: &Arc<Self>, mut wanted: Vec<ToRead>, packs: bool) -> ModuleCopies {
         if wanted.is_empty() {
             return ModuleCopies::new();
         }
@@ -79,12 +92,57 @@ impl Copies {
             let mut copies: Vec<_> = wanted.iter().map(|it| this.copy(it, packs, &mut seen)).collect();
             // The configuration is read last, so that it is at least as new as each module.
             let on_disk = OnceCell::new();
-            for (wanted, copy) in wanted.iter().zip(&mut copies) {
-                wanted.check_config(copy, || on_disk.get_or_init(|| this.config.as_ref()?.tasks()).as_deref());
+            for (wanted, copy) in wanted.iter_mut().zip(&mut copies) {
+                this.check_config(wanted, copy, || on_disk.get_or_init(|| this.config.as_ref()?.tasks()).as_deref());
             }
             wanted.into_iter().map(|it| it.spec.name).zip(copies).collect()
         };
         tokio::task::spawn_blocking(read).await.unwrap_or_default()
+    }
+
+    /// Reads the module for a run. An edit that was made a moment ago may be the first file of a commit that is still being
+    /// copied, so it is read again after [`QUIET_PERIOD`].
+    pub(crate) async fn read_for_run(self: &Arc<Self>, wanted: ToRead, packs: bool) -> Option<ModuleCopy> {
+        let mut last = wanted.last.digests.clone();
+        let mut waits = 0;
+        loop {
+            let copy = self.read(vec![wanted.clone()], packs).await.into_values().next()?;
+            if last.is_empty() || copy.digests == last || copy.needs_reload || waits == QUIET_WAITS_MAX {
+                return Some(copy);
+            }
+            let sources = self.sources.clone();
+            let paths = copy.paths.clone();
+            let age = move || paths.values().filter_map(|path| sources.unchanged_for(path)).min();
+            let age = tokio::task::spawn_blocking(age).await.ok()?.unwrap_or_default();
+            let Some(rest) = QUIET_PERIOD.checked_sub(age) else { return Some(copy) };
+            tokio::time::sleep(rest).await;
+            last = copy.digests;
+            waits += 1;
+        }
+    }
+
+    /// Finds out whether a reading belongs to the loaded configuration. Without a stored module, a new leader has nothing
+    /// to compare it with, so it takes its last such reading as a follower.
+    fn check_config<'a>(
+        &self,
+        wanted: &mut ToRead,
+        copy: &mut ModuleCopy,
+        tasks_on_disk: impl FnOnce() -> Option<&'a [TaskSpec]>,
+    ) {
+        let name = wanted.spec.name.clone();
+        if wanted.stored(&name).next().is_some() {
+            return wanted.check_config(copy, tasks_on_disk);
+        }
+        let mut unstored = self.unstored.lock().unwrap_or_else(PoisonError::into_inner);
+        if wanted.last.digests.is_empty()
+            && let Some(last) = unstored.get(&name).filter(|last| last.config == wanted.config)
+        {
+            wanted.last.clone_from(last);
+        }
+        wanted.check_config(copy, tasks_on_disk);
+        if !copy.needs_reload {
+            unstored.insert(name, ModuleCopy { packed: None, ..copy.clone() });
+        }
     }
 
     fn copy(&self, wanted: &ToRead, packs: bool, seen: &mut Seen) -> ModuleCopy {
@@ -144,8 +202,10 @@ impl Copies {
                 Err(error) => warn!(task = spec.name.as_str(), %error, "the module at {path} cannot be read"),
             }
         }
-        packed.listing =
-            copy.paths.get(spec.name.as_str()).and_then(|path| self.sources.list(path)).unwrap_or_default();
+        if let Some(path) = copy.paths.get(spec.name.as_str()) {
+            packed.listing = self.sources.list(path).unwrap_or_default();
+            packed.documents = self.sources.documents(path);
+        }
         Packed { module_hash: module_hash(spec), ..packed }
     }
 

@@ -37,6 +37,7 @@ pub(super) fn pack(task: &str, path: Option<String>, module: u64) -> Packed {
         content: Content { packages: [(task.to_owned(), module.to_le_bytes().into())].into(), ..Content::default() },
         listing: [("main.tf".to_owned(), digest)].into(),
         module_hash: Some((digest, digest)),
+        ..Packed::default()
     }
 }
 

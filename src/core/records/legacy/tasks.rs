@@ -8,6 +8,7 @@ use quorate_proto::message::Entry;
 use serde::{Deserialize, Serialize};
 
 use crate::definition::TaskSpec;
+use crate::definition::review::Approval;
 use crate::definition::spec::{Condition, TerraformWork, Work};
 use crate::records::{Owner, REVISION_CONTENT, Record, Register, TASK, Undecodable, Values};
 use crate::revision::{Digest, Layer, ModuleSnapshot, RevisionId};
@@ -181,8 +182,19 @@ impl PartialTask {
     pub fn match_definition(&self, name: &str, own: &OwnFiles) -> DefinitionMatch {
         let Some((record, spec)) = self.record.as_ref().zip(self.spec(name, own)) else { return DefinitionMatch::Same };
         let Origin::Files { hash, enabled } = &record.origin else { return DefinitionMatch::Same };
-        if roster::is_hash_of(hash, spec) || roster::is_hash_of(hash, &self.with_stored_module(spec, record)) {
+        let has_hash = |spec: &TaskSpec| {
+            roster::is_hash_of(hash, spec) || roster::is_hash_of(hash, &self.with_stored_module(spec, record))
+        };
+        if has_hash(spec) {
             return DefinitionMatch::Same;
+        }
+        // `approval` has so few values that trying them shows whether it is the difference.
+        for approval in Approval::ALL {
+            let mut other = spec.clone();
+            other.run.review.approval = approval;
+            if has_hash(&other) {
+                return DefinitionMatch::Different;
+            }
         }
         let has_own_values = self.module.is_none()
             || Secrets::split(spec).1 != Secrets::default()
@@ -291,5 +303,33 @@ impl PartialTask {
             .into_iter()
             .flatten()
             .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn another_approval_is_not_taken_for_an_agents_own_value() {
+        let spec = |approval, working_dir: &str| {
+            let work = TerraformWork {
+                module: "a/b/c".to_owned(),
+                version: String::new(),
+                providers: Vec::new(),
+                variables: BTreeMap::new(),
+            };
+            let mut spec = TaskSpec { working_dir: working_dir.into(), ..TaskSpec::new("t", Work::Terraform(work)) };
+            spec.run.review.approval = approval;
+            spec
+        };
+        let mut record = roster::Record { deleted: false, ..roster::Record::default() };
+        record.follow_files(&spec(Approval::Always, "/one"));
+        let matched = |own| {
+            PartialTask::new(&record).match_definition("t", &OwnFiles::new(vec![own], roster::Machine::default()))
+        };
+        assert_eq!(matched(spec(Approval::Always, "/one")), DefinitionMatch::Same);
+        assert_eq!(matched(spec(Approval::Always, "/two")), DefinitionMatch::Unknown);
+        assert_eq!(matched(spec(Approval::Never, "/one")), DefinitionMatch::Different);
     }
 }

@@ -125,13 +125,30 @@ fn files_that_appear_during_runs_neither_hide_an_edit_nor_bring_it_back() {
     assert_ne!(cluster.apply_module("better", 99), good);
 }
 
+#[test]
+fn a_readme_that_comes_with_the_upgrade_undoes_no_roll_back() {
+    for (code, is_edit) in [("bad", false), ("better", true)] {
+        let mut cluster = Cluster::new(&[]);
+        let good = cluster.apply_module("good", 0);
+        cluster.apply_module("bad", 0);
+        cluster.roll_back("m");
+        // Release 0.3 has recorded no hashes of the code.
+        cluster.roster.edit(&"m".into(), 0, |task| {
+            let counted = task.record.offers.counted();
+            task.record.offers = Offers::new(counted.clone(), counted.clone());
+        });
+        assert_eq!(cluster.apply_module(code, 1) != good, is_edit);
+    }
+}
+
 impl Cluster {
     fn roll_back(&mut self, name: &str) -> TaskSpec {
         self.submit(name, Source::Earlier(None)).unwrap();
         self.roster.task(name).unwrap()
     }
 
-    /// Reloads a local module with so many files of runs, and applies the task. Returns the hash of the applied package.
+    /// Reloads a local module with so many files of runs, which its README lists, and applies the task. Returns the hash of
+    /// the applied package.
     fn apply_module(&mut self, code: &str, run_files: usize) -> Digest {
         let mut spec = module(&[]);
         let Work::Terraform(work) = &mut spec.work else { unreachable!() };
@@ -140,11 +157,17 @@ impl Cluster {
         let code = Digest::of(&(code, 0));
         let package =
             Package { digest, path: Some("/m".to_owned()), without_run_files: Some(code), ..Package::default() };
+        let packed = Packed {
+            packages: [("m".to_owned(), package)].into(),
+            listing: [("main.tf".to_owned(), code), ("README.md".to_owned(), digest)].into(),
+            documents: ["README.md".to_owned()].into(),
+            ..Packed::default()
+        };
         let copy = ModuleCopy {
             paths: [("m".to_owned(), "/m".to_owned())].into(),
             digests: [("m".to_owned(), digest)].into(),
             code_digests: [("m".to_owned(), code)].into(),
-            packed: Some(Packed { packages: [("m".to_owned(), package)].into(), ..Packed::default() }.into()),
+            packed: Some(packed.into()),
             ..ModuleCopy::default()
         };
         self.roster.reload(vec![spec], [("m".into(), copy)].into(), &self.leader);
