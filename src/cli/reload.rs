@@ -56,7 +56,9 @@ fn text(body: &Body) -> String {
         lines.push(format!("    waits: {}", clean(&why)));
     }
     if !body.leading {
-        lines.push(format!("    {agent} does not lead: its changes count when the leader has them too"));
+        lines.push(format!(
+            "    {agent} does not lead: its changes count when the leader has them too, and you reload it"
+        ));
     } else if body.added.is_empty() && body.changed.is_empty() && body.removed.is_empty() {
         lines.push("    no task changed".to_owned());
     }

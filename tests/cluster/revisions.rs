@@ -231,3 +231,26 @@ fn a_module_that_cannot_run_from_its_copy_waits_for_the_reload() {
     assert!(shown["events"].as_array().unwrap().iter().all(|event| event["success"] == true), "{shown}");
     site.end();
 }
+
+#[test]
+fn a_rejection_is_shown_until_a_run_disproves_it() {
+    let site = site_with_limit("");
+    let succeeds = |words: &[&str]| site.command(0, words).status.success();
+    check_out(&site, 5000, "kbit", "output \"typo\" { value = var.unknown }");
+    assert!(succeeds(&["reload"]));
+    eventually("the first revision serves again", || {
+        let task = task(&site, 0);
+        task["sync"]["reason"]["name"] == "revision-rejected" && task["activity"]["state"] == "idle"
+    });
+    assert!(!succeeds(&["task", "inspect", "net"]));
+    let module = site[0].dir.join("module/main.tf");
+    let typo = fs::read_to_string(&module).unwrap();
+    check_out(&site, 5000, "kbit", "");
+    assert!(succeeds(&["task", "inspect", "net"]), "the typo is taken back");
+
+    put(&module, &typo);
+    assert!(succeeds(&["pause"]) && succeeds(&["reload"]));
+    let shown = task(&site, 0);
+    assert!(shown["sync"]["reason"]["name"] == "revision-rejected" && shown["status"] == "errored", "{shown}");
+    site.end();
+}

@@ -28,10 +28,10 @@ pub(crate) async fn list(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
     let shows_lines = call.flag("diff")? && at.roles.allow_task(Role::Admin, &name);
     let mut revisions = Vec::new();
     for (place, revision) in all.iter().enumerate().rev() {
-        let before = all[..place].iter().rfind(|before| before.rejection.is_none());
+        let before = all[..place].iter().rfind(|before| before.last_rejection().is_none());
         let status = match revision.number.cmp(&current) {
             Ordering::Equal => "current",
-            _ if revision.rejection.is_some() => "rejected",
+            _ if revision.last_rejection().is_some() => "rejected",
             Ordering::Greater => "candidate",
             Ordering::Less => "replaced",
         };
@@ -47,7 +47,7 @@ pub(crate) async fn list(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
             at: rfc3339(DateTime::from_timestamp(revision.at, 0).unwrap_or_default()),
             cause: revision.cause.as_str().to_owned(),
             changes: before.map(|before| changes(at, before, revision)).unwrap_or_default(),
-            error: revision.rejection.as_ref().map(|rejection| rejection.why.clone()),
+            error: revision.last_rejection().map(|rejection| rejection.why.clone()),
             message: revision.message.clone(),
             commit: revision.commit.clone(),
             diffs,

@@ -207,6 +207,10 @@ impl Dialogue<'_> {
                 "'{task}' has {revision}; it is stored and its run has failed\n{reason}\n\
                  Later runs use it too. Remove the cause, or choose another revision from: quorate task history {task}"
             ),
+            ChangeOutcome::Failed if json["to"] == 1 => format!(
+                "'{task}' has {revision}; it is stored and its run has failed\n{reason}\n\
+                 Later runs use it too. Correct it, and deploy it again"
+            ),
             ChangeOutcome::Failed => format!(
                 "'{task}' has {revision}; it is stored and its run has failed\n{reason}\n\
                  Later runs use it too. Correct it, or go back: quorate task rollback {task}"

@@ -178,10 +178,10 @@ pub(super) fn take_copy(
     let stored = state.roster.revision(task).cloned();
     let mut preview = is_preview.then(|| state.roster.clone());
     let roster = preview.as_mut().unwrap_or(&mut state.roster);
+    adopt_module_edit(task, copy, roster, &leader);
     if state.leading.callers.inspects_newest(run) {
         roster.retry(task, &leader);
     }
-    adopt_module_edit(task, copy, roster, &leader);
     let Some(wanted) = roster.revision(task) else { return false };
     // The run has got its inputs for one definition, so only its module can still change.
     if wanted.number != used.revision.number && roster.spec_of(wanted) != roster.spec_of(&used.revision) {

@@ -30,10 +30,11 @@ impl Roster {
         });
     }
 
-    /// Removes the rejection of a task's candidate, so that the next run tries it again.
+    /// Lets the next run of a task try its rejected candidate again.
     pub fn retry(&mut self, name: &TaskName, leader: &Leader) {
         if let Some(rejected) = self.entry(name).newest().filter(|it| it.rejection.is_some() && it.is_draft()) {
-            let candidate = TaskRevision { rejection: None, ..TaskRevision::clone(rejected) };
+            let mut candidate = TaskRevision::clone(rejected);
+            candidate.retried_rejection = candidate.rejection.take();
             self.edit(name, leader.origin.at, |task| task.replace(candidate));
         }
     }

@@ -72,6 +72,9 @@ pub struct TaskRevision {
     /// Why it has not become the current revision.
     #[serde(default, skip_serializing_if = "is_default")]
     pub rejection: Option<Rejection>,
+    /// Its rejection while the next run is to try it again. That run may wait for long, so people still see it.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub retried_rejection: Option<Rejection>,
     /// The fields of later releases.
     #[serde(flatten)]
     pub unknown: UnknownFields,
@@ -105,6 +108,7 @@ impl TaskRevision {
             layers: Vec::new(),
             listing: Listing::new(),
             rejection: None,
+            retried_rejection: None,
             unknown: UnknownFields::default(),
         }
     }
@@ -203,7 +207,7 @@ impl TaskRevision {
     pub fn completed(&self, module: ModuleSnapshot, content: Content) -> Self {
         let origin = self.module.as_ref().map_or(&module.origin, |draft| &draft.origin).clone();
         let module = Some(Arc::new(ModuleSnapshot { number: self.number, origin, ..module }));
-        Self { module, layers: vec![Layer::new(content)], rejection: None, ..self.clone() }
+        Self { module, layers: vec![Layer::new(content)], rejection: None, retried_rejection: None, ..self.clone() }
     }
 
     /// The files of its module, from the contents of its [`Self::layers`].
@@ -216,6 +220,11 @@ impl TaskRevision {
     /// Whether a run must still fetch and validate its module.
     pub fn is_draft(&self) -> bool {
         self.module.as_ref().is_some_and(|module| !module.is_validated)
+    }
+
+    /// The rejection that no run has disproved yet, also while the revision is tried again.
+    pub fn last_rejection(&self) -> Option<&Rejection> {
+        if self.is_valid() { None } else { self.rejection.as_ref().or(self.retried_rejection.as_ref()) }
     }
 
     /// Whether it can run as it is: it needs no validation, and has failed none.

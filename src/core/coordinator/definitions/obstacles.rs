@@ -16,7 +16,8 @@ pub(super) fn show_obstacles(name: &TaskName, state: &mut State) {
     desired::update(name, state);
     let task = state.roster.entry(name);
     let can_go_back_from = |number| task.rollback_target().is_some_and(|target| target.number < number);
-    let revised = task.newest().filter(|newest| newest.rejection.is_none() && can_go_back_from(newest.number));
+    let unproven = task.newest().filter(|newest| !task.has_succeeded(newest.number));
+    let revised = unproven.filter(|newest| newest.rejection.is_none() && can_go_back_from(newest.number));
     state.tasks.definitions().set_revised(name, revised.map(|newest| (newest.number, newest.at)));
     for (kind, obstacle) in [
         (ObstacleKind::RevisionUnusable, unusable_revision(name, &task, state)),
@@ -49,7 +50,7 @@ fn unusable_revision(name: &TaskName, task: &Task, state: &State) -> Option<Obst
     } else if let Some(missing) = state.roster.lacks(name) {
         format!("its revision needs {missing}, which the files of the leader, {}, do not have", state.settings.me)
     } else if state.roster.until_reload(name) == Some(UntilReload::Waits) {
-        format!("{}. The revision cannot run from a stored copy", unloaded_files_text(state))
+        format!("{}. The revision cannot run from a stored copy, so reload that agent", unloaded_files_text(state))
     } else {
         return migration::obstacle(name, state);
     };
@@ -59,10 +60,11 @@ fn unusable_revision(name: &TaskName, task: &Task, state: &State) -> Option<Obst
 /// The obstacle of a task whose newest revision has failed its validation, while an earlier one serves.
 fn rejected_candidate(name: &TaskName, task: &Task) -> Option<Obstacle> {
     let candidate = task.newest().filter(|newest| newest.number != task.record.current)?;
-    let rejection = candidate.rejection.as_ref()?;
+    let rejection = candidate.last_rejection()?;
     let retry = match rejection.retry_at.and_then(|at| DateTime::from_timestamp(at, 0)) {
-        Some(at) => format!("At {at}, and at a reload, the leader tries"),
-        None => "A reload tries".to_owned(),
+        _ if candidate.rejection.is_none() => "The next run tries".to_owned(),
+        Some(at) => format!("At {at}, at a reload and at a requested run, the leader tries"),
+        None => "A reload or a requested run tries".to_owned(),
     };
     let text = format!(
         "revision {} has failed its validation, so runs use revision {}. {}. {retry} it again; correct it, or go back",
@@ -77,9 +79,10 @@ fn waiting_files(name: &TaskName, task: &Task, state: &State) -> Option<Obstacle
     let number = task.wanted()?.number;
     match state.roster.until_reload(name) {
         Some(UntilReload::KeepsRevision) => {
-            return Some(
-                kind.by_person(RELOAD, format!("{}. Runs keep revision {number}", unloaded_files_text(state))),
-            );
+            return Some(kind.by_person(
+                RELOAD,
+                format!("{}. Runs keep revision {number} until you reload that agent", unloaded_files_text(state)),
+            ));
         }
         Some(UntilReload::Waits) => return None,
         None => {}
