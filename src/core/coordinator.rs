@@ -394,10 +394,10 @@ impl Coordinator {
         time: Time,
     ) -> Result<(Order, Arc<TaskRevision>), Reply> {
         let task = self.task_of(from, run).ok_or(Reply::NotLeading)?.clone();
-        let kind = self.runs.get(run).ok_or(Reply::NotLeading)?.kind;
         let state = &mut self.state;
         state.time = time;
-        let is_served = revisions::take_copy(&task, run, kind, copy, state);
+        let fit = revisions::take_copy(&task, run, copy, state);
+        let is_served = fit == revisions::RunFit::HasWanted;
         definitions::apply_roster_changes(is_served.then_some(&task), &mut self.runs, &self.recovery, state);
         if is_served && let Some(slot) = state.tasks.slots.with_run_mut(run) {
             slot.note_uses_present_revision();
@@ -405,7 +405,7 @@ impl Coordinator {
         if state.leading.revisions.of_run(run).is_none() && !definitions::runs_own_files(state) {
             return Err(Reply::Refused("the task was changed or deleted before its run began".to_owned()));
         }
-        revisions::check_files_are_loaded(&task, run, state)?;
+        revisions::check_files_are_loaded(&task, run, fit, state)?;
         revisions::order(&task, run, state).ok_or(Reply::Done)
     }
 

@@ -229,6 +229,11 @@ fn a_module_that_cannot_run_from_its_copy_waits_for_the_reload() {
     eventually("the commit is applied", || made(&site) == ["5000kbit", "5Mbit"]);
     let shown = task(&site, 2);
     assert!(shown["events"].as_array().unwrap().iter().all(|event| event["success"] == true), "{shown}");
+
+    check_out(&site, 5, "Mbit", "typo {");
+    assert!(!site.command(0, &["task", "run", "-wait", "net"]).status.success());
+    let reason = task(&site, 0)["sync"]["reason"].clone();
+    assert!(reason["name"] == "failed" && !reason.to_string().contains("rollback"), "no revision can serve: {reason}");
     site.end();
 }
 
@@ -252,5 +257,24 @@ fn a_rejection_is_shown_until_a_run_disproves_it() {
     assert!(succeeds(&["pause"]) && succeeds(&["reload"]));
     let shown = task(&site, 0);
     assert!(shown["sync"]["reason"]["name"] == "revision-rejected" && shown["status"] == "errored", "{shown}");
+    site.end();
+}
+
+#[test]
+fn the_edit_that_ends_a_roll_back_is_planned_and_applied_with_the_variables_of_the_files() {
+    let site = site_with_limit("");
+    let succeeds = |words: &[&str]| site.command(0, words).status.success();
+    check_out(&site, 5, "kbit", "");
+    assert!(succeeds(&["reload"]) && succeeds(&["task", "run", "-wait", "net"]));
+    assert!(succeeds(&["task", "rollback", "-auto-approve", "net"]));
+    check_out(&site, 5, "Mbit", "");
+    let inspected = site.command(0, &["task", "inspect", "net"]);
+    assert!(test_support::stdout(&inspected).contains("\"5Mbit\""), "{inspected:?}");
+    assert!(succeeds(&["task", "run", "-wait", "net"]));
+    assert_eq!(made(&site), ["5000kbit", "5000kbit", "5Mbit", "5kbit"]);
+
+    check_out(&site, 5, "Mbit", "typo {");
+    assert!(succeeds(&["pause"]) && succeeds(&["reload"]) && !succeeds(&["task", "inspect", "net"]));
+    assert_ne!(task(&site, 0)["sync"]["reason"]["name"], "revision-rejected", "an inspection changes nothing");
     site.end();
 }

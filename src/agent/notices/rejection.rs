@@ -33,7 +33,7 @@ impl Rejection {
             _ => false,
         };
         let number = newest.number;
-        (is_related && number != current).then(|| Self {
+        (is_related && number != current && !task.has_lost_current_files()).then(|| Self {
             id: format!("rejected-{name}-{number}-{}", newest.at),
             text: format!("task {name} failed: revision {number} is rejected, and revision {current} goes on serving"),
         })

@@ -55,7 +55,7 @@ pub(super) fn task(
 pub(super) fn inherited(raw: Option<&Spanned<RawBuffer>>) -> Option<GlobalDefault> {
     match raw.map(|raw| &raw.value) {
         Some(own) if own.min.is_some() || own.enabled.as_ref().is_some_and(|it| !it.value) => None,
-        Some(own) if own.max.is_some() => Some(GlobalDefault::BufferMin),
+        Some(RawBuffer { max: Some(max), .. }) => Some(GlobalDefault::BufferMin { own_max: max.value }),
         _ => Some(GlobalDefault::BufferPeriod),
     }
 }

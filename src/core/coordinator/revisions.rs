@@ -14,6 +14,7 @@ use super::runs::Attempt;
 use super::state::State;
 use super::{Mode, callers, deployments, first_init};
 use crate::definition::TaskSpec;
+use crate::definition::spec::Work;
 use crate::delegation::calls::Reply;
 use crate::records::REVISION_CONTENT;
 use crate::revision::{Deploying, ModuleSnapshot, Order, RevisionId};
@@ -43,6 +44,7 @@ struct Used {
     /// The task that has this revision. `None`: it is not stored.
     owner: Option<TaskId>,
     attempt: u32,
+    kind: RunKind,
     deploying: Option<Deploying>,
 }
 
@@ -84,7 +86,11 @@ pub(super) fn begin(start: &Start, state: &mut State) {
     callers::answer_overtaken(&start.tickets, revision.number, state);
     let deploying = deployments::part_of(start, &revision, state);
     note_number(start.run, Some(revision.number), state);
-    state.leading.revisions.used.insert(start.run, Used { revision, owner, attempt: start.attempt, deploying });
+    state
+        .leading
+        .revisions
+        .used
+        .insert(start.run, Used { revision, owner, attempt: start.attempt, kind: start.kind, deploying });
 }
 
 /// Records the revision of a run that goes on from a former leader, and asks for another run if the task has a newer
@@ -97,11 +103,10 @@ pub(super) fn adopt_run(task: &TaskName, run: RunId, number: Option<u64>, state:
     if let Some(revision) = number.map_or_else(|| stored.wanted(), |number| stored.numbered(number)).cloned() {
         note_module(run, if revision.is_draft() { None } else { revision.id() }, state);
         note_number(run, Some(revision.number), state);
-        state
-            .leading
-            .revisions
-            .used
-            .insert(run, Used { revision, owner: state.roster.id(task), attempt: 0, deploying: None });
+        state.leading.revisions.used.insert(
+            run,
+            Used { revision, owner: state.roster.id(task), attempt: 0, kind: RunKind::Apply, deploying: None },
+        );
     }
 }
 
@@ -139,59 +144,84 @@ pub(super) fn reads(task: &TaskName, run: RunId, takes_edits: bool, state: &Stat
     RunReads { module, last_used: last_used(task, state) }
 }
 
+/// How a run relates to the revision that its task wants, after the leader has read the module for it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum RunFit {
+    /// It has that revision.
+    HasWanted,
+    /// It goes on with the revision with which it has started.
+    KeepsOwn,
+    /// It must not go on, because the module belongs to another definition than the one for which it has got its inputs.
+    Outdated,
+}
+
 /// Takes the module that the leader has read for a run. An edit in it makes a revision, which the run then uses. An
-/// inspection uses the edit without storing it. Returns whether the run has the revision that the task wants.
-pub(super) fn take_copy(
-    task: &TaskName,
-    run: RunId,
-    kind: RunKind,
-    copy: Option<ModuleCopy>,
-    state: &mut State,
-) -> bool {
+/// inspection uses the edit without storing it.
+pub(super) fn take_copy(task: &TaskName, run: RunId, copy: Option<ModuleCopy>, state: &mut State) -> RunFit {
     let leader = leader(state);
-    let Some(used) = state.leading.revisions.used.get_mut(&run) else { return false };
+    let Some(used) = state.leading.revisions.used.get_mut(&run) else { return RunFit::KeepsOwn };
     if !leader.stores_modules {
         // The run uses the files on the disk, so the reading only decides whether it must wait for a reload.
         if let Some(copy) = copy {
             state.roster.note_need_of_reload(task, &copy);
             state.roster.set_copy(task, copy);
         }
-        return false;
+        let is_reloaded = state.roster.revision(task).is_some_and(|wanted| wanted.number > used.revision.number);
+        let is_trial = state.leading.callers.trial(run).is_some();
+        return if is_reloaded && !is_trial { RunFit::Outdated } else { RunFit::KeepsOwn };
     }
     // An edit since the plan of a deployment waits for the next run.
     if matches!(used.deploying, Some(Deploying::Check | Deploying::Apply(_))) {
-        return false;
+        return RunFit::KeepsOwn;
     }
     if let Some(submission) = state.leading.callers.submission(run) {
         copy.inspect(|copy| submission.take_copy(copy));
         used.revision = submission.revision.clone();
-        return false;
+        return RunFit::KeepsOwn;
     }
     if used.owner != state.roster.id(task) {
-        return false;
+        return RunFit::KeepsOwn;
     }
     if let Some(copy) = &copy {
         state.roster.note_need_of_reload(task, copy);
     }
+    let kind = used.kind;
     let is_preview =
         kind == RunKind::Inspect || kind == RunKind::Terraform && !state.settings.rules.keep(Rule::StoreBeforeWrite);
     let stored = state.roster.revision(task).cloned();
     let mut preview = is_preview.then(|| state.roster.clone());
     let roster = preview.as_mut().unwrap_or(&mut state.roster);
     adopt_module_edit(task, copy, roster, &leader);
+    let is_edited = roster.revision(task).map(|it| it.number) != stored.as_ref().map(|it| it.number);
     if state.leading.callers.inspects_newest(run) {
         roster.retry(task, &leader);
     }
-    let Some(wanted) = roster.revision(task) else { return false };
-    // The run has got its inputs for one definition, so only its module can still change.
+    let Some(wanted) = roster.revision(task) else { return RunFit::KeepsOwn };
+    // The run has got its inputs for one definition. An edit that ends a roll-back brings back that of the files.
     if wanted.number != used.revision.number && roster.spec_of(wanted) != roster.spec_of(&used.revision) {
-        return false;
+        if !is_edited {
+            return RunFit::KeepsOwn;
+        }
+        if !is_preview || !differ_only_in_variables(roster.spec_of(wanted), roster.spec_of(&used.revision)) {
+            return RunFit::Outdated;
+        }
     }
     used.revision = wanted.clone();
     if is_preview && stored.as_ref() != Some(wanted) {
         used.owner = None;
     }
-    true
+    RunFit::HasWanted
+}
+
+/// Whether a plan that has started with one definition can show the other. Variables reach a run with its module.
+fn differ_only_in_variables(one: TaskSpec, other: TaskSpec) -> bool {
+    let [one, other] = [one, other].map(|mut spec| {
+        if let Work::Terraform(work) = &mut spec.work {
+            work.variables.retain(|name, _| spec.run.sensitive.contains(name));
+        }
+        spec
+    });
+    one == other
 }
 
 /// Gives the roster the leader's module of a task, and makes a revision of it if it is edited and may count.
@@ -214,21 +244,21 @@ fn adopt_module_edit(task: &TaskName, copy: Option<ModuleCopy>, roster: &mut Ros
 }
 
 /// Stops a run that needs the module on the leader's disk, while that belongs to another configuration than the run has.
-pub(super) fn check_files_are_loaded(task: &TaskName, run: RunId, state: &mut State) -> Result<(), Reply> {
-    if let Some(used) = state.leading.revisions.of_run(run).filter(|used| used.module.is_none())
-        && state.leading.callers.trial(run).is_none()
-        && state.roster.revision(task).is_some_and(|wanted| wanted.number > used.number)
-    {
-        return Err(Reply::Postponed("the task was reloaded before its run read the module".to_owned()));
-    }
+pub(super) fn check_files_are_loaded(task: &TaskName, run: RunId, fit: RunFit, state: &mut State) -> Result<(), Reply> {
     let needs_reload = match state.leading.callers.submission(run) {
         Some(submission) => submission.needs_reload(),
         None => state.roster.until_reload(task) == Some(UntilReload::Waits),
     };
-    if !needs_reload {
+    let text = if needs_reload {
+        format!("{}: run `quorate reload` there", definitions::unloaded_files_text(state))
+    } else if fit == RunFit::Outdated {
+        format!(
+            "with its edited module the task also takes its block from the leader's files: `quorate task deploy {task}` \
+             shows that plan"
+        )
+    } else {
         return Ok(());
-    }
-    let text = format!("{}: run `quorate reload` there", definitions::unloaded_files_text(state));
+    };
     Err(if state.leading.callers.trial(run).is_some() { Reply::Refused(text) } else { Reply::Postponed(text) })
 }
 
@@ -343,9 +373,10 @@ pub(super) fn note_outcomes_in_history(name: &TaskName, state: &mut State) {
 }
 
 /// Forgets the revision of an attempt that is over. Rejects that revision if it is a candidate and this was the last
-/// failed attempt to validate it, so that the current revision serves again.
+/// failed attempt to validate it, so that the current revision serves again. An inspection changes nothing.
 pub(super) fn end(task: &TaskName, run: RunId, agent: &MemberId, outcome: &Outcome, state: &mut State) {
-    if let Some(Used { revision, owner, attempt, .. }) = state.leading.revisions.used.remove(&run)
+    if let Some(Used { revision, owner, attempt, kind, .. }) = state.leading.revisions.used.remove(&run)
+        && kind != RunKind::Inspect
         && matches!(outcome, Outcome::Failure(_) | Outcome::TimedOut(_))
         && owner.is_some_and(|id| state.roster.id(task) == Some(id))
         && (!state.tasks.slots.is_open(run) || attempt >= CANDIDATE_RETRIES)

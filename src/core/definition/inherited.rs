@@ -15,7 +15,10 @@ pub enum GlobalDefault {
     /// The whole `buffer_period`.
     BufferPeriod,
     /// Only its `min`.
-    BufferMin,
+    BufferMin {
+        /// The `max` in the task's block. A larger `min` raises it.
+        own_max: Duration,
+    },
     /// `timezone`.
     Timezone,
     /// `warn_behind`.
@@ -42,8 +45,11 @@ impl TaskSpec {
         for default in &self.run.inherited.0 {
             match default {
                 GlobalDefault::BufferPeriod => block.buffer = None,
-                GlobalDefault::BufferMin => {
+                GlobalDefault::BufferMin { own_max } => {
                     if let Some(buffer) = &mut block.buffer {
+                        if buffer.max == buffer.min {
+                            buffer.max = *own_max;
+                        }
                         buffer.min = Duration::ZERO;
                     }
                 }
@@ -56,5 +62,24 @@ impl TaskSpec {
             }
         }
         Digest::of(&(block, &self.run.inherited.0))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::definition::spec::{Buffer, Work};
+
+    #[test]
+    fn a_global_min_that_raises_the_own_max_is_no_change_of_the_block() {
+        let digest = |global_min, own_max| {
+            let [min, own_max] = [global_min, own_max].map(Duration::from_secs);
+            let mut spec = TaskSpec::new("t", Work::Command { argv: Vec::new() });
+            spec.buffer = Some(Buffer { min, max: own_max.max(min) });
+            spec.run.inherited.0.insert(GlobalDefault::BufferMin { own_max });
+            spec.block_digest()
+        };
+        assert_eq!(digest(1, 6), digest(7, 6));
+        assert_ne!(digest(1, 6), digest(1, 7));
     }
 }

@@ -18,9 +18,11 @@ impl Roster {
     }
 
     /// Marks the revision with this number as rejected if it is a candidate, so that the current one goes on serving.
+    /// If that one cannot, runs keep trying the candidate, and fail with its error.
     pub fn reject(&mut self, name: &TaskName, number: u64, why: String, at: i64) {
         self.edit(name, at, |task| {
             if number > task.record.current
+                && !task.has_lost_current_files()
                 && let Some(candidate) = task.numbered(number)
             {
                 let retry_at = RETRY_AGES.iter().map(|age| candidate.at + age).find(|then| *then > at);

@@ -38,6 +38,17 @@ impl Task {
         self.newest().filter(|newest| newest.rejection.is_none()).or_else(|| self.current())
     }
 
+    /// Whether the newest revision has overwritten files of the current one that no stored copy can replace. The current one
+    /// can then neither serve nor be rolled back to.
+    pub fn has_lost_current_files(&self) -> bool {
+        let modules = [self.current(), self.newest()].map(|revision| revision?.module.as_deref());
+        let [Some(current), Some(newest)] = modules else { return false };
+        let mut only_in_place = current.local_packages().filter(|(_, package)| !package.can_run_from_copy());
+        only_in_place.any(|(key, old)| {
+            newest.packages.get(key).is_some_and(|new| new.path == old.path && new.digest != old.digest)
+        })
+    }
+
     /// The revision with this number.
     pub fn numbered(&self, number: u64) -> Option<&Arc<TaskRevision>> {
         self.revisions.iter().find(|revision| revision.number == number && !self.record.deleted)

@@ -16,7 +16,7 @@ pub(super) fn show_obstacles(name: &TaskName, state: &mut State) {
     desired::update(name, state);
     let task = state.roster.entry(name);
     let can_go_back_from = |number| task.rollback_target().is_some_and(|target| target.number < number);
-    let unproven = task.newest().filter(|newest| !task.has_succeeded(newest.number));
+    let unproven = task.newest().filter(|newest| !task.has_succeeded(newest.number) && !task.has_lost_current_files());
     let revised = unproven.filter(|newest| newest.rejection.is_none() && can_go_back_from(newest.number));
     state.tasks.definitions().set_revised(name, revised.map(|newest| (newest.number, newest.at)));
     for (kind, obstacle) in [
