@@ -1,5 +1,4 @@
 //! Delegated runs while leaders and members die: one task never has two runs at once, and a run that can go on does.
-//! Profile `lan`, with a key.
 
 use std::path::Path;
 use std::time::Duration;
@@ -7,7 +6,7 @@ use std::time::Duration;
 use quorate::api::bodies::ClusterTaskBody;
 use rustix::process::Signal;
 use serde_json::json;
-use test_support::{Site, eventually, new_key, within};
+use test_support::{Site, eventually, new_key, until, within};
 
 /// A task that runs for `milliseconds` on one of the members `ids`.
 struct Shared {
@@ -48,6 +47,18 @@ fn shared_at(mut site: Site, tasks: &[Shared], more: &str) -> Site {
     site
 }
 
+/// Three agents for a test that counts the changes of the leader. Their lease outlasts the pauses of a busy machine.
+fn calm_site() -> Site {
+    Site::new(3, "calm", "5400ms", Vec::new())
+}
+
+/// The task `long` is under way on this member, until the test finishes its run.
+fn with_run_to_adopt(executor: &'static [&'static str; 1]) -> Site {
+    let site = shared_at(calm_site(), &[Shared { name: "long", milliseconds: 600_000, ids: executor }], "");
+    assert_eq!(begun(&site, "long", 0), executor[0]);
+    site
+}
+
 /// Waits until run `number` of the task is under way, and returns its executor.
 fn begun(site: &Site, task: &str, number: usize) -> String {
     let mut agent = String::new();
@@ -84,11 +95,11 @@ fn went_well(site: &Site, number: usize, task: &str) -> u64 {
 
 #[test]
 fn a_run_goes_on_when_its_leader_is_killed_and_the_next_one_tells_its_end() {
-    let site = shared(&[Shared { name: "long", milliseconds: 6_000, ids: &["a3"] }]);
-    assert_eq!(begun(&site, "long", 0), "a3");
+    let site = with_run_to_adopt(&["a3"]);
     site[0].kill_with_guardian();
     site.wait_leader(1, &[1, 2]);
     site[1].wait_log("the run of the former leader continues");
+    site.resource.finish_runs();
     assert_eq!(went_well(&site, 1, "long"), 2);
     let runs = site.resource.runs_of("long");
     assert!(runs.len() == 1 && runs[0].ended && !runs[0].interrupted, "{runs:?}");
@@ -100,10 +111,10 @@ fn a_run_goes_on_when_its_leader_is_killed_and_the_next_one_tells_its_end() {
 
 #[test]
 fn an_executor_that_becomes_the_leader_stores_the_log_of_its_run_once() {
-    let site = shared(&[Shared { name: "long", milliseconds: 6_000, ids: &["a2"] }]);
-    assert_eq!(begun(&site, "long", 0), "a2");
+    let site = with_run_to_adopt(&["a2"]);
     site[0].kill_with_guardian();
     site[1].wait_log("the run of the former leader continues");
+    site.resource.finish_runs();
     went_well(&site, 1, "long");
     eventually("the log is stored", || crate::interrupted::runs(&site, 2, "long")[0]["log"]["open"] == false);
     let log = String::from_utf8(site.command(2, &["task", "logs", "long"]).stdout).unwrap();
@@ -113,10 +124,10 @@ fn an_executor_that_becomes_the_leader_stores_the_log_of_its_run_once() {
 
 #[test]
 fn a_leader_that_returns_shows_the_whole_log_of_a_run_that_it_had_handed_over() {
-    let site = shared(&[Shared { name: "long", milliseconds: 6_000, ids: &["a3"] }]);
-    assert_eq!(begun(&site, "long", 0), "a3");
+    let site = with_run_to_adopt(&["a3"]);
     assert!(site.command(0, &["step-down"]).status.success());
     site[1].wait_log("the run of the former leader continues");
+    site.resource.finish_runs();
     eventually("it has ended", || site.resource.runs_of("long")[0].ended);
     let log = |agent| String::from_utf8(site.command(agent, &["task", "logs", "long"]).stdout).unwrap();
     eventually("a2 has the end of the log", || log(1).ends_with(" success\n"));
@@ -128,7 +139,7 @@ fn a_leader_that_returns_shows_the_whole_log_of_a_run_that_it_had_handed_over() 
 
 #[test]
 fn the_log_of_an_adopted_retry_has_all_attempts() {
-    let site = Site::new(3, "lan", "1h", Vec::new());
+    let site = Site::new(3, "calm", "1h", Vec::new());
     let (failed, gate) = (site.path().join("failed"), site.path().join("gate"));
     let script =
         "[ -e $0 ] || { touch $0; echo one; exit 1; }; echo two; until [ -e $1 ]; do sleep 0.05; done; echo three";
@@ -152,12 +163,13 @@ fn the_log_of_an_adopted_retry_has_all_attempts() {
 
 #[test]
 fn a_run_goes_on_when_its_leader_steps_down() {
-    let site = shared(&[Shared { name: "long", milliseconds: 8_000, ids: &["a3"] }]);
-    assert_eq!(begun(&site, "long", 0), "a3");
+    let site = with_run_to_adopt(&["a3"]);
     site.command(0, &["step-down"]);
     site.wait_leader(1, &[0, 1, 2]);
     site.command(1, &["step-down"]);
     site.wait_leader(0, &[0, 1, 2]);
+    site[0].wait_log("the run of the former leader continues");
+    site.resource.finish_runs();
     // The epoch grew twice.
     assert_eq!(went_well(&site, 0, "long"), 3);
     let runs = site.resource.runs_of("long");
@@ -167,8 +179,7 @@ fn a_run_goes_on_when_its_leader_steps_down() {
 
 #[test]
 fn an_adopted_run_stays_cancelled() {
-    let site = shared(&[Shared { name: "long", milliseconds: 600_000, ids: &["a3"] }]);
-    assert_eq!(begun(&site, "long", 0), "a3");
+    let site = with_run_to_adopt(&["a3"]);
     site[0].kill_with_guardian();
     site.wait_leader(1, &[1, 2]);
     site[1].wait_log("the run of the former leader continues");
@@ -212,10 +223,11 @@ fn a_run_whose_agent_is_stopped_is_waited_for_and_never_overlaps_with_the_next()
 
 #[test]
 fn the_executor_itself_becomes_the_leader_and_its_run_goes_on() {
-    let site = shared(&[Shared { name: "long", milliseconds: 6_000, ids: &["a2"] }]);
-    assert_eq!(begun(&site, "long", 0), "a2");
+    let site = with_run_to_adopt(&["a2"]);
     site[0].kill_with_guardian();
     site.wait_leader(1, &[1, 2]);
+    site[1].wait_log("the run of the former leader continues");
+    site.resource.finish_runs();
     assert_eq!(went_well(&site, 1, "long"), 2);
     let runs = site.resource.runs_of("long");
     assert!(runs.len() == 1 && runs[0].ended, "{runs:?}");
@@ -324,7 +336,7 @@ fn an_apply_goes_on_under_the_next_leader_and_saves_its_state() {
     );
     site.found();
     let lines = |made: &Path| std::fs::read_to_string(made).unwrap_or_default();
-    eventually("the apply is under way", || lines(&made) == "first\n");
+    until("the apply is under way", || lines(&made) == "first\n");
     site[0].kill_with_guardian();
     site.wait_leader(1, &[1, 2]);
     assert_eq!(went_well(&site, 1, "net"), 2);
@@ -333,7 +345,7 @@ fn an_apply_goes_on_under_the_next_leader_and_saves_its_state() {
     let text = state.to_string();
     assert!(text.contains("\"task\":\"net\"") && text.contains("\"errored\":[]"), "{text}");
     assert_eq!(site[1].send("POST", "/v1/tasks/net/run", None).unwrap().status, 202);
-    eventually("it runs again", || now(&site, 1, "net").is_some_and(|task| task.events.len() == 2));
+    until("it runs again", || now(&site, 1, "net").is_some_and(|task| task.events.len() == 2));
     assert_eq!(lines(&made), "first\nsecond\n", "the state knows all of it: {}", json!(state));
     site.end();
 }

@@ -21,7 +21,7 @@ word=beat
 if [ "$kind" = orphan ]; then trap '' INT TERM HUP; word=orphan; else trap 'line int; exit 130' INT; line start; fi
 if [ "$kind" = stubborn ]; then setsid "$0" "$record" "$agent" "$length" orphan & fi
 until=$(( ${EPOCHREALTIME/./} + length * 1000 ))
-while (( ${EPOCHREALTIME/./} < until )); do read -r -t 0.025 -u "$nap"; line "$word"; done
+while (( ${EPOCHREALTIME/./} < until )) && [ ! -e "$record.finish" ]; do read -r -t 0.025 -u "$nap"; line "$word"; done
 [ "$kind" = orphan ] || line end
 "#;
 
@@ -63,6 +63,11 @@ impl Resource {
         std::fs::set_permissions(&work, std::fs::Permissions::from_mode(0o755)).expect("make it a program");
         std::fs::write(&record, "").expect("make the record");
         Self { record, work }
+    }
+
+    /// Lets all runs, also later ones, come to their own end at once.
+    pub fn finish_runs(&self) {
+        std::fs::write(self.record.with_extension("finish"), "").expect("tell the runs to finish");
     }
 
     pub fn lines(&self) -> Vec<Line> {
