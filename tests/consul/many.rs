@@ -1,10 +1,13 @@
 //! The agent watches many services over few connections and misses no change.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
+use futures_util::future::{join, join_all};
 use quorate::definition::consul_query::{ConsulQuery, ServiceQuery};
 use quorate::source::consul::Settings;
 use serde_json::json;
+use test_support::wait::LIMIT;
 
 use super::agent::WatchedConsul;
 use super::service;
@@ -21,15 +24,36 @@ fn connections(port: u16) -> usize {
     established.map(|row| row[1]).collect::<BTreeSet<_>>().len()
 }
 
-#[tokio::test(flavor = "multi_thread")]
+/// A watcher without queries that has nine idle connections. It opens a tenth only if those are not enough.
+///
+/// A pool that grows while Consul answers can get spare connections: a request takes one that becomes free, and the one
+/// that it has begun to open stays in the pool.
+async fn watcher_with_nine_connections(consul: &WatchedConsul) -> TestWatcher {
+    let watcher = TestWatcher::start(&consul.settings(), &[]).await;
+    consul.pause();
+    let reads = join_all((0..9).map(|_| watcher.inner.kv_get("absent")));
+    let resume = async {
+        while connections(consul.watched_port()) < 9 {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        consul.resume();
+    };
+    let (answers, ()) = tokio::time::timeout(LIMIT, join(reads, resume)).await.expect("nine connections are opened");
+    assert!(answers.iter().all(Result::is_ok), "{answers:?}");
+    watcher
+}
+
+/// With one worker, a busy machine cannot delay the return of a connection to the pool while other requests go on.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn five_hundred_services_need_fewer_than_ten_connections() {
     let consul = WatchedConsul::start();
     let queries: Vec<ConsulQuery> = (0..500).map(|n| service(&format!("s{n}"))).collect();
     for n in 0..500 {
         consul.register_node(&format!("n{}", n % 10), &format!("s{n}"), "passing");
     }
+    let mut watcher = watcher_with_nine_connections(&consul).await;
     let began = std::time::Instant::now();
-    let mut watcher = TestWatcher::start(&consul.settings(), &queries).await;
+    watcher.inner.set_queries(queries.into_iter().collect());
     let mut most = 0;
     for n in (20..=500).step_by(20) {
         watcher.until("first answers", |it| it.told.len() >= n).await;
