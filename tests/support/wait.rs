@@ -43,7 +43,7 @@ pub fn within(limit: Duration, what: &str, mut condition: impl FnMut() -> bool) 
     while !condition() {
         assert!(begun.elapsed() < limit, "not within {limit:?}: {what}");
         // A long wait looks less often, because the requests would take more processor time than the agents.
-        std::thread::sleep((begun.elapsed() / 4).clamp(Duration::from_millis(15), Duration::from_millis(120)));
+        std::thread::sleep((begun.elapsed() / 4).clamp(Duration::from_millis(15), Duration::from_millis(250)));
     }
     begun.elapsed()
 }
