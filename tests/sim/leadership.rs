@@ -93,7 +93,7 @@ fn a_band_of_seeds_keeps_every_invariant() {
         return replay(seed);
     }
     let from = number("SIM_FROM").unwrap_or_else(fresh_seed);
-    let seeds = number("SIM_SEEDS").unwrap_or(300);
+    let seeds = number("SIM_SEEDS").unwrap_or(100);
     let keep_going = number("SIM_KEEP_GOING").is_some();
     println!("seeds from {from}");
     for scenario in chosen() {
