@@ -38,7 +38,7 @@ mod sources;
 mod tests;
 mod tree;
 
-pub use self::code_in_place::{CHECK_FILE, CodeInPlace};
+pub use self::code_in_place::{CHECK_FILE, CodeInPlace, Guarded};
 pub use self::data_sources::{installed_modules_ask_server, stored_modules_ask_server};
 pub use self::files::{PackError, PackageDigests, list_packed};
 pub use self::install::{InstallError, Installation, Program};

@@ -71,11 +71,20 @@ fn a_module_that_alone_changes_as_the_apply_starts_is_applied_as_a_new_revision(
 }
 
 #[test]
+fn a_data_file_that_changes_before_every_apply_does_not_stop_the_task() {
+    let site = start(1, Mode::Quorum, "");
+    before(&site, "apply", r#"printf s >> module/unit; cp "$0" "${0%/*}/before-apply""#);
+    run(&site);
+    assert_eq!(device(&site), ["5000kbit", "5000kbitss"]);
+    site.end();
+}
+
+#[test]
 fn without_stored_modules_only_a_mixture_waits_for_the_reload() {
     let site = start(2, Mode::Alive, "");
     shell(&site, "printf byte > module/unit");
     run(&site);
-    shell(&site, FIVE);
+    shell(&site, &format!("{FIVE}; echo note > module/README.md"));
     run(&site);
     shell(&site, MEGA);
     // The request is refused if the leader has seen the files already. Otherwise its run finds them.

@@ -10,7 +10,7 @@ use crate::input::{Input, Step};
 /// By agent and input.
 type Known = BTreeMap<(u64, u64), Option<Arc<Step>>>;
 
-/// See the module. The map is split, so that threads rarely wait for each other.
+/// Results that are computed only once. The map is split, so that threads rarely wait for each other.
 pub(crate) struct Memo {
     shards: Vec<Mutex<Known>>,
 }

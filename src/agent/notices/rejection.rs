@@ -33,7 +33,8 @@ impl Rejection {
             _ => false,
         };
         let number = newest.number;
-        (is_related && number != current && !task.has_lost_current_files()).then(|| Self {
+        let current_serves = newest.last_rejection().is_some() || !task.has_lost_current_files();
+        (is_related && number != current && current_serves).then(|| Self {
             id: format!("rejected-{name}-{number}-{}", newest.at),
             text: format!("task {name} failed: revision {number} is rejected, and revision {current} goes on serving"),
         })

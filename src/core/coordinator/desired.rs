@@ -1,4 +1,4 @@
-//! Tells the scheduler which revision each task should have applied. It compares that with the task's last success.
+//! Tells the tasks which revision each should have applied. "In sync" compares that with the last success.
 
 use super::definitions::runs_own_files;
 use super::revisions::number_of_event;

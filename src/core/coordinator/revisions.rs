@@ -253,7 +253,7 @@ pub(super) fn check_files_are_loaded(task: &TaskName, run: RunId, fit: RunFit, s
         format!("{}: run `quorate reload` there", definitions::unloaded_files_text(state))
     } else if fit == RunFit::Outdated {
         format!(
-            "with its edited module the task also takes its block from the leader's files: `quorate task deploy {task}` \
+            "with its edited module the task also takes its block from the leader's files: `quorate task deploy -inspect {task}` \
              shows that plan"
         )
     } else {

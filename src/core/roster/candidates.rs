@@ -18,11 +18,16 @@ impl Roster {
     }
 
     /// Marks the revision with this number as rejected if it is a candidate, so that the current one goes on serving.
-    /// If that one cannot, runs keep trying the candidate, and fail with its error.
+    /// If that one cannot run on this agent any more, runs keep trying the candidate, and fail with its error.
     pub fn reject(&mut self, name: &TaskName, number: u64, why: String, at: i64) {
+        let task = self.entry(name);
+        let own = self.task(name).and_then(|spec| self.own.copy(&spec));
+        let has_candidate_on_disk = own.is_some_and(|copy| !copy.differs_from(&task));
+        if has_candidate_on_disk && task.has_lost_current_files() {
+            return;
+        }
         self.edit(name, at, |task| {
             if number > task.record.current
-                && !task.has_lost_current_files()
                 && let Some(candidate) = task.numbered(number)
             {
                 let retry_at = RETRY_AGES.iter().map(|age| candidate.at + age).find(|then| *then > at);

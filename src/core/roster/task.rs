@@ -39,7 +39,7 @@ impl Task {
     }
 
     /// Whether the newest revision has overwritten files of the current one that no stored copy can replace. The current one
-    /// can then neither serve nor be rolled back to.
+    /// can then neither serve nor be rolled back to, unless another agent still has them.
     pub fn has_lost_current_files(&self) -> bool {
         let modules = [self.current(), self.newest()].map(|revision| revision?.module.as_deref());
         let [Some(current), Some(newest)] = modules else { return false };

@@ -139,6 +139,10 @@ impl Copies {
         {
             wanted.last.clone_from(last);
         }
+        // Such a task would wait for the reload, and a README is no reason for that.
+        if copy.code_digests == wanted.last.code_digests {
+            wanted.last.digests.clone_from(&copy.digests);
+        }
         wanted.check_config(copy, tasks_on_disk);
         if !copy.needs_reload {
             unstored.insert(name, ModuleCopy { packed: None, ..copy.clone() });

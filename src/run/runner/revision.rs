@@ -18,7 +18,9 @@ use crate::roster::plain_variables;
 use crate::run::delegation::DelegatedLeases;
 use crate::run::revisions::Copies;
 use crate::task::{RunId, Start};
-use crate::terraform::revision::{CodeInPlace, InstallError, Installation, Placement, Program, Providers, Writing};
+use crate::terraform::revision::{
+    CodeInPlace, Guarded, InstallError, Installation, Placement, Program, Providers, Writing,
+};
 use crate::terraform::{self, RequiredProvider};
 
 /// Gives runs their revisions.
@@ -41,6 +43,7 @@ pub(super) struct RunRevision {
     leader: Arc<DelegatedLeases>,
     /// This revision or one with the same providers, if this agent has prepared it.
     prepared: Option<Arc<Prepared>>,
+    guarded: Guarded,
     progress: Mutex<Progress>,
 }
 
@@ -99,6 +102,7 @@ impl RunRevisions {
         let spec = Arc::new(spec);
         let prepared = self.prepared.get(&start.task).filter(|it| it.revision.providers == revision.providers);
         let prepared = Prepared::if_intact(prepared).await;
+        let guarded = if order.draft.is_some() { Guarded::Configuration } else { Guarded::AllCode };
         let progress = Mutex::new(Progress {
             order,
             content: content.map(Arc::new),
@@ -107,7 +111,8 @@ impl RunRevisions {
             expected: ExpectedCode::Whole(BTreeMap::new()),
         });
         let (run, copies, leader) = (start.run, self.copies.clone(), self.leader.clone());
-        let revision = RunRevision { run, spec: spec.clone(), definition: pinned, copies, leader, prepared, progress };
+        let revision =
+            RunRevision { run, spec: spec.clone(), definition: pinned, copies, leader, prepared, guarded, progress };
         Ok(Some((Box::new(Start { spec, ..start.clone() }), Arc::new(revision))))
     }
 }
@@ -143,7 +148,7 @@ impl RunRevision {
         let installation = self.installation(program);
         let draft = order.draft.map(|draft| ModuleSnapshot { is_validated: false, ..draft });
         let revision = draft.as_ref().or(order.stored.as_ref()).ok_or_else(unreadable)?;
-        let own_code = installation.own_code(revision);
+        let own_code = installation.own_code(revision, self.guarded);
         lock(&self.progress).expected = ExpectedCode::Whole(own_code);
         let install = || {
             if let Some((stored, draft)) = order.stored.as_ref().zip(draft.as_ref()) {
@@ -226,8 +231,10 @@ impl RunRevision {
         let program = program.clone();
         let expected = lock(&self.progress).expected.clone();
         let compare = move || match expected {
-            ExpectedCode::Whole(before) => this.installation(&program).is_overwritten(&before),
-            ExpectedCode::Planned(before) => CodeInPlace::read(&this.installation(&program)).map(|now| now != *before),
+            ExpectedCode::Whole(before) => this.installation(&program).is_overwritten(&before, this.guarded),
+            ExpectedCode::Planned(before) => {
+                CodeInPlace::read(&this.installation(&program), this.guarded).map(|now| now != *before)
+            }
         };
         // A failed `init` may have left no list of modules, and then its own error says more.
         if blocking(compare).await.unwrap_or(false) {
@@ -243,7 +250,7 @@ impl RunRevision {
         }
         let this = self.clone();
         let own_program = program.clone();
-        let code = Arc::new(blocking(move || CodeInPlace::read(&this.installation(&own_program))).await?);
+        let code = Arc::new(blocking(move || CodeInPlace::read(&this.installation(&own_program), this.guarded)).await?);
         self.check_not_overwritten(program).await?;
         lock(&self.progress).expected = ExpectedCode::Planned(code.clone());
         Ok(code)

@@ -26,6 +26,16 @@ pub const CHECK_FILE: &str = "quorate.check.tf";
 const FILES_MAX: usize = 1000;
 const FILE_SIZE_MAX: u64 = 16 << 20;
 
+/// Which files of a module must not change while a run reads it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Guarded {
+    /// Its configuration, the files that it reads, and its programs.
+    AllCode,
+    /// Only its configuration. This is for the first run of a revision: another program may rewrite a file that the module
+    /// reads all the time. Each change makes a revision, and no run would get through.
+    Configuration,
+}
+
 /// What Terraform reads for a plan from the operator's directories, at one moment. Paths are as Terraform sees them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CodeInPlace {
@@ -37,7 +47,7 @@ pub struct CodeInPlace {
 
 impl CodeInPlace {
     /// Reads the packages of an initialised directory that are links. Blocks on the disk.
-    pub fn read(installation: &Installation<'_>) -> Result<Self, InstallError> {
+    pub fn read(installation: &Installation<'_>, guarded: Guarded) -> Result<Self, InstallError> {
         let placement = installation.placement()?;
         let mut code = Self::default();
         for key in placement.list.packages().map(|module| &module.key) {
@@ -46,21 +56,22 @@ impl CodeInPlace {
                 && let Ok((tree, files)) = installation.sources.read(&path)
             {
                 let link = installation.program.data_dir.join("modules").join(key);
-                code.add_package(&link, &tree, &files, &placement.list.directories(key));
+                code.add_package(&link, &tree, &files, &placement.list.directories(key), guarded);
             }
         }
         Ok(code)
     }
 
     /// Adds the package behind this link. `modules`: the directories in it that are called.
-    fn add_package(&mut self, link: &Path, tree: &Tree, files: &Files, modules: &[String]) {
+    fn add_package(&mut self, link: &Path, tree: &Tree, files: &Files, modules: &[String], guarded: Guarded) {
         let in_task = |path: &str| link.join(path).to_string_lossy().into_owned();
         for module in modules {
             let names = files.all.iter().map(|file| file.entry.name());
             let count = names.filter(|path| split(path).0 == module && is_loaded_configuration(path)).count();
             self.counts.insert(in_task(module), count);
         }
-        for path in planned_files(files, modules).into_iter().take(FILES_MAX) {
+        let is_guarded = |path: &String| guarded == Guarded::AllCode || is_configuration(path);
+        for path in planned_files(files, modules).into_iter().filter(is_guarded).take(FILES_MAX) {
             let mut content = Vec::new();
             if tree.open(path.as_bytes()).and_then(|mut file| file.read_to_end(&mut content)).is_ok() {
                 self.hashes.insert(in_task(&path), quorate_proto::hex(&Sha256::digest(&content)));

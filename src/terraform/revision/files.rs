@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read as _};
 use std::path::Path;
 
+use super::Guarded;
 use super::pack::{self, Item, Pack, Packer, UNPACKED_MAX};
 use super::path_uses::{Access, PathUse};
 use super::selection::{self, Role, Uses, is_program, split, was_left_out};
@@ -131,13 +132,14 @@ impl Files {
         digest(self.versions().filter(|(entry, _)| is_code(&entry.name())))
     }
 
-    /// The hash of the configuration, the files that it reads, and the programs. Others, such as a log, may change at any time.
-    pub(super) fn executed_digest(&self) -> Digest {
-        let is_executed = |path: &str, mode| {
-            is_configuration(path) || is_program(path, mode) || self.uses.all().any(|it| it.reads_by_name(path))
+    /// The hash of the files that must not change under a run. Others, such as a log, may change at any time.
+    pub(super) fn guarded_digest(&self, guarded: Guarded) -> Digest {
+        let is_guarded = |path: &str, mode| {
+            let is_code = is_program(path, mode) || self.uses.all().any(|it| it.reads_by_name(path));
+            is_configuration(path) || guarded == Guarded::AllCode && is_code
         };
         let of_people = self.versions().filter(|(entry, _)| !self.written_in_runs.contains(&*entry.name()));
-        digest(of_people.filter(|(entry, (_, mode))| is_executed(&entry.name(), *mode)))
+        digest(of_people.filter(|(entry, (_, mode))| is_guarded(&entry.name(), *mode)))
     }
 
     /// The paths of the documents that no module reads.

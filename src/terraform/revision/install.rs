@@ -11,7 +11,7 @@ use super::manifest::{self, Manifest, is_key};
 use super::pack::Pack;
 use super::path_uses::PathUse;
 use super::placement::{self, Placement};
-use super::{Sources, lock};
+use super::{Guarded, Sources, lock};
 use crate::revision::{Content, Definition, Digest, ModuleSnapshot, Package};
 use crate::terraform::binary::Kind;
 use crate::terraform::directory::{Directory, DirectoryError};
@@ -322,16 +322,16 @@ impl Installation<'_> {
     }
 
     /// Hashes the code that this agent has now in the place of each local package of a revision, by directory.
-    pub fn own_code(&self, revision: &ModuleSnapshot) -> BTreeMap<String, Digest> {
+    pub fn own_code(&self, revision: &ModuleSnapshot, guarded: Guarded) -> BTreeMap<String, Digest> {
         let paths = revision.packages.iter().filter_map(|(key, package)| self.path_of(key, package));
-        paths.filter_map(|path| Some((path.to_owned(), self.sources.files(path)?.executed_digest()))).collect()
+        paths.filter_map(|path| Some((path.to_owned(), self.sources.files(path)?.guarded_digest(guarded)))).collect()
     }
 
     /// Whether a package that runs in place has other code than [`Self::own_code`] has found `before`.
-    pub fn is_overwritten(&self, before: &BTreeMap<String, Digest>) -> Result<bool, InstallError> {
+    pub fn is_overwritten(&self, before: &BTreeMap<String, Digest>, guarded: Guarded) -> Result<bool, InstallError> {
         let linked = self.placement()?.linked();
         let mut in_place = before.iter().filter(|(path, _)| linked.contains(path));
-        Ok(in_place.any(|(path, code)| self.sources.files(path).is_none_or(|now| now.executed_digest() != *code)))
+        Ok(in_place.any(|(path, code)| self.sources.files(path).is_none_or(|now| now.guarded_digest(guarded) != *code)))
     }
 
     /// Where the installed modules are.

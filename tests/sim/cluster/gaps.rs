@@ -2,7 +2,7 @@
 
 use crate::leadership::clock::Real;
 
-/// See the module. Sets of hosts are bits.
+/// Measures the times without a leader. Sets of hosts are bits.
 #[derive(Debug, Default)]
 pub(super) struct Gaps {
     since: Real,
