@@ -179,7 +179,7 @@ impl Roster {
         &self.last_changes
     }
 
-    /// Grows with every change.
+    /// Grows with every change but the outcome of a revision.
     pub fn version(&self) -> u64 {
         self.version
     }

@@ -115,9 +115,12 @@ impl Roster {
     pub fn note_outcome(&mut self, name: &TaskName, number: u64, outcome: RevisionOutcome, at: i64) {
         let task = self.entry(name);
         if task.numbered(number).is_some() && task.outcome(number) < Some(outcome) {
+            // A new version makes the leader go through all tasks, and each first run has an outcome.
+            let version = self.version;
             self.edit(name, at, |task| {
                 task.record.outcomes.insert(number, outcome);
             });
+            self.version = version;
         }
     }
 }
