@@ -298,7 +298,7 @@ impl Order {
 
     /// Its name. `None`: it is a draft, which `init` may still change.
     pub fn id(&self) -> Option<RevisionId> {
-        self.stored.as_ref().filter(|_| self.draft.is_none()).map(ModuleSnapshot::id)
+        if self.draft.is_some() { None } else { self.stored.as_ref().map(ModuleSnapshot::id) }
     }
 
     /// What stands for it in the fingerprint of the run. `None`: that is unknown.

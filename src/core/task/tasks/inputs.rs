@@ -132,6 +132,9 @@ impl InputHandler<'_> {
         {
             let spec = &slot.definition.spec;
             slot.add_trigger(trigger, spec.buffer.or_else(|| buffer_for_related_answers(spec)), at);
+            if !self.scheduler.settings.take_over_all {
+                replace_skippable_trigger(slot, trigger);
+            }
         }
     }
 
@@ -202,5 +205,18 @@ fn trigger_for_change(condition: &Condition, query: &Query, before: &Data, after
         }
         (Condition::ConsulKv { .. }, ..) => Some(Trigger::ConsulKv),
         _ => Some(Trigger::Services),
+    }
+}
+
+/// Lets a trigger of the condition replace that of a take-over or reload which waits for a pause or a window. Their runs skip
+/// an unchanged module even if it has data sources, and a change that only those see would be lost.
+fn replace_skippable_trigger(slot: &mut Slot, trigger: Trigger) {
+    let would_be_skipped = slot.definition.spec.module().is_some() && slot.applied().difference().is_none();
+    if would_be_skipped
+        && !slot.forceable().is_empty()
+        && let Some(pending) = &mut slot.pending
+        && matches!(pending.trigger, Trigger::TakeOver | Trigger::Reload)
+    {
+        pending.trigger = trigger;
     }
 }

@@ -54,3 +54,13 @@ fn a_tick_behind_the_trigger_of_a_new_leader_is_not_lost() {
     let start = world.started();
     assert_eq!((start.trigger, start.skip_if_fingerprint), (Trigger::Schedule, None));
 }
+
+#[test]
+fn a_change_behind_the_trigger_of_a_new_leader_reaches_the_data_sources() {
+    let mut world = World::calm(vec![module(on_members("a", None))]);
+    set_paused(&mut world, true);
+    world.lead(2);
+    world.members(&["a", "c"]);
+    set_paused(&mut world, false);
+    assert!(crate::attempt::minds_data_sources(&world.started()));
+}
