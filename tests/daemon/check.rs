@@ -215,8 +215,9 @@ fn a_running_agent_is_no_obstacle_to_its_check() {
     let out = sandbox.run(&["config", "check", "-config-file", "same.hcl"]);
     let said = String::from_utf8_lossy(&out.stdout);
     assert!(out.status.success(), "{said}");
-    assert!(said.contains("on this machine\n  note\n") && said.contains("is in use by"), "{said}");
+    // Where a line breaks depends on the length of the path.
     let words: Vec<&str> = said.split_whitespace().collect();
+    assert!(said.contains("on this machine\n  note\n") && words.join(" ").contains("is in use by"), "{said}");
     assert!(words.join(" ").contains(&format!("listen for HTTP on {}", agent.addr)), "{said}");
 }
 

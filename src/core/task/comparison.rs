@@ -21,7 +21,7 @@ pub(super) struct Comparison<'a> {
 
 impl Comparison<'_> {
     /// Finds out whether a task is in sync, and otherwise since when it is behind.
-    pub(super) fn update(&self, slot: &mut Slot, at: Moment) {
+    pub(super) fn update(self, slot: &mut Slot, at: Moment) {
         if slot.misses_ticks()
             && let Some(tick) = slot.schedule.missed_tick(&slot.history, at.wall)
         {
@@ -49,7 +49,7 @@ impl Comparison<'_> {
 
     /// Compares the inputs of an adopted run with the present ones, once they are known. If they are the same, that run serves
     /// the take-over, whatever its result will be. Otherwise the task runs again. Returns whether the take-over was dropped.
-    pub(super) fn compare_adopted(&self, slot: &mut Slot, at: Moment) -> bool {
+    pub(super) fn compare_adopted(self, slot: &mut Slot, at: Moment) -> bool {
         let Some(adopted) = slot.last_run.adopted_inputs else { return false };
         if self.sources.missing_input(slot).is_some() {
             return false;
@@ -69,7 +69,7 @@ impl Comparison<'_> {
     }
 
     /// What an attempt with this definition applies if it starts now.
-    pub(super) fn basis(&self, slot: &Slot, spec: &TaskSpec, at: Moment) -> Basis {
+    pub(super) fn basis(self, slot: &Slot, spec: &TaskSpec, at: Moment) -> Basis {
         let takes_instances = spec.queries().iter().any(Query::lists_instances);
         Basis {
             desired: Some(self.desired(slot, spec)),
@@ -81,7 +81,7 @@ impl Comparison<'_> {
     }
 
     /// The state that a task with this definition should have now.
-    fn desired(&self, slot: &Slot, spec: &TaskSpec) -> Desired {
+    fn desired(self, slot: &Slot, spec: &TaskSpec) -> Desired {
         let mut desired = Desired { tick: slot.history.saved().sync.tick, ..Desired::default() };
         if self.rules.keep(Rule::CompareRevision) {
             desired.revision = slot.definition.revision;
@@ -96,7 +96,7 @@ impl Comparison<'_> {
     }
 
     /// What asks for a run of a task, whatever its desired state is.
-    fn demand(&self, slot: &Slot) -> Option<Difference> {
+    fn demand(self, slot: &Slot) -> Option<Difference> {
         if slot.must_correct_drift() {
             Some(Difference::Drift)
         } else if self.sources.order.must_run(slot.name()) {
@@ -109,7 +109,7 @@ impl Comparison<'_> {
     }
 
     /// The instances of a former leader's success, if they are not known yet and the hashes show that they are the present ones.
-    fn recognise_applied_answers(&self, slot: &Slot, now: Desired) -> Option<Answers> {
+    fn recognise_applied_answers(self, slot: &Slot, now: Desired) -> Option<Answers> {
         let success = &slot.history.saved().last_success;
         if success.answers.is_some() || now.watched.is_none() {
             return None;
@@ -123,7 +123,7 @@ impl Comparison<'_> {
         (watches_all && is_same).then(|| self.answers_with_instances(spec))
     }
 
-    fn answers_with_instances(&self, spec: &TaskSpec) -> Answers {
+    fn answers_with_instances(self, spec: &TaskSpec) -> Answers {
         let answers = self.sources.inputs_for(spec).data.into_iter();
         answers.filter(|(query, _)| query.lists_instances()).map(|(_, data)| data).collect()
     }
