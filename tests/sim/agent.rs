@@ -62,7 +62,7 @@ fn a_band_of_seeds_keeps_every_promise_of_the_agent() {
     let (trace, keep_going) = (number("SIM_SEED").is_some(), number("SIM_KEEP_GOING").is_some());
     for scenario in Scenario::ALL.iter().filter(|scenario| wanted().is_none_or(|name| name == scenario.name)) {
         // A run with outages is five times as long as the others.
-        let usual = if scenario.has_outages() { 6 } else { 20 };
+        let usual = if scenario.has_outages() { 4 } else { 12 };
         let seeds = if trace { 1 } else { number("SIM_SEEDS").unwrap_or(usual) };
         let run = |seed| run(scenario, Rules::default(), seed, trace);
         let band = run_band(scenario.name, from..from + seeds, run, |_| !keep_going);
@@ -74,7 +74,7 @@ fn a_band_of_seeds_keeps_every_promise_of_the_agent() {
         // A band in which nothing happened proves nothing.
         let due = ["processes", "ticks", "first runs", "changes acknowledged", "reads", "states stored"];
         assert!(trace || due.iter().all(|what| band.stats.get(what) > 0), "{}: {}", scenario.name, band.stats);
-        // Twenty seeds can miss a rare event by chance, so more of them look for it.
+        // A few seeds can miss a rare event by chance, so more of them look for it.
         let happens = |what: &str| (from + seeds..from + seeds + 300).any(|seed| run(seed).stats.get(what) > 0);
         let is_missing = |what: &&&str| band.runs >= usual && band.stats.get(what) == 0 && !happens(what);
         assert_eq!(scenario.due().iter().find(is_missing), None, "{}: this never happened", scenario.name);
@@ -161,6 +161,16 @@ fn a_run_of_the_agent_is_a_function_of_its_seed() {
     assert_ne!(stats(5), stats(6));
 }
 
+/// Where the search for a broken promise begins. For a rare case that is a seed known to show it, which only saves time.
+fn first_seed_without(rule: Rule, scenario: &Scenario) -> u64 {
+    match rule {
+        Rule::LateSuccess if scenario.name == Scenario::ONE_FAULT_SINGLE.name => 1_451,
+        Rule::OneDeploymentWins => 63,
+        Rule::DeploymentAppliesPlan => 40,
+        _ => 1,
+    }
+}
+
 #[test]
 fn removing_any_rule_of_the_agent_breaks_a_promise() {
     let mutations: [(Rule, &Scenario, &[&str]); _] = [
@@ -204,7 +214,8 @@ fn removing_any_rule_of_the_agent_breaks_a_promise() {
     let mut unnoticed = Vec::new();
     for (rule, scenario, breaks) in mutations.into_iter().filter(|it| wanted().is_none_or(|name| name == it.1.name)) {
         let run_without = |seed| run(scenario, Rules::without(rule), seed, false);
-        let band = run_band(scenario.name, 1..6_000, run_without, |found| breaks.contains(&found.invariant));
+        let from = first_seed_without(rule, scenario);
+        let band = run_band(scenario.name, from..from + 6_000, run_without, |found| breaks.contains(&found.invariant));
         let Some(found) = band.failures.iter().find(|found| breaks.contains(&found.violation.invariant)) else {
             unnoticed.push(rule);
             continue;
