@@ -214,6 +214,12 @@ fn a_commit_is_applied_whole_and_stays_rolled_back() {
     assert!(status.contains("rolled back") && !status.contains("task deploy"), "{status}");
     let history: Value = site[2].get("/v1/tasks/net/history").unwrap().json();
     assert_eq!(history["revisions"][0]["outcome"], "succeeded");
+
+    fs::rename(site[0].dir.join("module"), site[0].dir.join("moved")).unwrap();
+    site.shape.more = site.shape.more.replace("./module", "./moved");
+    site.configure(0);
+    let reloaded = test_support::stdout(&site.command(0, &["reload"]));
+    assert!(reloaded.contains("no task changed"), "the files are still those that were rolled back: {reloaded}");
     site.end();
 }
 

@@ -250,7 +250,7 @@ def change_during_a_pause(trial: Trial) -> None:
     configure("2")
     for program in (leader.program, trial.new):
         leader.stop()
-        leader.start(program)
+        trial.site.start(program)
         until("the second revision", lambda: len(leader.get("/v1/tasks/edge/history")["revisions"]) == 2)
     states = {it["name"]: it["sync"]["state"] for it in leader.get("/v1/cluster/tasks")["tasks"]}
     require(states == {"edge": "behind", "same": "in-sync"}, f"only edge is behind: {states}")

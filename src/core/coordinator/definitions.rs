@@ -162,11 +162,15 @@ pub(super) fn reload(
     }
     super::rollout::check_all(&roster.tasks())?;
     state.tasks.set_blocks(blocks);
-    state.roster = roster;
+    let before = std::mem::replace(&mut state.roster, roster);
     migration::confirm_by_reload(state);
     let still_deleted = state.roster.deleted();
     let waiting = state.roster.waiting(&leader.agents.leader, &leader.agents);
-    let difference = Difference { still_deleted, waiting, ..apply_roster_changes(None, runs, recovery, state) };
+    let mut difference = Difference { still_deleted, waiting, ..apply_roster_changes(None, runs, recovery, state) };
+    // "Changed" would tell the caller that the task now runs the files in that directory.
+    for task in difference.changed.extract_if(.., |task| state.roster.has_only_unused_directory(task, &before)) {
+        difference.revisions.remove(&task);
+    }
     if difference.is_empty() {
         // The order of the tasks may have changed.
         state.tasks.definitions().replace(state.roster.tasks(), state.time.moment());

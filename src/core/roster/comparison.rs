@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Files, Report, Roster, Task, plain_variables};
 use crate::definition::TaskSpec;
+use crate::definition::spec::Work;
 use crate::revision::{Digest, Package};
 use crate::task::TaskName;
 
@@ -77,6 +78,21 @@ impl Roster {
                 _ => Some(Differs::Changed),
             };
         self.names().into_iter().filter_map(|name| differs(&name).map(|how| (name, how))).collect()
+    }
+
+    /// Whether the only news for a task since `before` is a directory whose module it does not run, as when a leader catches
+    /// up with files that a deployment has replaced already.
+    pub(crate) fn has_only_unused_directory(&self, name: &str, before: &Self) -> bool {
+        let without_directory = |roster: &Self| {
+            let mut spec = roster.task(name)?;
+            if let Work::Terraform(work) = &mut spec.work {
+                work.module.clear();
+            }
+            Some((roster.revision(name)?.number, spec))
+        };
+        let task = self.entry(name);
+        without_directory(self) == without_directory(before)
+            && self.module_differs(name, &task, &self.own.files(name, &task).parts)
     }
 
     /// The definition of a task in this agent's configuration. For a task of the API it is that of the revision.
