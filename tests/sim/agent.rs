@@ -136,6 +136,8 @@ fn seeds_that_once_found_a_defect_of_the_agent_pass() {
         ("agent-revisions-replaced", 50_000_175, Rules::default()),
         // A task that is deleted and created again within a leader's first write has lost no revision.
         ("agent-revisions-disaster", 50_000_905, Rules::default()),
+        // A new cluster creates a task whose files have changed on the disk since its leader loaded them.
+        ("agent-revisions-disaster", 77_000_107, Rules::default()),
         // A refused destruction leaves its task in sync.
         ("agent-edits-delegated", 2_111, Rules::default()),
     ];

@@ -81,7 +81,11 @@ pub(super) fn task(edition: u64) -> TaskSpec {
 }
 
 fn is_of(revision: &TaskRevision, files: SiteFiles) -> bool {
-    let has_module = revision.module.as_ref().is_none_or(|it| it.packages[SITE].digest == Digest::of(&files.module));
+    // A first revision has no files while the module on its leader's disk waits for a reload.
+    let has_module = revision.module.as_ref().is_none_or(|module| match module.packages.get(SITE) {
+        Some(package) => package.digest == Digest::of(&files.module),
+        None => revision.number == 1 && revision.is_draft(),
+    });
     has_module && revision.spec.description == files.edition.to_string()
 }
 
