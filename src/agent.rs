@@ -17,7 +17,7 @@ mod notices;
 pub mod past_leader;
 pub mod request;
 pub mod settings;
-mod snapshot;
+pub(crate) mod snapshot;
 mod watchdog;
 
 pub use driver::{Agent, StartError};

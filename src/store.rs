@@ -26,6 +26,7 @@ mod commit_count;
 mod error;
 mod format;
 mod free_space;
+mod joined;
 mod lock;
 mod overlay;
 mod record;
@@ -172,6 +173,7 @@ impl Store {
         };
         store.put(records, 1).map_err(|e| OpenError::Write { path, source: e })?;
         durable.commits = store.commits;
+        durable.joined_ago = joined::age(&data_dir.join(joined::FILE), unix_ms);
         Ok((store, Opened { durable, generation, fresh, peers, damaged }))
     }
 
@@ -238,6 +240,11 @@ impl Store {
         self.put_if_space(vec![Record::Generation(generation)], 1)?;
         self.generation = generation;
         Ok(())
+    }
+
+    /// Stores that this directory joins its cluster at this time of the wall clock.
+    pub fn record_join(&self, unix_ms: i64) {
+        joined::record(&self.path.with_file_name(joined::FILE), unix_ms);
     }
 
     /// The number of this start.
@@ -392,8 +399,8 @@ fn make_directory(path: &Path) -> io::Result<()> {
 /// nothing or a whole file.
 fn create(data_dir: &Path, path: &Path, id: &MemberId, instance: Instance) -> Result<(), Cause> {
     let new: PathBuf = data_dir.join(FILE_NEW);
-    // The count of commits, if one is there, belongs to a file that somebody removed.
-    for leftover in [&new, &data_dir.join(commit_count::FILE)] {
+    // The count of commits and the join time, if they are there, belong to a file that somebody removed.
+    for leftover in [&new, &data_dir.join(commit_count::FILE), &data_dir.join(joined::FILE)] {
         match fs::remove_file(leftover) {
             Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e.into()),
             _ => {}

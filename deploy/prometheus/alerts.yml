@@ -62,6 +62,13 @@ groups:
         annotations:
           summary: "{{ $labels.job }}: {{ $value }} members are down"
           runbook: docs/operations.md#quoratememberdown
+      - alert: QuorateCannotReplicate
+        expr: max by (job, member, address, protocol) (quorate_replication_fault) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }}: {{ $labels.member }} at {{ $labels.address }} cannot replicate ({{ $labels.protocol }})"
+          runbook: docs/operations.md#quoratecannotreplicate
       - alert: QuorateAgentDown
         expr: up{job=~"quorate.*"} == 0
         for: 2m

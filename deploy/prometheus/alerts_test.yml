@@ -109,6 +109,24 @@ tests:
       - eval_time: 1m
         alertname: QuorateNoMajority
         exp_alerts: []
+  # TCP to one follower is blocked
+  - interval: 30s
+    input_series:
+      - series: 'quorate_replication_fault{job="quorate-edge", instance="a1", member="a3", address="10.0.0.3:8559", peer="a1", protocol="tcp"}'
+        values: "1x10"
+      - series: 'quorate_replication_fault{job="quorate-edge", instance="a2", member="a3", address="10.0.0.3:8559", peer="a2", protocol="tcp"}'
+        values: "1x10"
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: QuorateCannotReplicate
+        exp_alerts: []
+      - eval_time: 3m
+        alertname: QuorateCannotReplicate
+        exp_alerts:
+          - exp_labels: {severity: warning, job: quorate-edge, member: a3, address: "10.0.0.3:8559", protocol: tcp}
+            exp_annotations:
+              summary: "quorate-edge: a3 at 10.0.0.3:8559 cannot replicate (tcp)"
+              runbook: docs/operations.md#quoratecannotreplicate
   # one of three is down
   - interval: 30s
     input_series:

@@ -24,7 +24,7 @@ pub struct Versions {
 
 impl Versions {
     /// The versions of this build.
-    pub const OURS: Self = Self { min: 1, max: 7 };
+    pub const OURS: Self = Self { min: 1, max: 8 };
 
     /// Whether a member understands the short forms: [`crate::message::Renewal`] and an Ack that names its sender by a
     /// tag.

@@ -8,6 +8,7 @@
 //! The meaning of the messages: the agent's module `cluster` defines it.
 
 pub mod at_rest;
+pub mod autopilot;
 pub mod codec;
 pub mod fuzzing;
 mod hex;

@@ -6,6 +6,7 @@
 
 use bincode::{Decode, Encode};
 
+use crate::autopilot::AutopilotMessage;
 use crate::codec::{self, CodecError};
 use crate::{BlobHash, BootNonce, ClusterId, Epoch, Instance, MemberId, Seq, Stamp};
 
@@ -475,6 +476,8 @@ pub enum Body {
         /// The newest request that it has served.
         ticket: Option<u64>,
     },
+    /// U or T, between members that announce version 8: a probe or a report.
+    Autopilot(AutopilotMessage),
 }
 
 /// One of several shares of the learners.

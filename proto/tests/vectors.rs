@@ -7,6 +7,7 @@
 use std::fmt::{Debug, Write};
 use std::path::Path;
 
+use quorate_proto::autopilot::{AutopilotMessage, Cause, Fault, LeaderReport, MemberReport, Protocol};
 use quorate_proto::codec::{self, Wire};
 use quorate_proto::identity::{AgentRole, Versions};
 use quorate_proto::message::{
@@ -210,6 +211,20 @@ fn bodies() -> Vec<(String, Body)> {
         Body::RelayedRenew { leader: process("a"), epoch, committed: Seq(5) },
         Body::RelayedWrite { leader: process("a"), epoch, seq: Seq(5), entries: vec![put("gone", None)] },
         Body::RunSucceeded { run: [0x72; 16], ticket: Some(9) },
+        Body::Autopilot(AutopilotMessage::Probe { protocol: Protocol::Tcp, confirmed: true, padding: vec![0; 3] }),
+        Body::Autopilot(AutopilotMessage::Echo { protocol: Protocol::Udp, padding: vec![0; 3] }),
+        Body::Autopilot(AutopilotMessage::Member(MemberReport {
+            new_for_ms: 600_000,
+            awaits_readiness: true,
+            disk_full: false,
+            unreachable: vec![(voter("b").id, Protocol::Tcp)],
+        })),
+        Body::Autopilot(AutopilotMessage::Leader(LeaderReport {
+            epoch: Epoch(7),
+            readiness: Some(Err("b is down".to_owned())),
+            lower_id: None,
+            faults: vec![Fault { member: voter("b").id, peer: voter("a").id, cause: Cause::Network(Protocol::Tcp) }],
+        })),
     ]
     .into_iter()
     .map(|body| (name(&body), body))
@@ -242,6 +257,10 @@ fn name(body: &Body) -> String {
         Body::RelayedRenew { .. } => "RelayedRenew",
         Body::RelayedWrite { .. } => "RelayedWrite",
         Body::RunSucceeded { .. } => "RunSucceeded",
+        Body::Autopilot(AutopilotMessage::Probe { .. }) => "Autopilot/Probe",
+        Body::Autopilot(AutopilotMessage::Echo { .. }) => "Autopilot/Echo",
+        Body::Autopilot(AutopilotMessage::Member(_)) => "Autopilot/Member",
+        Body::Autopilot(AutopilotMessage::Leader(_)) => "Autopilot/Leader",
     };
     format!("message/{name}")
 }

@@ -61,6 +61,8 @@ pub(super) fn log(event: &Event) {
         Event::Forgot { keys } => info!(keys, "removed the records of old deleted keys"),
         Event::DiskFull { why } => error!("{why}: this agent neither votes nor leads until the disk has free space"),
         Event::DiskOk => info!("the disk has free space again: this agent votes and can lead"),
+        Event::ReplicationFails { id, text } => warn!(member = %id, "{text}"),
+        Event::ReplicationFaultCleared { id } => info!(member = %id, "the replication fault has cleared"),
         Event::Unanswered { advice } => warn!("{advice}"),
         Event::LearnersStranded { advice } => warn!("no majority of the voters is alive: {advice}"),
         Event::Alarm { text } => error!("{text}"),

@@ -149,8 +149,8 @@ impl ClusterHistory {
             let lowest = view.members.iter().filter(|m| m.voter && m.role == AgentRole::Agent);
             let lowest = lowest.into_iter().find(|m| m.state == MemberState::Alive);
             return match lowest {
-                Some(lowest) if lowest.id != *leader => format!("the lower id {} has not settled yet", lowest.id),
-                _ => "lowest id alive".to_owned(),
+                Some(lowest) if lowest.id != *leader => format!("{LOWER_ID} {} has not settled yet", lowest.id),
+                _ => LOWEST_ID.to_owned(),
             };
         };
         if let Some((holder, how)) = &view.last_release
@@ -167,6 +167,20 @@ impl ClusterHistory {
             Some(MemberState::Alive) => format!("the lease of {before} ran out"),
             None => format!("{before} is gone"),
         }
+    }
+}
+
+const LOWEST_ID: &str = "lowest id alive";
+const LOWER_ID: &str = "the lower id";
+
+/// Why the leader leads now. `at_election` is the stored reason, whose claims about IDs may be out of date.
+pub(crate) fn current_reason(at_election: &str, view: &View) -> String {
+    let compares_ids = at_election == LOWEST_ID || at_election.starts_with(LOWER_ID);
+    match &view.lower_ids {
+        Some(lower) if compares_ids || at_election.is_empty() => lower.clone(),
+        Some(lower) => format!("{lower} (at the election: {at_election})"),
+        None if compares_ids => LOWEST_ID.to_owned(),
+        None => at_election.to_owned(),
     }
 }
 

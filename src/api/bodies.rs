@@ -48,7 +48,7 @@ pub use self::holds::HoldBody;
 pub use self::inputs::InputsBody;
 pub use self::inventories::{InventoryBody, LeftOutBody, UnmatchedNameBody};
 pub use self::keyring::{Keyring, KeyringChanged, KeyringKey, KeyringMember, NamedKey};
-pub use self::leadership::{ClusterVersionBody, LeadershipBody, MemberHealthBody, WitnessBody};
+pub use self::leadership::{ClusterVersionBody, LeadershipBody, MemberHealthBody, ReplicationFaultBody, WitnessBody};
 pub use self::manual::{DestroyResult, InspectResult, TerraformResult, TerraformWanted};
 pub use self::members::{ForceLeaveWanted, Left};
 pub use self::pause::{PauseBody, PauseStatus, PauseWanted};
@@ -174,7 +174,7 @@ pub struct Details {
     /// RFC 3339 in UTC with milliseconds.
     #[cfg_attr(test, schemars(extend("format" = "date-time")))]
     pub leader_since: Option<String>,
-    /// Why it leads.
+    /// Why it leads, and why no live member with a lower ID does.
     pub leader_why: String,
     /// The remaining lease of the answering agent in milliseconds; null: it does not lead.
     #[serde(default)]
@@ -206,6 +206,9 @@ pub struct Details {
     /// The same after the answering agent has left, and a learner has taken its place.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub losses_survived_after_leave: Option<usize>,
+    /// The live members that cannot replicate. `losses_survived` does not count them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub replication_faults: Vec<ReplicationFaultBody>,
     /// The witness in Consul; absent: none is configured.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub witness: Option<WitnessBody>,

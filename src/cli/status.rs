@@ -185,7 +185,7 @@ fn head(screen: &mut StatusOutput, cluster: &Cluster, now: DateTime<FixedOffset>
         None => screen.line("Leader", Style::Bad, &format!("none: {}", cluster.reason)),
     }
     let quorum = &cluster.quorum;
-    let count = format!("{} of {} voters alive, {} needed", quorum.alive, quorum.voters, quorum.needed);
+    let count = voter_count(cluster);
     match (quorum.mode.as_str(), quorum.held) {
         ("alive", _) => {
             let text = "not needed (leadership = \"alive\"): while the network is cut, two agents may lead";
@@ -231,6 +231,16 @@ fn head(screen: &mut StatusOutput, cluster: &Cluster, now: DateTime<FixedOffset>
         }
         None => {}
     }
+}
+
+/// How many voters are alive and needed, and which live ones do not count.
+fn voter_count(cluster: &Cluster) -> String {
+    let quorum = &cluster.quorum;
+    let count = format!("{} of {} voters alive, {} needed", quorum.alive, quorum.voters, quorum.needed);
+    let faults = cluster.details.as_ref().map_or(&[][..], |details| &details.replication_faults);
+    let failing = cluster.members.iter().filter(|it| it.voter && faults.iter().any(|fault| fault.member == it.id));
+    let failing: Vec<&str> = failing.map(|member| member.id.as_str()).collect();
+    if failing.is_empty() { count } else { format!("{count}; {} cannot replicate", failing.join(", ")) }
 }
 
 /// The cluster version, and the agents that are behind. Empty for a single agent.

@@ -10,6 +10,7 @@ use quorate_proto::codec;
 use quorate_proto::message::{Body, Message, Renewal, Voter};
 use quorate_proto::seal::{KIND_GOSSIP, KIND_RENEWAL};
 
+use super::autopilot::{Context, faults};
 use super::clock::earliest;
 use super::encoding::{control_bytes, plain_bytes};
 use super::leadership::{self, Peer};
@@ -43,8 +44,10 @@ impl Cluster {
                 self.renewals.set_old(old.map(|peer| peer.addr).collect());
                 self.leadership.handle_members(peers, now);
             }
+            self.advance_autopilot(now);
             silent = !self.drain_leadership(now);
         }
+        self.drain_autopilot();
         if self.settings.mode == settings::LeadershipMode::Quorum {
             self.membership.handle_voters(&self.leadership.voters());
         }
@@ -60,6 +63,34 @@ impl Cluster {
         }
         self.renew_view(reason, now);
         self.outputs.timeout = earliest([self.membership.poll_timeout(), self.leadership.poll_timeout()]);
+    }
+
+    fn advance_autopilot(&mut self, now: Now) {
+        let Self { settings, leadership, peers, autopilot, .. } = self;
+        if let Some(assessment) = autopilot.advance(Context { settings, leadership, peers, now }) {
+            leadership.handle_assessment(assessment, now);
+        }
+    }
+
+    fn drain_autopilot(&mut self) {
+        for (to, message) in self.autopilot.take_messages() {
+            let plain = self.leadership.message(Body::Autopilot(message)).as_ref().and_then(control_bytes);
+            self.outputs.queue.extend(plain.map(|plain| Output::Transmit { to, plain }));
+        }
+    }
+
+    /// Emits an event for each replication fault that the next view adds, and for each member that it clears.
+    fn report_faults(&mut self, next: &View) {
+        if next.replication_faults == self.view.replication_faults {
+            return;
+        }
+        let known = faults::describe(&self.view);
+        for (id, _, text) in faults::describe(next).into_iter().filter(|fault| !known.contains(fault)) {
+            self.outputs.queue.push_back(Output::Event(Event::ReplicationFails { id: id.clone(), text }));
+        }
+        for (id, ..) in known.into_iter().filter(|(id, ..)| next.can_replicate(id)) {
+            self.outputs.queue.push_back(Output::Event(Event::ReplicationFaultCleared { id: id.clone() }));
+        }
     }
 
     /// Carries out the outputs of leadership. Returns whether one of them was passed to membership.
@@ -256,7 +287,7 @@ impl Cluster {
         let way_out = self.advice_for_learners(&members, needed, now);
         let reason = if let Some(advice) = &way_out { format!("{reason}; {advice}") } else { reason };
         let reason = self.with_advice(reason, &members, now);
-        let fresh = View {
+        let mut fresh = View {
             index: self.view.index,
             name: self.view.name.clone(),
             observer: self.view.observer.clone(),
@@ -266,7 +297,7 @@ impl Cluster {
             needed,
             held: leader.is_some(),
             caught_up: self.leadership.has_caught_up(),
-            members: Arc::default(),
+            members,
             leader,
             last_release: self.leadership.last_release().cloned(),
             epoch: self.leadership.epoch(),
@@ -286,9 +317,19 @@ impl Cluster {
                 .collect(),
             tiebreaker,
             version,
+            former_voters: if is_same {
+                self.view.former_voters.clone()
+            } else {
+                self.leadership.former_voters().into()
+            },
+            awaits_vote: None,
+            replication_faults: self.autopilot.faults().to_vec(),
+            lower_ids: self.autopilot.lower_ids().cloned(),
         };
+        fresh.awaits_vote = self.autopilot.check_gate(&fresh, &self.leadership);
+        self.report_faults(&fresh);
         // The lists are compared apart, because `==` would read all members also if they are one list.
-        let before = std::mem::take(&mut self.view.members);
+        let (before, members) = (std::mem::take(&mut self.view.members), std::mem::take(&mut fresh.members));
         if fresh != self.view || !is_same && members != before {
             self.view = View { index: self.view.index + 1, ..fresh };
         }

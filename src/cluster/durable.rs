@@ -45,6 +45,8 @@ pub struct Durable {
     pub founding: Founding,
     /// How many transactions the data directory has had when this process starts. The start is one of them.
     pub commits: u64,
+    /// How long before this start the data directory first joined its cluster. `None`: never, or under an earlier release.
+    pub joined_ago: Option<Duration>,
 }
 
 impl Durable {
@@ -59,6 +61,7 @@ impl Durable {
             blobs: BTreeSet::new(),
             founding: Founding::default(),
             commits: 0,
+            joined_ago: None,
         }
     }
 

@@ -38,6 +38,7 @@ mod fingerprint;
 pub mod fixtures;
 mod leading;
 mod leftovers;
+mod lower_ids;
 mod node;
 mod quorum;
 pub mod registers;
@@ -61,10 +62,11 @@ use rand::{RngExt, SeedableRng};
 use self::admission::{replaced, stale_copies};
 pub use self::election::release::{DeathNotice, Released};
 use self::election::{Election, Grant, Refuse, tiebreaker};
+pub use self::leading::hand_over::Postponement;
 use self::leading::{Leading, Renewed};
 pub use self::node::leaderships::PastLeaders;
 pub use self::node::outputs::Output;
-pub use self::node::peer::Peer;
+pub use self::node::peer::{Assessment, Peer};
 use self::node::{AfterPersist, Node};
 use self::replication::{Batch, Replication};
 pub use self::rules::{Rule, Rules};
@@ -206,8 +208,12 @@ impl Leadership {
             Body::OldCopy { instance, boot, known } => {
                 stale_copies::handle_old_copy_notice(node, election, from, (instance, boot), known, now);
             }
-            // These are meant for other clusters, speak for another process, or bring this agent its own news.
-            Body::Replaced { .. } | Body::RunsEnded { .. } | Body::RelayedRenew { .. } | Body::RelayedWrite { .. } => {}
+            // These are meant for other clusters or for autopilot, speak for another process, or bring this agent its own news.
+            Body::Autopilot(_)
+            | Body::Replaced { .. }
+            | Body::RunsEnded { .. }
+            | Body::RelayedRenew { .. }
+            | Body::RelayedWrite { .. } => {}
         }
     }
 
@@ -218,6 +224,14 @@ impl Leadership {
         self.election.succession.forget_withdrawals_of_the_past(&self.node);
         self.node.note_voters(now);
         self.advance(now);
+    }
+
+    /// Replaces what autopilot knows about the other members.
+    pub fn handle_assessment(&mut self, assessment: Assessment, now: Now) {
+        if self.node.assessment != assessment {
+            self.node.assessment = assessment;
+            self.advance(now);
+        }
     }
 
     /// Sets the addresses of the configured seeds, and the own gossip address.
@@ -374,11 +388,10 @@ impl Leadership {
         self.advance(now);
     }
 
-    /// The answer to a hand-over `after_runs`: this leader has active runs that the hand-over would interrupt, so it
-    /// leads on. `false`: none is left.
-    pub fn handle_active_runs(&mut self, active: bool, now: Now) {
+    /// The answer to a hand-over `after_runs`: this agent keeps leading for that reason. `None`: the reason has cleared.
+    pub fn postpone_hand_over(&mut self, postponement: Option<Postponement>, now: Now) {
         if let Some((leading, _)) = self.election.leading_mut() {
-            leading.handle_active_runs(active);
+            leading.postpone_hand_over(postponement);
         }
         self.advance(now);
     }

@@ -1,13 +1,15 @@
 //! The pure core: members, leadership, replicated data.
 //!
 //! It gets inputs and the time, and returns a list of actions. [`Cluster`] connects two machines that do not know each
-//! other: [`membership`] (advice) and [`leadership`] (safety). It passes the view of the first to the second.
+//! other: [`membership`] (advice) and [`leadership`] (safety). It passes the view of the first to the second, and
+//! lets [`autopilot`] advise the leader's choice of voters.
 //!
 //! # Invariants
 //!
 //! - This crate never awaits, locks, reads a clock or a disk, or draws random numbers.
 //! - No safety rule depends on the membership (I12).
 
+pub mod autopilot;
 pub mod clock;
 mod contact;
 mod dispatch;
@@ -28,7 +30,6 @@ pub mod view;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
-use std::sync::Arc;
 
 use quorate_proto::codec;
 use quorate_proto::message::{Body, Message, Put, Renewal};
@@ -36,13 +37,14 @@ use quorate_proto::{BlobHash, BootNonce, Epoch, Generation, Identity, MemberId};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
+use autopilot::{Autopilot, Context};
 pub use clock::Now;
 use contact::Contact;
 use dispatch::Shown;
 pub use durable::Durable;
 use encoding::{Renewals, control_bytes};
 use leadership::registers::Registers;
-use leadership::{Leadership, PastLeaders, Peer, Released, Rules};
+use leadership::{Leadership, PastLeaders, Peer, Postponement, Released, Rules};
 pub use lease::Lease;
 use membership::{Membership, Routes};
 use missing::MissingVoters;
@@ -90,6 +92,7 @@ pub struct Cluster {
     settings: Settings,
     membership: Membership,
     leadership: Leadership,
+    autopilot: Autopilot,
     /// The addresses of the seeds, as they resolved.
     seeds: BTreeMap<String, Vec<SocketAddr>>,
     peers: BTreeMap<MemberId, Peer>,
@@ -128,40 +131,19 @@ impl Cluster {
     ) -> Self {
         let mut rng = StdRng::from_seed(seed);
         let own_addr = identity.gossip_addr;
-        let view = View {
-            index: 0,
-            name: settings.name.clone(),
-            observer: identity.id.clone(),
-            members: Arc::default(),
-            leader: None,
-            last_release: None,
-            epoch: Epoch(0),
-            mode: settings.mode,
-            voters: 0,
-            voters_alive: 0,
-            voter_set: Arc::default(),
-            founded_paused: false,
-            restored: Epoch(0),
-            strands_learners: false,
-            needed: 0,
-            formed: false,
-            cluster: None,
-            held: false,
-            caught_up: false,
-            reason: String::new(),
-            alarms: Vec::new(),
-            tiebreaker: None,
-            version: ClusterVersion::default(),
-        };
+        let view = View::empty(&settings, identity.id.clone());
         let gossip_seed = rng.random();
         let leadership = Leadership::new(&settings, durable, boot, rules, rng.random(), now);
         identity.versions.max = leadership.own_version();
         let membership = Membership::new(identity, &settings.timing.gossip, gossip_seed, now);
         let missing = MissingVoters::new(&settings.timing.gossip, now.mono);
+        let autopilot =
+            Autopilot::new(Context { settings: &settings, leadership: &leadership, peers: &BTreeMap::new(), now });
         let mut cluster = Self {
             settings,
             membership,
             leadership,
+            autopilot,
             seeds: BTreeMap::new(),
             peers: BTreeMap::new(),
             peers_revision: 0,
@@ -198,7 +180,12 @@ impl Cluster {
             self.renewals.handle_answer(from, epoch, round);
         }
         self.contact.make();
-        self.leadership.handle_message(from, message, now);
+        if let Body::Autopilot(body) = message.body {
+            let Self { settings, leadership, peers, autopilot, .. } = self;
+            autopilot.handle_message(Context { settings, leadership, peers, now }, &message.header, body);
+        } else {
+            self.leadership.handle_message(from, message, now);
+        }
         self.settle(now);
         Ok(())
     }
@@ -323,9 +310,9 @@ impl Cluster {
         self.settle(now);
     }
 
-    /// Whether this leader has active runs that a hand-over would interrupt. The answer to a hand-over `after_runs`.
-    pub fn handle_active_runs(&mut self, active: bool, now: Now) {
-        self.leadership.handle_active_runs(active, now);
+    /// The answer to a hand-over `after_runs`: why this agent keeps leading. `None`: that reason has cleared.
+    pub fn postpone_hand_over(&mut self, postponement: Option<Postponement>, now: Now) {
+        self.leadership.postpone_hand_over(postponement, now);
         self.settle(now);
     }
 

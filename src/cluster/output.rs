@@ -214,7 +214,7 @@ pub enum Event {
         successor: Option<MemberId>,
         /// Why.
         why: String,
-        /// No run may be interrupted for it. An agent with active runs calls `handle_active_runs` instead, and again when
+        /// No run may be interrupted for it. An agent with active runs calls `postpone_hand_over` instead, and again when
         /// none is left.
         after_runs: bool,
     },
@@ -250,6 +250,18 @@ pub enum Event {
     },
     /// The disk has free space again.
     DiskOk,
+    /// A live member cannot replicate.
+    ReplicationFails {
+        /// The member that is probably at fault.
+        id: MemberId,
+        /// The peers, addresses and protocol, and what to check.
+        text: String,
+    },
+    /// A replication fault is no longer observed.
+    ReplicationFaultCleared {
+        /// The member to which it was attributed.
+        id: MemberId,
+    },
     /// There are learners, and no majority that could give them a vote.
     LearnersStranded {
         /// Who they are and what to do, for people.

@@ -137,7 +137,7 @@ pub struct Settings {
     pub timing: Timing,
     /// The most voters that the leader keeps (docs/protocol.md, "Voter changes"): 5.
     pub max_voters: usize,
-    /// How long a voter must be down before a learner takes its place: 10 min.
+    /// How long a voter must be down before any learner takes its place, and how long a data directory is new: 10 min.
     pub replace_after: Duration,
     /// If this agent is one of the founders, the cluster begins with a pause.
     pub founds_paused: bool,

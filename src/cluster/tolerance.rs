@@ -12,8 +12,9 @@ use super::view::{MemberView, View};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Tolerance {
     voters: usize,
+    /// Voters that are alive and can replicate.
     alive: usize,
-    /// Voters that are alive and can lead.
+    /// Those of them that can lead.
     agents: usize,
     witnesses: usize,
     /// A witness in Consul has the third vote of two voters.
@@ -26,8 +27,8 @@ impl Tolerance {
         let voters = || view.members.iter().filter(|member| member.voter);
         (view.formed && view.mode == LeadershipMode::Quorum).then(|| Self {
             voters: view.voters,
-            alive: view.voters_alive,
-            agents: voters().filter(|member| is_here(member) && member.role == AgentRole::Agent).count(),
+            alive: view.voters_alive.saturating_sub(voters().filter(|it| is_here(it) && !works(view, it)).count()),
+            agents: voters().filter(|member| works(view, member) && member.role == AgentRole::Agent).count(),
             witnesses: voters().filter(|member| member.role == AgentRole::Witness).count(),
             has_tiebreaker: view.tiebreaker.as_ref().is_some_and(|it| it.last_error.is_none() && it.names.len() == 2),
         })
@@ -37,10 +38,10 @@ impl Tolerance {
     pub fn without(view: &View, id: &MemberId) -> Option<Self> {
         let mut rest = Self::of(view)?;
         if let Some(member) = view.members.iter().find(|member| member.id == *id && member.voter) {
-            let (is_here, is_agent) = (is_here(member), member.role == AgentRole::Agent);
+            let (works, is_agent) = (works(view, member), member.role == AgentRole::Agent);
             rest.voters = rest.voters.saturating_sub(1);
-            rest.alive = rest.alive.saturating_sub(is_here.into());
-            rest.agents -= usize::from(is_here && is_agent);
+            rest.alive = rest.alive.saturating_sub(works.into());
+            rest.agents -= usize::from(works && is_agent);
             rest.witnesses -= usize::from(!is_agent);
         }
         Some(rest)
@@ -64,6 +65,7 @@ impl Tolerance {
         let fits = |member: &&MemberView| {
             (member.state == MemberState::Alive && !member.voter && member.id != *id)
                 && (member.role == AgentRole::Agent || rest.witnesses < rest.voters / 2)
+                && view.can_replicate(&member.id)
                 && view.version.too_old().all(|old| *old != member.id)
         };
         view.members.iter().filter(fits).min_by_key(|it| it.role != AgentRole::Agent).filter(|_| is_incomplete)
@@ -92,6 +94,10 @@ pub(super) fn stranded(members: &[MemberView], needed: usize) -> Option<String> 
 /// The end of the sentence about learners without a majority.
 pub const NEVER_A_VOTE: &str = "will never get a vote unless a majority of the voters returns with its data. If that is lost for \
                                 good, recover with `quorate snapshot save -stale` and `snapshot restore`: see docs/recovery.md";
+
+fn works(view: &View, member: &MemberView) -> bool {
+    is_here(member) && view.can_replicate(&member.id)
+}
 
 fn is_here(member: &MemberView) -> bool {
     matches!(member.state, MemberState::Alive | MemberState::Suspect)

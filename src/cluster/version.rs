@@ -9,7 +9,8 @@
 //! | 1 | 0.1.0, commit `700a805e` |
 //! | 5 | 0.1.0, commit `b0012e1c` |
 //! | 6 | 0.2.0, commit `c97e6bac` |
-//! | 7 | 0.3.0 |
+//! | 7 | 0.3.0, 0.4.0 |
+//! | 8 | 0.5.0 |
 //!
 //! # Not here
 //!
@@ -79,6 +80,8 @@ pub enum Feature {
     RecoveryMark,
     /// A member inspects a task that the leader may not run.
     DelegatedInspection,
+    /// Members probe each other, report to the leader and finish voter swaps. This depends on the version of each member.
+    Autopilot,
 }
 
 impl Feature {
@@ -105,6 +108,7 @@ impl Feature {
             | Self::WholeRevisions
             | Self::Inventory
             | Self::Rollout => 7,
+            Self::Autopilot => 8,
         }
     }
 
@@ -133,6 +137,7 @@ impl Feature {
             Self::WholeRevisions => "deploying or rolling back a task",
             Self::RecoveryMark => "marking the end of a recovery",
             Self::DelegatedInspection => "an inspection on another member",
+            Self::Autopilot => "autopilot",
             Self::Relays => "relays between learners",
             Self::RetryLater => "`retry_later` with `executors = \"members\"`",
         }

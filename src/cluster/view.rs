@@ -3,12 +3,13 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use quorate_proto::autopilot::Fault;
 use quorate_proto::identity::AgentRole;
 use quorate_proto::message::Voter;
 use quorate_proto::{ClusterId, Epoch, Instance, MemberId};
 
 use super::member::{Member, MemberState};
-use super::settings::LeadershipMode;
+use super::settings::{LeadershipMode, Settings};
 use super::version::ClusterVersion;
 
 /// One member.
@@ -174,6 +175,59 @@ pub struct View {
     pub tiebreaker: Option<TiebreakerView>,
     /// The cluster version, and the agents that hold it down.
     pub version: ClusterVersion,
+    /// The voters that were removed last. Only a leader's list is current.
+    pub former_voters: Arc<[MemberId]>,
+    /// The voter change that this process waits for before it first becomes ready.
+    pub awaits_vote: Option<String>,
+    /// The pairs of live members that cannot replicate with each other.
+    pub replication_faults: Vec<Fault>,
+    /// Why live members with a lower ID than the leader's do not lead. `None`: there are none.
+    pub lower_ids: Option<String>,
+}
+
+impl View {
+    /// The view of an agent that knows nothing yet.
+    pub(super) fn empty(settings: &Settings, observer: MemberId) -> Self {
+        Self {
+            index: 0,
+            name: settings.name.clone(),
+            observer,
+            members: Arc::default(),
+            leader: None,
+            last_release: None,
+            epoch: Epoch(0),
+            mode: settings.mode,
+            voters: 0,
+            voters_alive: 0,
+            voter_set: Arc::default(),
+            founded_paused: false,
+            restored: Epoch(0),
+            strands_learners: false,
+            needed: 0,
+            formed: false,
+            cluster: None,
+            held: false,
+            caught_up: false,
+            reason: String::new(),
+            alarms: Vec::new(),
+            tiebreaker: None,
+            version: ClusterVersion::default(),
+            former_voters: [].into(),
+            awaits_vote: None,
+            replication_faults: Vec::new(),
+            lower_ids: None,
+        }
+    }
+
+    /// The member with this ID.
+    pub fn member(&self, id: &MemberId) -> Option<&MemberView> {
+        self.members.iter().find(|member| member.id == *id)
+    }
+
+    /// Whether no replication fault is attributed to this member.
+    pub fn can_replicate(&self, id: &MemberId) -> bool {
+        self.replication_faults.iter().all(|fault| fault.member != *id)
+    }
 }
 
 /// The state of the witness in Consul (`witness "consul"`), as one agent knows it.

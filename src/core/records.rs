@@ -150,7 +150,7 @@ pub const PAST_LEADER: Register = Register::new("epochs/", 5, Encoding::Json);
 pub const NOTIFIED: Register = Register::new("notified/", 5, Encoding::Json);
 /// A token, as a hash. An agent without the key must still know who may ask it what is wrong.
 pub const TOKEN: Register = Register::new("token/", 5, Encoding::Json).unencrypted();
-/// The bootstrap of access control, its resets, and the cluster version, which older agents must find unencrypted.
+/// The bootstrap of access control, its resets, the cluster version and voter changes, which older agents must find unencrypted.
 pub const ACCESS: Register = Register::new("access/", 5, Encoding::Json).unencrypted();
 /// The keys of the cluster, which decrypt the rest.
 pub const KEYRING: Register = Register::new(crate::keyring::REGISTER, 5, Encoding::Own).unencrypted();

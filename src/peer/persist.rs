@@ -43,6 +43,13 @@ enum Job {
     CheckSpace(usize),
 }
 
+impl Job {
+    fn joins_cluster(&self) -> bool {
+        let Self::Persist(_, transactions) = self else { return false };
+        transactions.iter().flatten().any(|change| matches!(change, Change::Cluster(_)))
+    }
+}
+
 impl Store {
     /// Queues a transaction; `Command::Persisted` follows.
     pub fn persist(&self, ticket: Ticket, changes: Vec<Change>) {
@@ -82,6 +89,9 @@ pub fn start(
         let mut later = None;
         while let Some(job) = next(&jobs, &mut later, || store.check_free_space(0).is_err_and(|it| it.is_disk_full())) {
             let begun = clock::now().mono;
+            if job.joins_cluster() {
+                store.record_join(clock::utc().timestamp_millis());
+            }
             let mut full = false;
             let done = loop {
                 let done = match &job {

@@ -35,7 +35,7 @@ use self::groups::{
     TrafficMetrics,
 };
 use self::labels::{
-    ByDirection, ByEndpointAndStatus, ByKind, ByNoticeAndOutcome, ByOutcome, ByReason, BySink, ByState, ByTask,
+    ByDirection, ByEndpointAndStatus, ByKind, ByNoticeAndOutcome, ByOutcome, ByPath, ByReason, BySink, ByState, ByTask,
     ByTaskAndOutcome, LabelValue,
 };
 pub use self::labels::{Direction, Outcome, Spans};
@@ -45,6 +45,7 @@ use self::text::MetricsText;
 use crate::clock;
 use crate::cluster::View;
 use crate::cluster::member::MemberState;
+use crate::cluster::tolerance::Tolerance;
 
 /// The `Content-Type` of the OpenMetrics text.
 pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -115,6 +116,28 @@ impl Metrics {
         self.leadership.older_agents.set(i64::try_from(view.version.behind.len()).unwrap_or(i64::MAX));
         self.leadership.quorum_held.set(i64::from(view.held));
         self.leadership.is_leader.set(i64::from(leading));
+        let tolerance = Tolerance::of(view).map_or(0, Tolerance::losses_survived);
+        self.leadership.failure_tolerance.set(i64::try_from(tolerance).unwrap_or(i64::MAX));
+        self.observe_faults(view);
+    }
+
+    /// Keeps one series for each replication fault. A lasting fault is never missing from a scrape.
+    fn observe_faults(&self, view: &View) {
+        let Ok(mut shown) = self.leadership.faults_shown.lock() else { return };
+        let paths = view.replication_faults.iter().map(|fault| ByPath {
+            member: fault.member.to_string(),
+            address: view.member(&fault.member).map(|it| it.gossip_addr.to_string()).unwrap_or_default(),
+            peer: fault.peer.to_string(),
+            protocol: LabelValue(fault.cause.as_str()),
+        });
+        let paths: Vec<ByPath> = paths.collect();
+        for cleared in shown.iter().filter(|path| !paths.contains(path)) {
+            self.leadership.replication_faults.remove(cleared);
+        }
+        for path in &paths {
+            self.leadership.replication_faults.get_or_create(path).set(1);
+        }
+        *shown = paths;
     }
 
     /// Counts a delivery of a notice by this block, or a failure.

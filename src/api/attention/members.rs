@@ -26,6 +26,10 @@ pub(super) fn problems(cluster: &Cluster, now: DateTime<Utc>) -> Vec<ProblemBody
         let text = format!("{id} is older than the cluster, so it cannot lead or execute runs; upgrade it");
         found.push(ProblemBody::warning("too-old", Subject::agent(id), text));
     }
+    for fault in &details.replication_faults {
+        found.push(ProblemBody::warning("cannot-replicate", Subject::agent(&fault.member), &fault.text));
+    }
+    found.extend(dead_voters(cluster));
     found.extend(not_ready(cluster, details));
     for (id, health) in &details.vitals {
         found.extend(of_machine(id, health));
@@ -73,6 +77,22 @@ fn down(cluster: &Cluster) -> impl Iterator<Item = ProblemBody> {
             ..ProblemBody::warning("down", Subject::agent(&member.id), text)
         }
     })
+}
+
+/// The voters that are down or stopped, if the cluster would survive more losses without them.
+fn dead_voters(cluster: &Cluster) -> Option<ProblemBody> {
+    let gone = cluster.members.iter().filter(|it| it.voter && matches!(it.state.as_str(), "down" | "left"));
+    let gone: Vec<&str> = gone.map(|member| member.id.as_str()).collect();
+    let rest = cluster.quorum.voters.saturating_sub(gone.len());
+    if cluster.leader.is_none() || gone.is_empty() || rest / 2 + 1 >= cluster.quorum.needed {
+        return None;
+    }
+    let text = format!(
+        "voters that are not running lower the fault tolerance: {}. Start them, or remove them if they are gone for good",
+        listed(&gone)
+    );
+    let commands: Vec<String> = gone.iter().map(|id| format!("quorate force-leave {id}")).collect();
+    Some(ProblemBody::warning("dead-voters", Subject::cluster(), text).with_command(commands.join(" && ")))
 }
 
 fn not_ready(cluster: &Cluster, details: &Details) -> Vec<ProblemBody> {

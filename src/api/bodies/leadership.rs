@@ -95,3 +95,17 @@ pub struct ClusterVersionBody {
     /// The agents that are older than the cluster. They may not lead, become voters or execute runs.
     pub too_old: Vec<String>,
 }
+
+/// A member that is alive, but cannot replicate with some others.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(inline))]
+pub struct ReplicationFaultBody {
+    /// The member that is probably at fault.
+    pub member: String,
+    /// The member's gossip address.
+    pub address: String,
+    /// `tcp` or `udp`, or `storage` if the member stores no writes although no network fault is known.
+    pub protocol: String,
+    /// The peers at the other end, and what to check.
+    pub text: String,
+}

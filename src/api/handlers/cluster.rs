@@ -18,16 +18,18 @@ use super::time::rfc3339;
 use crate::access::Role;
 use crate::agent::handle::{ClusterSnapshot, PastLeader, Request};
 use crate::agent::member_health::MemberHealth;
+use crate::agent::snapshot::current_reason;
 use crate::api::bodies::{
-    AccessBody, Cluster, ClusterVersionBody, Details, LeadershipBody, Member, MemberHealthBody, Quorum, StandbyBody,
-    SteppedDown, WitnessBody,
+    AccessBody, Cluster, ClusterVersionBody, Details, LeadershipBody, Member, MemberHealthBody, Quorum,
+    ReplicationFaultBody, StandbyBody, SteppedDown, WitnessBody,
 };
 use crate::api::{ApiContext, limits};
+use crate::cluster::autopilot::faults;
 use crate::cluster::member::MemberState;
 use crate::cluster::settings::LeadershipMode;
 use crate::cluster::tolerance::Tolerance;
 use crate::cluster::version::{ClusterVersion, Feature, NEWEST};
-use crate::cluster::view::{MemberView, TiebreakerView};
+use crate::cluster::view::{MemberView, TiebreakerView, View};
 use crate::definition::duration;
 
 /// `GET /v1/status/cluster`: 405 without high availability, as in CTS.
@@ -57,6 +59,7 @@ pub(super) async fn with_details(
 ) -> Cluster {
     let mut details = details(context, snapshot);
     add_leader_account(context, snapshot, &mut details).await;
+    details.leader_why = current_reason(&details.leader_why, &snapshot.view);
     if is_full {
         add_full(context, snapshot, call, &mut details).await;
     }
@@ -131,9 +134,20 @@ fn details(context: &ApiContext, snapshot: &ClusterSnapshot) -> Details {
         losses_survived: Tolerance::of(&snapshot.view).map(Tolerance::losses_survived),
         losses_survived_after_leave: Tolerance::after_leave(&snapshot.view, &snapshot.view.observer)
             .map(Tolerance::losses_survived),
+        replication_faults: replication_faults(&snapshot.view),
         witness: snapshot.view.tiebreaker.as_ref().map(witness),
         cluster_version: snapshot.view.formed.then(|| cluster_version(&snapshot.view.version)),
     }
+}
+
+fn replication_faults(view: &View) -> Vec<ReplicationFaultBody> {
+    let bodies = faults::describe(view).into_iter().map(|(member, cause, text)| ReplicationFaultBody {
+        member: member.to_string(),
+        address: view.member(member).map(|it| it.gossip_addr.to_string()).unwrap_or_default(),
+        protocol: cause.as_str().to_owned(),
+        text,
+    });
+    bodies.collect()
 }
 
 fn cluster_version(of: &ClusterVersion) -> ClusterVersionBody {

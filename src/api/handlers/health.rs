@@ -8,6 +8,8 @@ use super::query::form_pairs;
 use crate::access::Role;
 use crate::agent::handle::{ApiResponse, TasksSnapshot};
 use crate::api::bodies::{Check, Health, Liveness, Readiness, Reason, StandbyBody};
+use crate::cluster::View;
+use crate::cluster::autopilot::faults;
 use crate::report::health::{Dependency, StandbyReport};
 
 fn is_verbose(query: &str) -> bool {
@@ -29,7 +31,8 @@ pub(crate) fn ready(at: &AtAgent<'_>, call: &Call<'_>) -> ApiResponse {
         let standby = health.findings.standby.as_ref().and_then(|report| standby(report, at, call));
         // While all is well, the check `disk` stands for the working directory too.
         let results = health.findings.results().filter(|result| *result != (Dependency::WorkingDir, None));
-        own.chain(results.map(dependency)).chain(standby).chain(places(&at.api.handle.tasks())).collect()
+        let cluster = places(&at.api.handle.tasks()).into_iter().chain(peers(&at.api.handle.cluster().view));
+        own.chain(results.map(dependency)).chain(standby).chain(cluster).collect()
     });
     json(status, &Readiness { ready: reasons.is_empty(), reasons, checks })
 }
@@ -69,6 +72,12 @@ fn places(tasks: &TasksSnapshot) -> Option<Check> {
         _ => format!("{count} tasks wait for members that may run them: see `quorate task list`"),
     };
     Some(Check { advisory: true, ..check("placement", count == 0, &text) })
+}
+
+/// An advisory check that appears while any two members cannot replicate.
+fn peers(view: &View) -> Option<Check> {
+    let texts: Vec<String> = faults::describe(view).into_iter().map(|(.., text)| text).collect();
+    (!texts.is_empty()).then(|| Check { advisory: true, ..check("peers", false, &texts.join("; ")) })
 }
 
 /// Answers that the process works. A restart would not help against other problems.

@@ -64,6 +64,8 @@ fn place(problem: &ProblemBody) -> (Section, &'static str) {
         "marked" => (Section::Tasks, "Marked"),
         "alarm" => (Section::Alarms, "ALARM"),
         "no-leader" => (Section::Leader, "Leader"),
+        "cannot-replicate" => (Section::Notes, "Peers"),
+        "dead-voters" => (Section::Notes, "Voters"),
         "cannot-work" => (Section::Notes, "Unable"),
         "certificate" => (Section::Notes, "TLS"),
         "copies-differ" => (Section::Notes, "Copies"),

@@ -53,6 +53,7 @@ pub(in crate::cli) fn sample() -> (Cluster, DateTime<FixedOffset>) {
             access: None,
             state_encrypted: None,
             losses_survived: None,
+            replication_faults: Vec::new(),
             losses_survived_after_leave: None,
             witness: None,
             cluster_version: None,

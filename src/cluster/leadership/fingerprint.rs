@@ -25,6 +25,7 @@ impl Hash for Node {
             disk,
             blobs,
             peers,
+            assessment,
             processes,
             is_alone,
             outputs,
@@ -36,7 +37,7 @@ impl Hash for Node {
             // For events; no decision of this machine reads them.
             leaderships: _,
         } = self;
-        (me, acceptor, disk, blobs, peers, processes, is_alone, outputs).hash(state);
+        (me, acceptor, disk, blobs, peers, assessment, processes, is_alone, outputs).hash(state);
     }
 }
 

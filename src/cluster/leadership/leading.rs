@@ -4,7 +4,7 @@
 //! say what to write next, and [`hand_over`] says when to leave. A step that ends the leadership returns [`Lost`].
 
 pub(super) mod followers;
-mod hand_over;
+pub(super) mod hand_over;
 mod renewals;
 
 use std::time::Duration;
@@ -13,7 +13,7 @@ use quorate_proto::message::{Process, Put, Round, Voter};
 use quorate_proto::{Epoch, Instance, MemberId, Seq, Stamp};
 
 use self::followers::Followers;
-use self::hand_over::HandOver;
+use self::hand_over::{HandOver, Postponement};
 use self::renewals::Renewals;
 pub(crate) use self::renewals::Renewed;
 use super::election::Claiming;
@@ -25,7 +25,8 @@ use super::replication::forgetting::Forgetting;
 use super::replication::recovery_parts;
 use super::replication::writes::Writes;
 use super::voters;
-use super::voters::{Selection, VoterChanges};
+use super::voters::VoterChanges;
+use super::voters::selection::{Selection, Step};
 use super::{Rule, leftovers, registers, restore, version, witness};
 use crate::Now;
 use crate::clock::earliest;
@@ -59,8 +60,8 @@ pub(crate) struct Leading {
     voter_changes: VoterChanges,
     forgetting: Forgetting,
     hand_over: Option<HandOver>,
-    /// It has runs that a hand-over would interrupt, so a lower id waits ([`Self::handle_active_runs`]).
-    has_runs: bool,
+    /// Why a lower ID has to wait for the leadership ([`Self::postpone_hand_over`]).
+    postponement: Option<Postponement>,
     /// Its last raise of the cluster version after the recovery.
     raise: Option<Raise>,
     /// The mark of a recovery of several batches, which is sent when they are committed (R23).
@@ -85,7 +86,7 @@ impl Leading {
             voter_changes: VoterChanges::default(),
             forgetting: Forgetting::default(),
             hand_over: None,
-            has_runs: false,
+            postponement: None,
             raise: None,
             unsent_mark: None,
         }
@@ -418,7 +419,13 @@ impl Leading {
             followers: &self.followers,
             succession,
             committed: self.writes.committed,
+            leading_since: self.since,
         }
+    }
+
+    /// Whether the stored voter set is committed, and no leadership transfer is under way.
+    pub(crate) fn has_stable_voters(&self, node: &Node) -> bool {
+        self.is_active() && self.hand_over.is_none() && node.acceptor.voters_stamp().seq <= self.writes.committed
     }
 
     pub(crate) fn note_process(&mut self, from: &Process) {
@@ -460,28 +467,29 @@ impl Leading {
         // The voters may have changed since the members did.
         node.note_voters(now);
         self.voter_changes.forget_outdated(node);
-        let put = if node.is_tiebreaker_in_use() {
+        let batch = if node.is_tiebreaker_in_use() {
             // Two voters and a witness in Consul (K7): only a leader that decides alone changes the voters.
             let new = self.selection(node, succession).wanted_pair(now).filter(|_| node.is_alone);
-            new.and_then(|new| voters::put(&new, node.acceptor.horizon()))
+            new.and_then(|new| voters::batch(node, new, None))
         } else {
             self.next_voters(node, succession, now)
         };
-        put.map_or(Ok(()), |put| self.write(node, vec![put], None, now))
+        batch.map_or(Ok(()), |batch| self.write(node, batch, None, now))
     }
 
     /// The write of the next voter set. Until it is committed, the old and the new voters decide together (R18).
-    fn next_voters(&mut self, node: &Node, succession: &Succession, now: Now) -> Option<Put> {
+    fn next_voters(&mut self, node: &Node, succession: &Succession, now: Now) -> Option<Vec<Put>> {
         self.followers.next_quorum = None;
         let (_, old) = node.acceptor.voters()?;
-        let new = self.selection(node, succession).next_voters(old, now)?;
+        let step = self.selection(node, succession).next_step(old, now)?;
+        let new = step.applied_to(old);
         let joint = Quorum::joint(old, &new);
         if !self.may_decide_with(node, Some(&joint), now) {
             return None;
         }
-        let put = voters::put(&new, node.acceptor.horizon())?;
+        let batch = voters::batch(node, new, if let Step::BeginSwap(swap) = step { Some(swap) } else { None })?;
         self.set_quorum(joint);
-        Some(put)
+        Some(batch)
     }
 
     /// Whether this quorum may decide from now on. If it does not cover the window yet, the next renewals wait for it.
@@ -509,7 +517,7 @@ impl Leading {
 
     /// Hands the leadership to a lower id that has been alive for long enough and has caught up, unless runs are active.
     fn settle(&mut self, node: &mut Node, succession: &Succession, now: Now) -> Result<(), Lost> {
-        if !self.is_settled() || self.has_runs {
+        if !self.is_settled() || self.postponement.is_some() {
             return Ok(());
         }
         let Some(id) = hand_over::settled_successor(node, succession, self, now) else { return Ok(()) };
@@ -537,9 +545,9 @@ impl Leading {
         Ok(())
     }
 
-    /// With active runs, a hand-over that would interrupt them without need is given up.
-    pub(crate) fn handle_active_runs(&mut self, active: bool) {
-        self.has_runs = active;
-        self.hand_over.take_if(|hand_over| active && hand_over.after_runs);
+    /// Gives up a leadership transfer to a lower ID until the postponement is cleared.
+    pub(crate) fn postpone_hand_over(&mut self, postponement: Option<Postponement>) {
+        self.postponement = postponement;
+        self.hand_over.take_if(|hand_over| postponement.is_some() && hand_over.after_runs);
     }
 }

@@ -22,7 +22,7 @@ use self::acceptor::{Acceptor, Refusal};
 use self::blobs::Blobs;
 use self::disk::Disk;
 use self::outputs::Outputs;
-use self::peer::Peers;
+use self::peer::{Assessment, Peers};
 use self::processes::Processes;
 use super::election::window::millis;
 use super::registers::Registers;
@@ -65,6 +65,8 @@ pub(crate) struct Voting {
     /// The role of this agent.
     pub(crate) role: AgentRole,
     pub(crate) max_voters: usize,
+    /// The size below which the voter set does not shrink by itself: `expect`, and at least three.
+    pub(crate) min_voters: usize,
     /// How long a voter must be away before a learner takes its place.
     pub(crate) replace_after: Duration,
 }
@@ -82,6 +84,7 @@ pub(crate) struct Node {
     pub(crate) disk: Disk,
     pub(crate) blobs: Blobs,
     pub(crate) peers: Peers,
+    pub(crate) assessment: Assessment,
     pub(crate) processes: Processes,
     /// The known leaderships, with the time when this agent first heard of them.
     pub(crate) leaderships: PastLeaders,
@@ -103,7 +106,7 @@ impl Node {
         let Settings { mode, role, max_voters, replace_after, .. } = *settings;
         Self {
             me: Process { id: durable.id.clone(), instance: durable.instance, boot },
-            voting: Voting { mode, role, max_voters, replace_after },
+            voting: Voting { mode, role, max_voters, min_voters: usize::from(settings.expect).max(3), replace_after },
             timing: settings.timing.lease.clone(),
             rules,
             version: version::announced(settings.version, &durable.registers),
@@ -111,6 +114,7 @@ impl Node {
             acceptor: Acceptor::new(durable, settings.timing.lease.grant, rules, now.mono).of(role),
             blobs: Blobs::default(),
             peers: Peers::default(),
+            assessment: Assessment::default(),
             processes: Processes::default(),
             leaderships: PastLeaders::default(),
             is_alone: false,

@@ -29,6 +29,11 @@ pub const UNABLE_PREFIX: &str = "unable/";
 /// `access/`.
 pub const VERSION_KEY: &str = "access/cluster-version";
 
+/// The register of a voter swap that is half done. The prefix keeps earlier releases from encrypting it.
+pub const SWAP_KEY: &str = "access/voter-swap";
+/// The register of the voters that were removed last.
+pub const FORMER_VOTERS_KEY: &str = "access/former-voters";
+
 /// Keys that are kept, deleted ones included: some 10 MB of memory when all are used.
 const KEYS_MAX: usize = 100_000;
 /// See [`transfer_time`]. This is about 0.5 MiB a second, a small part of what an idle machine manages.

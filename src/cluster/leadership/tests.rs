@@ -276,11 +276,11 @@ fn a_lower_id_waits_until_the_leader_has_no_run() {
     let mut three = led_by_the_second();
     let second = Duration::from_secs(1);
     assert_eq!(hand_overs(&pass(&mut three, Duration::ZERO, second * 15)), [true], "a1 has settled");
-    three[1].1.handle_active_runs(true, at(second * 15));
+    three[1].1.postpone_hand_over(Some(Postponement::ActiveRuns), at(second * 15));
     let events = pass(&mut three, second * 15, second * 60);
     assert!(events.iter().all(|(_, event)| !matches!(event, Event::HandOver { .. } | Event::LeaseLost { .. })));
     assert!(three[1].1.lease(at(second * 75)).is_some(), "a2 leads on");
-    three[1].1.handle_active_runs(false, at(second * 75));
+    three[1].1.postpone_hand_over(None, at(second * 75));
     assert_eq!(hand_overs(&deliver_messages(&mut three, at(second * 75))), [true]);
     three[1].1.runs_stopped(at(second * 75));
     assert_eq!(leaders(&deliver_messages(&mut three, at(second * 75))), [(1, Epoch(2))]);
@@ -293,7 +293,7 @@ fn a_leader_that_is_asked_to_step_down_does_not_wait_for_the_end_of_its_runs() {
     pass(&mut three, Duration::ZERO, Duration::from_secs(15));
     // The request overtakes the answer to the hand-over for the lower id.
     three[1].1.step_down("asked to", false, now);
-    three[1].1.handle_active_runs(true, now);
+    three[1].1.postpone_hand_over(Some(Postponement::ActiveRuns), now);
     assert_eq!(hand_overs(&deliver_messages(&mut three, now)), [false]);
     three[1].1.runs_stopped(now);
     assert_eq!(leaders(&deliver_messages(&mut three, now)), [(1, Epoch(2))]);

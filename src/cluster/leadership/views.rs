@@ -10,9 +10,11 @@ use quorate_proto::{Epoch, MemberId, Seq};
 use super::admission::replaced;
 use super::election::{known_leader, tiebreaker};
 use super::leading::Leading;
+use super::replication::relay;
 use super::restore::LostCluster;
+use super::voters::{former, readiness, swap};
 use super::{DeathNotice, Leadership, Released};
-use super::{PastLeaders, version};
+use super::{PastLeaders, lower_ids, version};
 use crate::Feature;
 use crate::Now;
 use crate::Success;
@@ -60,6 +62,42 @@ impl Leadership {
         } else {
             known_leader::explain_no_leader(&self.node, &self.election, now)
         }
+    }
+
+    /// Why live members with a lower ID than the leader's do not lead, as far as this agent knows.
+    pub fn explain_lower_ids(&self, now: Now) -> Option<String> {
+        lower_ids::explain(&self.node, &self.election, now)
+    }
+
+    /// Whether this leader lets a new agent become ready, or what that agent waits for.
+    pub fn check_readiness(&self, agent: &Voter, now: Now) -> Result<(), String> {
+        readiness::check(&self.node, &self.election, agent, now)
+    }
+
+    /// Whether the voter set has one voter too many, because a swap is half done.
+    pub fn is_swapping_voters(&self) -> bool {
+        swap::pending(&self.node).is_some()
+    }
+
+    /// The voters that were removed last.
+    pub(crate) fn former_voters(&self) -> Vec<MemberId> {
+        former::ids(&self.node)
+    }
+
+    /// The learners from which a leader takes its next voters.
+    pub(crate) fn near_learners(&self) -> impl Iterator<Item = &MemberId> {
+        relay::ranked_learners(&self.node).into_iter().take(self.node.rules.near_learners()).map(|(id, _)| id)
+    }
+
+    /// The last batch that a member has stored, if it answers this leader and is missing committed batches.
+    pub(crate) fn lags_at(&self, member: &Voter, now: Now) -> Option<Seq> {
+        let leading = self.election.leading().filter(|it| it.followers().hears(member, self.node.timing.grant, now))?;
+        Some(leading.followers().voter(member)?.applied).filter(|applied| *applied < leading.writes().committed)
+    }
+
+    /// A message of this agent. `None` after a fatal event, when nothing may be sent.
+    pub(crate) fn message(&self, body: Body) -> Option<Message> {
+        (!self.node.outputs.ended).then(|| Message { header: self.node.header(), body })
     }
 
     /// Highest epoch seen.

@@ -11,6 +11,7 @@ use quorate_proto::{Epoch, MemberId};
 
 use super::{DeployOptions, Deployment, Recap, TaskEvent};
 use crate::access::{Caller, ScopedRoles};
+use crate::cluster::leadership::Postponement;
 use crate::cluster::view::MemberChange;
 use crate::cluster::{Lease, Now};
 use crate::definition::spec::Executor;
@@ -408,8 +409,8 @@ pub enum ClusterCommand {
         /// This process never leads again.
         leaving: bool,
     },
-    /// Whether this leader has active runs, for which a hand-over to a lower id waits.
-    ActiveRuns(bool),
+    /// Why a leadership transfer to a lower ID must wait. `None`: it may proceed.
+    PostponeHandOver(Option<Postponement>),
     /// The hand-over may continue, because no run is alive here.
     RunsStopped,
     /// Give up the lease for good, for this reason. Runs may still be ending.
@@ -429,7 +430,7 @@ impl ClusterCommand {
     pub fn apply(self, cluster: &mut crate::cluster::Cluster, now: Now) {
         match self {
             Self::StepDown { why, leaving } => cluster.step_down(&why, leaving, now),
-            Self::ActiveRuns(active) => cluster.handle_active_runs(active, now),
+            Self::PostponeHandOver(why) => cluster.postpone_hand_over(why, now),
             Self::RunsStopped => cluster.runs_stopped(now),
             Self::EndLease(why) => cluster.end_lease(&why, now),
             Self::RunsEnded(epoch) => cluster.runs_ended(epoch, now),

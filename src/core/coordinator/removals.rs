@@ -97,7 +97,7 @@ impl Removal {
 fn check(id: &MemberId, has_vote: bool, view: &View) -> Result<(), ChangeError> {
     let Some(member) = view.members.iter().find(|member| member.id == *id) else {
         let unknown = || ChangeError::Invalid(format!("there is no member {id}: `quorate members` lists them"));
-        return if has_vote { Ok(()) } else { Err(unknown()) };
+        return if has_vote || view.former_voters.contains(id) { Ok(()) } else { Err(unknown()) };
     };
     let why = match member.state {
         MemberState::Down | MemberState::Left => return Ok(()),

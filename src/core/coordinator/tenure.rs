@@ -15,6 +15,7 @@ use super::recorder::Held;
 use super::runs::Runs;
 use super::state::State;
 use super::{Answer, CallId, ChangeError, ClusterCommand, Load, Mode, Output, Request};
+use crate::cluster::leadership::Postponement;
 use crate::cluster::member::MemberState;
 use crate::cluster::settings::LeadershipMode;
 use crate::cluster::tolerance::Tolerance;
@@ -58,8 +59,8 @@ struct Leading {
     /// `None`: it is suspended, or the hand-over is complete.
     lease: Option<Lease>,
     hand_over: Option<HandOver>,
-    /// The lower id that was last told to wait, and until when, for people. This is logged once.
-    postponed: Option<(MemberId, &'static str)>,
+    /// The lower id that was last told to wait, and why. This is logged once.
+    postponed: Option<(MemberId, Postponement)>,
     /// That member still waits. The cluster offers the hand-over again when this is over.
     is_postponed: bool,
     /// A member that was asked to step down, and until when it does not get the leadership back.
@@ -175,7 +176,7 @@ impl Tenure {
         });
         state.recorder.begin(lease.epoch());
         // The cluster may have noted runs of an earlier leadership.
-        state.emit(Output::Cluster(ClusterCommand::ActiveRuns(false)));
+        state.emit(Output::Cluster(ClusterCommand::PostponeHandOver(None)));
         self.extend(lease, state);
     }
 
@@ -228,18 +229,23 @@ impl Tenure {
     pub(super) fn hand_over(&mut self, successor: Option<&MemberId>, after_runs: bool, runs: &Runs, state: &mut State) {
         let Some(leading) = &mut self.leading else { return };
         let now = state.time.now.mono;
-        if let Some(until) = leading.keeps_leading(successor, runs, state)
+        if let Some(why) = leading.keeps_leading(successor, runs, state)
             && after_runs
         {
-            let postponed = successor.map(|member| (member.clone(), until));
+            let postponed = successor.map(|member| (member.clone(), why));
             if leading.postponed != postponed
-                && let Some((member, until)) = &postponed
+                && let Some(member) = successor
             {
+                let until = match why {
+                    Postponement::SteppedDown => "some minutes after it was asked to step down",
+                    Postponement::Ineligible => "when it is able to do the work",
+                    Postponement::ActiveRuns => "when no run is active here",
+                };
                 info!(%member, "the member with the lower id gets the leadership {until}");
             }
             leading.postponed = postponed;
             leading.is_postponed = true;
-            return state.emit(Output::Cluster(ClusterCommand::ActiveRuns(true)));
+            return state.emit(Output::Cluster(ClusterCommand::PostponeHandOver(Some(why))));
         }
         state.tasks.holds.begin_hand_over();
         leading.hand_over.get_or_insert(HandOver::Runs(Some(now + runs.longest_grace_here())));
@@ -287,7 +293,7 @@ impl Tenure {
         let is_silent = |member| state.abilities.requires_reports(&view) && !reports.contains_key(member);
         if waiting.is_some_and(|(member, _)| state.abilities.is_marked(member) || is_silent(member)) {
             leading.is_postponed = false;
-            state.emit(Output::Cluster(ClusterCommand::ActiveRuns(false)));
+            state.emit(Output::Cluster(ClusterCommand::PostponeHandOver(None)));
         }
     }
 
@@ -371,8 +377,8 @@ impl Tenure {
         } else if votes && !others_lead {
             "the last voter that can lead cannot leave, the others are witnesses: stop it instead"
         } else if is_needed {
-            "without this agent too few voters are alive: first start those that are down, or remove them with `quorate \
-             force-leave ID`"
+            "without this agent too few voters are alive and can replicate: first start or repair the others, or remove \
+             those that are down with `quorate force-leave ID`"
         } else if self.leaving.is_some() {
             "this agent is leaving already"
         } else {
@@ -488,16 +494,16 @@ impl Tenure {
 }
 
 impl Leading {
-    /// Until when a lower id has to wait for the leadership, for people.
-    fn keeps_leading(&self, successor: Option<&MemberId>, runs: &Runs, state: &State) -> Option<&'static str> {
+    /// Why a lower ID has to wait for the leadership.
+    fn keeps_leading(&self, successor: Option<&MemberId>, runs: &Runs, state: &State) -> Option<Postponement> {
         let now = state.time.now.mono;
         if self.stepped_down.as_ref().is_some_and(|(member, until)| Some(member) == successor && now < *until) {
-            return Some("some minutes after it was asked to step down");
+            return Some(Postponement::SteppedDown);
         }
         if successor.is_some_and(|member| state.abilities.doubts(member, &state.view)) {
-            return Some("when it is able to do the work");
+            return Some(Postponement::Ineligible);
         }
-        (!runs.none_here()).then_some("when no run is active here")
+        (!runs.none_here()).then_some(Postponement::ActiveRuns)
     }
 
     /// Stops the runs for which a hand-over waits.
@@ -510,10 +516,11 @@ impl Leading {
 
     fn advance(&mut self, load: Load, runs: &Runs, state: &mut State) {
         let now = state.time.now.mono;
-        let waiting = self.postponed.as_ref().map(|(member, _)| member);
-        if self.is_postponed && self.keeps_leading(waiting, runs, state).is_none() {
+        let (waiting, why) = self.postponed.as_ref().map(|(member, why)| (member, *why)).unzip();
+        // If only the reason has changed, the cluster offers the transfer again and learns the new one.
+        if self.is_postponed && self.keeps_leading(waiting, runs, state) != why {
             self.is_postponed = false;
-            state.emit(Output::Cluster(ClusterCommand::ActiveRuns(false)));
+            state.emit(Output::Cluster(ClusterCommand::PostponeHandOver(None)));
         }
         match self.hand_over {
             Some(HandOver::Runs(_)) if runs.none_here() => self.hand_over = Some(HandOver::Writes(now + WRITES_WAIT)),

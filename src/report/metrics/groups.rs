@@ -14,7 +14,7 @@ use prometheus_client::registry::Registry;
 use quorate_proto::seal::Refused;
 
 use super::labels::{
-    ByDirection, ByEndpointAndStatus, ByKind, ByNoticeAndOutcome, ByOutcome, ByReason, BySink, ByState, ByTask,
+    ByDirection, ByEndpointAndStatus, ByKind, ByNoticeAndOutcome, ByOutcome, ByPath, ByReason, BySink, ByState, ByTask,
     ByTaskAndOutcome, LabelValue, Outcome, RunSeconds,
 };
 use crate::report::udp_queue;
@@ -63,6 +63,10 @@ impl MembershipMetrics {
 pub(super) struct LeadershipMetrics {
     pub(super) is_leader: Gauge,
     pub(super) quorum_held: Gauge,
+    pub(super) failure_tolerance: Gauge,
+    pub(super) replication_faults: Family<ByPath, Gauge>,
+    /// The faults that `replication_faults` shows.
+    pub(super) faults_shown: Mutex<Vec<ByPath>>,
     pub(super) cluster_version: Gauge,
     pub(super) older_agents: Gauge,
     pub(super) epoch: Gauge<u64, AtomicU64>,
@@ -80,6 +84,16 @@ impl LeadershipMetrics {
             "quorum_held",
             "1 while this agent leads or knows a leader with a valid lease",
             metrics.quorum_held.clone(),
+        );
+        registry.register(
+            "failure_tolerance",
+            "How many more voters can fail, counting only those that are alive and can replicate",
+            metrics.failure_tolerance.clone(),
+        );
+        registry.register(
+            "replication_fault",
+            "1 while a live member, at this gossip address, cannot replicate with a peer",
+            metrics.replication_faults.clone(),
         );
         registry.register("cluster_version", "The cluster version in force", metrics.cluster_version.clone());
         registry.register(

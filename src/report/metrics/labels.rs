@@ -47,6 +47,14 @@ pub(super) struct ByNoticeAndOutcome {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+pub(super) struct ByPath {
+    pub(super) member: String,
+    pub(super) address: String,
+    pub(super) peer: String,
+    pub(super) protocol: LabelValue,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub(super) struct ByOutcome {
     pub(super) outcome: LabelValue,
 }

@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 
 use chrono::{DateTime, Local};
 use quorate_proto::MemberId;
+use quorate_proto::autopilot::{Cause, Fault, Protocol};
 use quorate_proto::identity::AgentRole;
 use serde_json::json;
 use tokio::sync::watch;
@@ -44,7 +45,7 @@ This page is generated from the code. Alerts are in
 ";
 
 /// Labels with too many values, or with values that do not matter here.
-const OPEN_ENDED: [&str; 6] = ["task", "endpoint", "status", "version", "notify", "member"];
+const OPEN_ENDED: [&str; 8] = ["address", "peer", "task", "endpoint", "status", "version", "notify", "member"];
 
 /// Metrics with words of people, the cluster core or a library as values. The example has one word for each.
 const OPEN_WORDS: [&str; 5] = [
@@ -139,7 +140,7 @@ fn sources() -> (Sources, (watch::Sender<Arc<TasksSnapshot>>, watch::Sender<Heal
         assert!(own.contains(&format!("check(\"{name}\"")), "{name} is no check of /readyz any more");
         Check { name, passed: true, text: String::new() }
     };
-    let checks = ["majority", "leader", "caught-up", "vote", "disk", "stopping"].map(check).into();
+    let checks = ["majority", "leader", "caught-up", "vote", "disk", "stopping", "replication"].map(check).into();
     let all =
         [Dependency::Consul, Dependency::Inventory, Dependency::Vault, Dependency::Terraform, Dependency::WorkingDir]
             .map(|of| (of, Finding::Passed))
@@ -161,7 +162,11 @@ fn example() -> String {
     let (sources, _senders) = sources();
     metrics.read_from(sources);
     metrics.api_certificate(1);
-    metrics.observe_view(&crate::samples::view(7, &[("a", MemberState::Alive)]), true);
+    let mut view = crate::samples::view(7, &[("a", MemberState::Alive)]);
+    let fault = |cause| Fault { member: view.observer.clone(), peer: MemberId::new("b").unwrap(), cause };
+    view.replication_faults =
+        [Cause::Network(Protocol::Tcp), Cause::Network(Protocol::Udp), Cause::Storage].map(fault).into();
+    metrics.observe_view(&view, true);
     for direction in [Direction::In, Direction::Out] {
         metrics.packets(direction, 1, 1);
     }

@@ -3,6 +3,7 @@
 //! deadline. It releases the lease of a dead agent when all its runs have ended.
 
 use quorate_core::cluster::Cluster;
+use quorate_core::cluster::leadership::Postponement;
 use quorate_core::journal::JournalEntry;
 use quorate_core::task::RunId;
 use quorate_proto::Epoch;
@@ -46,7 +47,7 @@ impl World {
             Notice::HandOver { after_runs: true } if !process.active_runs.is_empty() => {
                 self.stats.count("hand-overs after runs");
                 process.waits_for_runs = true;
-                self.with(host, |cluster, now| cluster.handle_active_runs(true, now));
+                self.with(host, |cluster, now| cluster.postpone_hand_over(Some(Postponement::ActiveRuns), now));
             }
             Notice::HandOver { .. } => {
                 process.hand_over = true;
@@ -209,7 +210,7 @@ impl World {
             return;
         }
         if std::mem::take(&mut process.waits_for_runs) {
-            self.with(host, |cluster, now| cluster.handle_active_runs(false, now));
+            self.with(host, |cluster, now| cluster.postpone_hand_over(None, now));
         }
         let Some(process) = &mut self.hosts[host].process else { return };
         if std::mem::take(&mut process.hand_over) {

@@ -74,6 +74,7 @@ fn inject_into_body(body: &mut Body, huge: u64, rng: &mut Rng) {
         | Body::OldCopy { .. }
         | Body::Replaced { .. }
         | Body::RunsEnded { .. }
+        | Body::Autopilot(_)
         | Body::RunSucceeded { .. } => {}
     }
 }

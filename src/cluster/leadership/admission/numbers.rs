@@ -78,6 +78,7 @@ fn odd_number(
         | Body::OldCopy { .. }
         | Body::Replaced { .. }
         | Body::RunsEnded { .. }
+        | Body::Autopilot(_)
         | Body::RunSucceeded { .. } => None,
     }
 }

@@ -122,7 +122,7 @@ impl Succession {
         if !willing.is_empty() {
             return willing;
         }
-        candidates_but(node, |id| self.withdrawn.get(id).is_some_and(|w| w.until.is_none()))
+        candidates_but(node, |id| self.has_retired(id))
     }
 
     /// When this agent may claim, if nothing else happens. `None`: not before something changes.
@@ -198,6 +198,11 @@ impl Succession {
 
     pub(crate) fn has_withdrawn(&self, id: &MemberId) -> bool {
         self.withdrawn.contains_key(id)
+    }
+
+    /// Whether the current process of this member has announced that it never leads again.
+    pub(crate) fn has_retired(&self, id: &MemberId) -> bool {
+        self.withdrawn.get(id).is_some_and(|withdrawal| withdrawal.until.is_none())
     }
 
     /// This member is no candidate until `until`, or until it returns as another process.

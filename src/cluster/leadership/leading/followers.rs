@@ -106,7 +106,7 @@ impl Followers {
     }
 
     /// Exactly this voter, and not another data directory with its id.
-    pub(super) fn voter(&self, voter: &Voter) -> Option<&Follower> {
+    pub(crate) fn voter(&self, voter: &Voter) -> Option<&Follower> {
         self.get(&voter.id).filter(|follower| follower.instance == voter.instance)
     }
 

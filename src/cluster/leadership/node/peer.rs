@@ -1,6 +1,6 @@
 //! The other members, as `membership` describes them.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::hash::{Hash, Hasher};
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -9,10 +9,17 @@ use quorate_proto::identity::{AgentRole, Versions};
 use quorate_proto::message::Voter;
 use quorate_proto::{Generation, Instance, MemberId};
 
+use crate::Feature;
 use crate::member::MemberState;
 
 /// How many failures of one member are remembered. `settle` is not doubled more often than this.
 const FAILURES_MAX: usize = 16;
+
+/// Settle never grows beyond this (docs/protocol.md, "Timing").
+const SETTLE_MAX: Duration = Duration::from_mins(5);
+
+/// Failures older than this do not count as flapping.
+const FLAP_WINDOW: Duration = Duration::from_mins(10);
 
 /// Membership's view of one other member. No safety rule depends on it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -31,6 +38,24 @@ pub struct Peer {
     pub versions: Versions,
     /// Its purpose.
     pub role: AgentRole,
+}
+
+impl Peer {
+    /// Whether this member understands autopilot's messages and finishes voter swaps.
+    pub(crate) fn has_autopilot(&self) -> bool {
+        self.versions.max >= Feature::Autopilot.since()
+    }
+}
+
+/// What a leader's autopilot knows about the data directories of other members. No safety rule depends on it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
+pub struct Assessment {
+    /// Members that first joined the cluster recently.
+    pub new: BTreeSet<Instance>,
+    /// Members that have not answered their first probes yet.
+    pub unverified: BTreeSet<Instance>,
+    /// Members that are alive, but cannot replicate with the leader.
+    pub failing: BTreeSet<Instance>,
 }
 
 /// The other members as membership knows them now, and what was noted when that changed.
@@ -96,6 +121,13 @@ impl Peers {
     /// When this member failed recently.
     pub(crate) fn failures(&self, id: &MemberId) -> impl Iterator<Item = &Duration> {
         self.failures.get(id).into_iter().flatten()
+    }
+
+    /// `settle`, doubled for each recent failure of the member after the first one.
+    pub(crate) fn settle_time(&self, id: &MemberId, settle: Duration, now: Duration) -> Duration {
+        let falls = self.failures(id).filter(|at| **at + FLAP_WINDOW > now).count();
+        let doublings = u32::try_from(falls.saturating_sub(1)).unwrap_or(u32::MAX).min(16);
+        (settle * (1 << doublings)).min(SETTLE_MAX.max(settle))
     }
 
     /// Whether exactly this voter is here, and not another data directory with its id.

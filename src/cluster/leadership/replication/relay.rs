@@ -17,6 +17,7 @@ use quorate_proto::message::{Body, Share};
 use quorate_proto::{Epoch, MemberId, Seq, Stamp};
 
 use crate::leadership::node::Node;
+use crate::leadership::voters::selection;
 use crate::leadership::{Peer, version};
 use crate::member::MemberState;
 use crate::settings::LeadershipMode;
@@ -38,6 +39,23 @@ fn learners(node: &Node) -> impl Iterator<Item = (&MemberId, &Peer)> {
     })
 }
 
+/// The learners, with the best future voters first: the lowest IDs if they are due a vote, then the new ones.
+pub(crate) fn ranked_learners(node: &Node) -> Vec<(&MemberId, &Peer)> {
+    let lowest: Vec<_> = selection::below_all_voters(node).take(node.rules.near_learners() / 2).collect();
+    let mut learners: Vec<_> = learners(node).collect();
+    learners.sort_by_cached_key(|(id, peer)| {
+        (
+            peer.state != MemberState::Alive,
+            version::is_too_old(node, id),
+            !lowest.contains(id),
+            !node.assessment.new.contains(&peer.instance),
+            peer.role == AgentRole::Witness,
+            peer.alive_since,
+        )
+    });
+    learners
+}
+
 /// The leader's side: names the relays of a round, and returns the learners that they serve. Without a relay, the leader
 /// serves all. `decides`: the member counts in a quorum. `is_current`: it answers and has the data.
 pub(crate) fn appoint(
@@ -51,16 +69,8 @@ pub(crate) fn appoint(
     if !applies || node.peers.iter().nth(near_max).is_none() {
         return BTreeSet::new();
     }
-    let mut learners: Vec<_> = learners(node).filter(|(id, _)| !decides(id)).collect();
-    // The best future voters come first. The order changes only when one of them fails.
-    learners.sort_by_key(|(id, peer)| {
-        (
-            peer.state != MemberState::Alive,
-            version::is_too_old(node, id),
-            peer.role == AgentRole::Witness,
-            peer.alive_since,
-        )
-    });
+    let mut learners = ranked_learners(node);
+    learners.retain(|(id, _)| !decides(id));
     let Some((near, distant)) = learners.split_at_checked(near_max) else { return BTreeSet::new() };
     let relays = near.iter().filter(|(id, peer)| is_current(id, peer)).take(RELAYS_MAX.min(distant.len()));
     let relays: Vec<_> = relays.map(|(_, peer)| peer.addr).collect();

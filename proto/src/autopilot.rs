@@ -1,0 +1,104 @@
+//! Autopilot messages (version 8): probes of the network paths that replication uses, and the reports that members
+//! exchange with the leader. No safety rule depends on them.
+
+use bincode::{Decode, Encode};
+
+use crate::{Epoch, MemberId};
+
+/// The content of [`crate::message::Body::Autopilot`].
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Encode, Decode)]
+pub enum AutopilotMessage {
+    /// Tests the path to a member with full-size packets.
+    Probe {
+        /// The protocol that a message of this size uses.
+        protocol: Protocol,
+        /// The sender's previous probe was answered, so the receiver may skip its own.
+        confirmed: bool,
+        /// Zeros.
+        padding: Vec<u8>,
+    },
+    /// The reply to a probe. It has the same size, so it tests the opposite direction.
+    Echo {
+        /// The protocol of the probe.
+        protocol: Protocol,
+        /// Zeros.
+        padding: Vec<u8>,
+    },
+    /// From a member to the leader, periodically.
+    Member(MemberReport),
+    /// The leader's reply to a member's report.
+    Leader(LeaderReport),
+}
+
+/// A transport protocol on the gossip port.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
+pub enum Protocol {
+    /// Carries elections, leases and small writes.
+    Udp,
+    /// Carries every message that does not fit a datagram.
+    Tcp,
+}
+
+/// What only a member knows about itself.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Encode, Decode)]
+pub struct MemberReport {
+    /// For how many more milliseconds its data directory counts as new. Zero for an old one.
+    pub new_for_ms: u32,
+    /// The member waits for the leader's permission to become ready.
+    pub awaits_readiness: bool,
+    /// The member cannot store writes.
+    pub disk_full: bool,
+    /// The voters that do not answer its probes.
+    pub unreachable: Vec<(MemberId, Protocol)>,
+}
+
+/// What only the leader knows about the cluster.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Encode, Decode)]
+pub struct LeaderReport {
+    /// The leader's epoch.
+    pub epoch: Epoch,
+    /// Whether the receiver may become ready, or what it waits for. `None` if it did not ask.
+    pub readiness: Option<Result<(), String>>,
+    /// Why a live member with a lower ID does not lead.
+    pub lower_id: Option<String>,
+    /// The replication faults, as many as fit the datagram.
+    pub faults: Vec<Fault>,
+}
+
+/// Two live members cannot replicate with each other.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
+pub struct Fault {
+    /// The member that is probably at fault.
+    pub member: MemberId,
+    /// The member at the other end.
+    pub peer: MemberId,
+    /// What fails.
+    pub cause: Cause,
+}
+
+/// The cause of a replication fault.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
+pub enum Cause {
+    /// Probes over this protocol get no reply.
+    Network(Protocol),
+    /// The member answers the leader, but stores none of its writes.
+    Storage,
+}
+
+impl Cause {
+    /// The value in the API, the logs and the metrics.
+    pub const fn as_str(self) -> &'static str {
+        match self {
+            Self::Network(Protocol::Udp) => "udp",
+            Self::Network(Protocol::Tcp) => "tcp",
+            Self::Storage => "storage",
+        }
+    }
+}
+
+impl Fault {
+    /// Whether this member is at either end.
+    pub fn involves(&self, id: &MemberId) -> bool {
+        self.member == *id || self.peer == *id
+    }
+}

@@ -1,0 +1,319 @@
+//! Autopilot: finds out which members are new and which can really replicate, and gates the readiness of a new agent.
+//!
+//! Voters probe each other, and the leader also probes the learners that are next in line ([`probes`]). Every member reports
+//! to the leader, which collects the reports ([`census`]) and replies with what it knows. The leader's [`Assessment`]
+//! steers its choice of voters. Like gossip, all of this is advice: no safety rule depends on it (I12).
+//!
+//! Autopilot has no timer of its own. Gossip and renewals wake the core often enough.
+
+mod census;
+pub mod faults;
+mod probes;
+mod vacancy;
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use quorate_proto::autopilot::{AutopilotMessage, Cause, Fault, LeaderReport, MemberReport};
+use quorate_proto::message::{Header, Voter};
+use quorate_proto::{Epoch, MemberId, codec};
+
+use self::census::Census;
+use self::probes::Probes;
+use crate::leadership::{Assessment, Leadership, Peer};
+use crate::member::MemberState;
+use crate::settings::{LeadershipMode, Settings};
+use crate::{Feature, Now, View};
+
+/// The shortest interval between two probes of a path, and between two reports of a member.
+const INTERVAL_MIN: Duration = Duration::from_secs(1);
+/// Learners report less often in a large cluster, so that the leader gets about one report in this time.
+const REPORT_SPACING: Duration = Duration::from_millis(200);
+/// A report is valid for this many periods, so that a lost datagram changes nothing.
+const REPORT_PERIODS: u32 = 4;
+/// The largest report that fits a datagram with the longest header. TCP may be what is broken.
+const REPORT_BYTES: usize = 960;
+const UNCONFIRMED: &str = "the leader has not confirmed the voters yet";
+
+/// The rest of the core, as autopilot reads it in one step.
+#[derive(Clone, Copy)]
+pub(crate) struct Context<'a> {
+    pub(crate) settings: &'a Settings,
+    pub(crate) leadership: &'a Leadership,
+    pub(crate) peers: &'a BTreeMap<MemberId, Peer>,
+    pub(crate) now: Now,
+}
+
+impl<'a> Context<'a> {
+    fn me(self) -> Voter {
+        let process = self.leadership.process();
+        Voter { id: process.id.clone(), instance: process.instance }
+    }
+
+    fn leads(self) -> bool {
+        self.leadership.leader() == Some(&self.leadership.process().id)
+    }
+
+    fn votes(self) -> bool {
+        self.leadership.voters().contains(&self.me())
+    }
+
+    fn is_enabled(self) -> bool {
+        self.leadership.own_version() >= Feature::Autopilot.since()
+    }
+
+    /// Another member, if it is alive or suspect.
+    fn present(self, id: &MemberId) -> Option<(&'a MemberId, &'a Peer)> {
+        self.peers.get_key_value(id).filter(|(_, peer)| matches!(peer.state, MemberState::Alive | MemberState::Suspect))
+    }
+
+    /// The members that this agent must be able to replicate with.
+    fn partners(self) -> Vec<(&'a MemberId, &'a Peer)> {
+        if self.settings.mode == LeadershipMode::Alive || !self.is_enabled() || !self.votes() {
+            return Vec::new();
+        }
+        let voter = |voter: &Voter| self.present(&voter.id).filter(|(_, peer)| peer.instance == voter.instance);
+        let mut partners: Vec<_> = self.leadership.voters().iter().filter_map(voter).collect();
+        if self.leads() {
+            partners.extend(self.leadership.near_learners().filter_map(|id| self.present(id)));
+        }
+        partners
+    }
+}
+
+/// How far this process is on the way to its first readiness. It never goes back.
+#[derive(Debug, PartialEq, Eq)]
+enum Gate {
+    /// The agent has not joined a cluster yet.
+    Joining,
+    /// A new agent waits for the leader's permission, for this reason.
+    Leader(String),
+    /// The agent only waits while there is a vacant vote that it will get.
+    Vacancy,
+    Open,
+}
+
+/// The autopilot of one process.
+#[derive(Debug)]
+pub(crate) struct Autopilot {
+    interval: Duration,
+    next_step: Duration,
+    /// Until when this agent's data directory is new.
+    new_until: Duration,
+    gate: Gate,
+    probes: Probes,
+    /// The leadership to which `census`, `last_report` and `reply` belong.
+    term: Option<(MemberId, Epoch)>,
+    census: Census,
+    last_report: Option<Duration>,
+    /// The leader's last reply, and when it expires.
+    reply: Option<(LeaderReport, Duration)>,
+    faults: Vec<Fault>,
+    lower_ids: Option<String>,
+    outbox: Vec<(SocketAddr, AutopilotMessage)>,
+}
+
+impl Autopilot {
+    pub(crate) fn new(context: Context<'_>) -> Self {
+        let Context { settings, leadership, now, .. } = context;
+        let interval = INTERVAL_MIN.max(settings.timing.lease.grant / 2);
+        let age = leadership.durable().joined_ago;
+        let new_for = age.map_or(Duration::ZERO, |age| settings.replace_after.saturating_sub(age));
+        Self {
+            interval,
+            next_step: now.mono,
+            new_until: now.mono.saturating_add(new_for),
+            gate: if leadership.is_formed() { first_gate(context, !new_for.is_zero()) } else { Gate::Joining },
+            probes: Probes::new(interval),
+            term: None,
+            census: Census::default(),
+            last_report: None,
+            reply: None,
+            faults: Vec::new(),
+            lower_ids: None,
+            outbox: Vec::new(),
+        }
+    }
+
+    /// The replication faults that this agent has found, or has heard of from the leader.
+    pub(crate) fn faults(&self) -> &[Fault] {
+        &self.faults
+    }
+
+    /// Why live members with a lower ID than the leader's do not lead.
+    pub(crate) fn lower_ids(&self) -> Option<&String> {
+        self.lower_ids.as_ref()
+    }
+
+    pub(crate) fn take_messages(&mut self) -> Vec<(SocketAddr, AutopilotMessage)> {
+        std::mem::take(&mut self.outbox)
+    }
+
+    /// What this process waits for before it first becomes ready.
+    pub(crate) fn check_gate(&mut self, view: &View, leadership: &Leadership) -> Option<String> {
+        match &self.gate {
+            Gate::Leader(reason) => return Some(reason.clone()),
+            Gate::Vacancy if vacancy::waits_for_vote(view, leadership.is_swapping_voters()) => {
+                return Some("this agent gets its vote when it has been alive for `settle`".to_owned());
+            }
+            Gate::Vacancy if view.leader.is_some() && view.caught_up => self.gate = Gate::Open,
+            Gate::Joining | Gate::Vacancy | Gate::Open => {}
+        }
+        None
+    }
+
+    pub(crate) fn handle_message(&mut self, context: Context<'_>, header: &Header, message: AutopilotMessage) {
+        let (from, now) = (&header.from.id, context.now.mono);
+        let Some(peer) = context.peers.get(from).filter(|peer| peer.instance == header.from.instance) else { return };
+        if header.cluster.is_none() || header.cluster != context.leadership.durable().cluster {
+            return;
+        }
+        match message {
+            AutopilotMessage::Probe { protocol, confirmed, padding } => {
+                self.outbox.push((peer.addr, AutopilotMessage::Echo { protocol, padding }));
+                if confirmed && *from < context.me().id {
+                    self.probes.skip_next(from, protocol, now);
+                }
+            }
+            AutopilotMessage::Echo { protocol, .. } => self.probes.handle_echo(from, protocol, now),
+            AutopilotMessage::Member(report) if context.leads() => {
+                let member = Voter { id: from.clone(), instance: peer.instance };
+                let reply = self.reply_to(context, &member, report.awaits_readiness);
+                self.outbox.push((peer.addr, AutopilotMessage::Leader(reply)));
+                let ttl = self.report_period(context, &member) * REPORT_PERIODS;
+                self.census.handle_report(&member, &context.me().id, report, ttl, now);
+            }
+            AutopilotMessage::Leader(mut reply) if self.term == Some((from.clone(), reply.epoch)) => {
+                if let Some(verdict) = reply.readiness.take() {
+                    self.handle_verdict(context, verdict);
+                }
+                self.reply = Some((reply, now + self.report_period(context, &context.me()) * REPORT_PERIODS));
+                self.next_step = now;
+            }
+            AutopilotMessage::Member(_) | AutopilotMessage::Leader(_) => {}
+        }
+    }
+
+    /// Does what is due. Returns the assessment for the leadership machine if it was renewed.
+    pub(crate) fn advance(&mut self, context: Context<'_>) -> Option<Assessment> {
+        let Context { settings, leadership, now, .. } = context;
+        if self.gate == Gate::Joining && leadership.is_formed() {
+            self.new_until = now.mono.saturating_add(settings.replace_after);
+            self.gate = first_gate(context, true);
+        }
+        let term = leadership.leader().zip(leadership.durable().promised.as_ref().map(|promise| promise.epoch));
+        if term != self.term.as_ref().map(|(leader, epoch)| (leader, *epoch)) {
+            self.term = term.map(|(leader, epoch)| (leader.clone(), epoch));
+            (self.census, self.last_report, self.reply) = (Census::default(), None, None);
+        } else if now.mono < self.next_step {
+            return None;
+        }
+        self.next_step = now.mono + self.interval / 4;
+        self.reply.take_if(|(_, until)| now.mono >= *until);
+        let partners = context.partners();
+        self.outbox.extend(self.probes.advance(&partners, now.mono));
+        let lagging = partners.iter().filter_map(|(id, peer)| {
+            Some((*id, leadership.lags_at(&Voter { id: (*id).clone(), instance: peer.instance }, now)?))
+        });
+        self.census.advance(lagging, now.mono);
+        self.report(context);
+        self.faults = self.find_faults(context);
+        let of_leader = self.reply.as_ref().and_then(|(reply, _)| reply.lower_id.clone());
+        self.lower_ids = leadership.explain_lower_ids(now).map(|own| of_leader.unwrap_or(own));
+        Some(if context.leads() { self.assess(context) } else { Assessment::default() })
+    }
+
+    /// Sends this agent's report when it is due. A leader answers its own question.
+    fn report(&mut self, context: Context<'_>) {
+        let Context { leadership, now, .. } = context;
+        let awaits_readiness = matches!(self.gate, Gate::Leader(_)) && leadership.has_caught_up();
+        if awaits_readiness && context.leads() {
+            return self.handle_verdict(context, leadership.check_readiness(&context.me(), now));
+        }
+        let Some(leader) = leadership.leader().and_then(|id| context.peers.get(id)) else { return };
+        if !leader.has_autopilot() || !context.is_enabled() {
+            return self.handle_verdict(context, Ok(()));
+        }
+        let is_urgent = awaits_readiness || self.reply.is_none();
+        let period = if is_urgent { self.interval / 2 } else { self.report_period(context, &context.me()) };
+        if self.last_report.is_some_and(|last| now.mono < last + period) {
+            return;
+        }
+        self.last_report = Some(now.mono);
+        let report = MemberReport {
+            new_for_ms: u32::try_from(self.new_until.saturating_sub(now.mono).as_millis()).unwrap_or(u32::MAX),
+            awaits_readiness,
+            disk_full: leadership.disk_full().is_some(),
+            unreachable: self.probes.failed().map(|(id, protocol)| (id.clone(), protocol)).collect(),
+        };
+        self.outbox.push((leader.addr, AutopilotMessage::Member(report)));
+    }
+
+    fn report_period(&self, context: Context<'_>, member: &Voter) -> Duration {
+        let crowd = if context.leadership.voters().contains(member) { 0 } else { context.peers.len() };
+        (self.interval * 2).max(REPORT_SPACING * u32::try_from(crowd).unwrap_or(u32::MAX))
+    }
+
+    fn reply_to(&self, context: Context<'_>, member: &Voter, awaits_readiness: bool) -> LeaderReport {
+        let mut reply = LeaderReport {
+            epoch: self.term.as_ref().map_or(Epoch(0), |(_, epoch)| *epoch),
+            readiness: awaits_readiness.then(|| context.leadership.check_readiness(member, context.now)),
+            lower_id: self.lower_ids.clone(),
+            faults: self.faults.clone(),
+        };
+        let voters = context.leadership.voters();
+        reply.faults.sort_by_key(|fault| (!fault.involves(&member.id), voters.iter().all(|it| it.id != fault.member)));
+        while codec::encode(&reply).is_ok_and(|bytes| bytes.len() > REPORT_BYTES) && reply.faults.pop().is_some() {}
+        reply
+    }
+
+    /// Takes the leader's decision on readiness. A new voter must also have reached each of the other voters.
+    fn handle_verdict(&mut self, context: Context<'_>, verdict: Result<(), String>) {
+        if !matches!(self.gate, Gate::Leader(_)) {
+            return;
+        }
+        self.outbox.extend(self.probes.advance(&context.partners(), context.now.mono));
+        let voters = context.leadership.voters();
+        let unverified = self.probes.unverified().find(|(id, _)| voters.iter().any(|voter| voter.id == **id));
+        let unverified = unverified.map(|(id, protocol)| {
+            format!("this agent has not reached the voter {id} over {} yet", faults::name(protocol))
+        });
+        self.gate = verdict.err().or(unverified).map_or(Gate::Vacancy, Gate::Leader);
+    }
+
+    /// The members that answer the leader but have stored nothing for twice the time in which a probe finds a fault.
+    fn stalled(&self, now: Now) -> impl Iterator<Item = &MemberId> {
+        self.census.stalled(self.interval * probes::ATTEMPTS * 2, now.mono)
+    }
+
+    fn find_faults(&self, context: Context<'_>) -> Vec<Fault> {
+        let (me, voters) = (context.me().id, context.leadership.voters());
+        let is_voter = |id: &MemberId| voters.iter().any(|voter| voter.id == *id);
+        let network = self.probes.failed().map(|(id, protocol)| (id, Cause::Network(protocol)));
+        let storage = self.stalled(context.now).map(|id| (id, Cause::Storage));
+        let own = network.chain(storage).map(|(id, cause)| Fault { member: id.clone(), peer: me.clone(), cause });
+        let of_leader = self.reply.iter().flat_map(|(reply, _)| reply.faults.iter().cloned());
+        let mut all: Vec<Fault> = own.chain(self.census.reported_faults()).chain(of_leader).collect();
+        all.retain(|fault| [&fault.member, &fault.peer].iter().all(|id| **id == me || context.present(id).is_some()));
+        // A learner may take long to copy the data, and no quorum depends on its disk.
+        all.retain(|fault| fault.cause != Cause::Storage || is_voter(&fault.member));
+        faults::attribute(all, is_voter, context.leadership.leader())
+    }
+
+    fn assess(&self, context: Context<'_>) -> Assessment {
+        let me = context.me().id;
+        let instance = |id: &MemberId| context.peers.get(id).map(|peer| peer.instance);
+        let cut_off = self.faults.iter().filter(|it| it.involves(&me)).flat_map(|it| [&it.member, &it.peer]);
+        Assessment {
+            new: self.census.new_members(),
+            unverified: self.probes.unverified().filter_map(|(id, _)| instance(id)).collect(),
+            failing: cut_off.chain(self.stalled(context.now)).filter_map(instance).collect(),
+        }
+    }
+}
+
+/// Only a new agent without a vote asks the leader. The first voters and restarted members are no replacements.
+fn first_gate(context: Context<'_>, is_new: bool) -> Gate {
+    if is_new && !context.votes() { Gate::Leader(UNCONFIRMED.to_owned()) } else { Gate::Vacancy }
+}

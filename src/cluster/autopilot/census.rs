@@ -1,0 +1,60 @@
+//! What a leader collects about the other members: their reports, and which of them have stopped storing writes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use quorate_proto::autopilot::{Cause, Fault, MemberReport};
+use quorate_proto::message::Voter;
+use quorate_proto::{Instance, MemberId, Seq};
+
+/// The observations of one leadership.
+#[derive(Debug, Default)]
+pub(super) struct Census {
+    /// Until when each data directory is new.
+    new_until: BTreeMap<Instance, Duration>,
+    /// The faults that each member has reported, and when that report expires.
+    reported: BTreeMap<MemberId, (Vec<Fault>, Duration)>,
+    /// The members that are missing committed writes: their last batch, and since when they have been there.
+    lagging: BTreeMap<MemberId, (Seq, Duration)>,
+}
+
+impl Census {
+    pub(super) fn handle_report(
+        &mut self,
+        from: &Voter,
+        leader: &MemberId,
+        report: MemberReport,
+        ttl: Duration,
+        now: Duration,
+    ) {
+        self.new_until.insert(from.instance, now + Duration::from_millis(report.new_for_ms.into()));
+        let network = report.unreachable.into_iter().map(|(peer, protocol)| (peer, Cause::Network(protocol)));
+        let all = network.chain(report.disk_full.then(|| (leader.clone(), Cause::Storage)));
+        let faults = all.map(|(peer, cause)| Fault { member: from.id.clone(), peer, cause }).collect();
+        self.reported.insert(from.id.clone(), (faults, now + ttl));
+    }
+
+    /// Notes the members that lag now, each with its last batch, and forgets what has expired.
+    pub(super) fn advance<'a>(&mut self, lagging: impl Iterator<Item = (&'a MemberId, Seq)>, now: Duration) {
+        self.new_until.retain(|_, until| now < *until);
+        self.reported.retain(|_, (faults, until)| now < *until && !faults.is_empty());
+        let before = std::mem::take(&mut self.lagging);
+        for (id, batch) in lagging {
+            let unchanged = before.get(id).copied().filter(|(last, _)| *last == batch);
+            self.lagging.insert(id.clone(), unchanged.unwrap_or((batch, now)));
+        }
+    }
+
+    pub(super) fn new_members(&self) -> BTreeSet<Instance> {
+        self.new_until.keys().copied().collect()
+    }
+
+    pub(super) fn reported_faults(&self) -> impl Iterator<Item = Fault> {
+        self.reported.values().flat_map(|(faults, _)| faults).cloned()
+    }
+
+    /// The members that have lagged without any progress for this long.
+    pub(super) fn stalled(&self, time: Duration, now: Duration) -> impl Iterator<Item = &MemberId> {
+        self.lagging.iter().filter(move |(_, (_, since))| now >= *since + time).map(|(id, _)| id)
+    }
+}

@@ -1,0 +1,113 @@
+//! Probes of the network paths to other members.
+//!
+//! Gossip and leases need only small datagrams, and gossip routes around a broken path. So a member can look alive while
+//! it could take no part in a failover. A probe and its echo fill whole packets, over UDP and over TCP.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use quorate_proto::autopilot::{AutopilotMessage, Protocol};
+use quorate_proto::{Generation, MemberId};
+
+use crate::leadership::Peer;
+
+/// A working path is probed once in this many intervals, and any other in each.
+const INTERVALS_PER_PROBE: u32 = 5;
+/// A path has failed after this many intervals without an echo. Counting attempts makes a pause of this agent harmless.
+pub(super) const ATTEMPTS: u32 = 8;
+const PROTOCOLS: [Protocol; 2] = [Protocol::Udp, Protocol::Tcp];
+/// To save traffic, only one in so many TCP probes of a working path fills a jumbo frame.
+const PROBES_PER_JUMBO: u32 = 12;
+
+#[derive(Debug, Default, Clone, Copy)]
+struct Path {
+    answered: u32,
+    unanswered: u32,
+    next_probe: Duration,
+}
+
+impl Path {
+    /// Zeros that fill a datagram even with the longest header, a jumbo frame, or an Ethernet frame. Retries have the
+    /// largest size, so that a smaller probe never clears a fault.
+    fn padding(self, protocol: Protocol) -> Vec<u8> {
+        match protocol {
+            Protocol::Udp => vec![0; 960],
+            Protocol::Tcp if self.unanswered > 0 || self.answered.is_multiple_of(PROBES_PER_JUMBO) => vec![0; 9_000],
+            Protocol::Tcp => vec![0; 1_500],
+        }
+    }
+}
+
+/// The paths to the current process of each probed member.
+#[derive(Debug)]
+pub(super) struct Probes {
+    interval: Duration,
+    paths: BTreeMap<MemberId, (Generation, [Path; 2])>,
+}
+
+impl Probes {
+    pub(super) fn new(interval: Duration) -> Self {
+        Self { interval, paths: BTreeMap::new() }
+    }
+
+    /// Forgets all members but these, and returns the probes that are due.
+    pub(super) fn advance(
+        &mut self,
+        members: &[(&MemberId, &Peer)],
+        now: Duration,
+    ) -> Vec<(SocketAddr, AutopilotMessage)> {
+        self.paths
+            .retain(|id, (generation, _)| members.iter().any(|(it, peer)| *it == id && peer.generation == *generation));
+        let mut due = Vec::new();
+        for (id, peer) in members.iter().filter(|(_, peer)| peer.has_autopilot()) {
+            let (_, paths) = self.paths.entry((*id).clone()).or_insert((peer.generation, Default::default()));
+            for (protocol, path) in PROTOCOLS.into_iter().zip(paths).filter(|(_, path)| now >= path.next_probe) {
+                let confirmed = path.answered > 0 && path.unanswered == 0;
+                due.push((peer.addr, AutopilotMessage::Probe { protocol, confirmed, padding: path.padding(protocol) }));
+                path.unanswered = path.unanswered.saturating_add(1);
+                path.next_probe = now + self.interval;
+            }
+        }
+        due
+    }
+
+    pub(super) fn handle_echo(&mut self, from: &MemberId, protocol: Protocol, now: Duration) {
+        let next_probe = now + self.interval * INTERVALS_PER_PROBE;
+        if let Some(path) = self.path(from, protocol) {
+            *path = Path { answered: path.answered.saturating_add(1), unanswered: 0, next_probe };
+        }
+    }
+
+    /// Skips the next probe of a working path, because the other end has just tested it.
+    pub(super) fn skip_next(&mut self, to: &MemberId, protocol: Protocol, now: Duration) {
+        let next_probe = now + self.interval * (INTERVALS_PER_PROBE + 1);
+        if let Some(path) = self.path(to, protocol).filter(|path| path.unanswered == 0) {
+            path.next_probe = next_probe;
+        }
+    }
+
+    /// The paths that have failed.
+    pub(super) fn failed(&self) -> impl Iterator<Item = (&MemberId, Protocol)> {
+        self.matching(|path| path.unanswered > ATTEMPTS)
+    }
+
+    /// The paths that have never worked.
+    pub(super) fn unverified(&self) -> impl Iterator<Item = (&MemberId, Protocol)> {
+        self.matching(|path| path.answered == 0)
+    }
+
+    fn matching(&self, matches: fn(&Path) -> bool) -> impl Iterator<Item = (&MemberId, Protocol)> {
+        self.paths.iter().flat_map(move |(id, (_, paths))| {
+            PROTOCOLS
+                .into_iter()
+                .zip(paths)
+                .filter(move |(_, path)| matches(path))
+                .map(move |(protocol, _)| (id, protocol))
+        })
+    }
+
+    fn path(&mut self, id: &MemberId, protocol: Protocol) -> Option<&mut Path> {
+        self.paths.get_mut(id).map(|(_, paths)| &mut paths[protocol as usize])
+    }
+}

@@ -1,0 +1,62 @@
+//! The readiness rule that an agent applies by itself, also under a leader of an earlier release.
+
+use quorate_proto::identity::AgentRole;
+
+use crate::View;
+use crate::settings::LeadershipMode;
+
+/// Whether this agent has no vote yet, although it will get one. An operator who replaces the data of one agent after the
+/// other must wait for it: without it, the next loss can stop the cluster for ever.
+pub(super) fn waits_for_vote(view: &View, is_swapping: bool) -> bool {
+    let Some(me) = view.members.iter().find(|member| member.id == view.observer) else { return false };
+    if !view.formed || view.mode == LeadershipMode::Alive || me.voter || is_swapping {
+        return false;
+    }
+    // A voter that is not shown has lost its data directory.
+    let shown = || view.members.iter().filter(|member| member.voter);
+    // A complete voter set is a pair with a witness in Consul, or has an odd size.
+    let complete = if view.tiebreaker.is_some() && view.voters <= 2 { 2 } else { view.voters | 1 };
+    let witnesses = shown().filter(|member| member.role == AgentRole::Witness).count();
+    shown().count() < complete && (me.role == AgentRole::Agent || witnesses < (complete - 1) / 2)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::leadership::fixtures::{process, settings};
+    use crate::view::{MemberView, TiebreakerView};
+    use AgentRole::{Agent, Witness};
+    use quorate_proto::message::Voter;
+
+    /// The view of the first of these members, which alone has no vote, of a set of so many voters.
+    fn view(roles: &[AgentRole], voters: usize) -> View {
+        let member = |(number, role): (u8, &AgentRole)| {
+            let of = Voter { id: process(number).id, instance: process(number).instance };
+            MemberView { role: *role, voter: number > 1, ..MemberView::missing(&of, None) }
+        };
+        let members = (1..).zip(roles).map(member).collect();
+        View { members, voters, formed: true, ..View::empty(&settings(), process(1).id) }
+    }
+
+    fn waits_for_vote(view: &View) -> bool {
+        super::waits_for_vote(view, false)
+    }
+
+    #[test]
+    fn a_member_waits_for_a_vote_only_if_it_will_get_one() {
+        // Before and after the removal of its old data directory.
+        for voters in [3, 2] {
+            assert!(waits_for_vote(&view(&[Agent, Agent, Witness], voters)));
+            assert!(waits_for_vote(&view(&[Witness, Agent, Agent], voters)));
+            assert!(!waits_for_vote(&view(&[Witness, Agent, Witness], voters)));
+        }
+        assert!(!waits_for_vote(&view(&[Agent; 4], 3)));
+    }
+
+    #[test]
+    fn with_a_witness_in_consul_only_the_second_agent_waits() {
+        let consul = TiebreakerView { names: Vec::new(), alone: false, leader_needs_me: false, last_error: None };
+        let waits = |roles, voters| waits_for_vote(&View { tiebreaker: Some(consul.clone()), ..view(roles, voters) });
+        assert!(waits(&[Agent; 2], 2) && waits(&[Agent; 2], 1) && !waits(&[Agent; 3], 2));
+    }
+}

@@ -1,0 +1,77 @@
+//! Explains why live members with a lower ID than the leader's do not lead.
+
+use quorate_proto::MemberId;
+use quorate_proto::message::Voter;
+
+use super::election::Election;
+use super::election::succession::is_unable;
+use super::leading::hand_over::{self, Delay, Postponement};
+use super::node::Node;
+use super::voters::{selection, swap};
+use super::{Peer, version, witness};
+use crate::Now;
+use crate::member::MemberState;
+
+/// How many members are explained, so that the text fits a datagram.
+const EXPLAINED_MAX: usize = 2;
+const INELIGIBLE: &str = "is not able to run the tasks";
+const CANNOT_REPLICATE: &str = "cannot replicate";
+
+/// The reasons, or `None` if the lowest live ID leads. Only the leader knows all of them.
+pub(super) fn explain(node: &Node, election: &Election, now: Now) -> Option<String> {
+    let leader = election.leader.id.as_ref()?;
+    let peers = node.peers.iter().take_while(|(id, _)| *id < leader).filter(|(_, it)| it.state == MemberState::Alive);
+    let me = (node.me.id < *leader).then_some((&node.me.id, None));
+    let mut lower: Vec<_> = peers.map(|(id, peer)| (id, Some(peer))).chain(me).collect();
+    lower.sort_by_key(|(id, _)| (!witness::may_ever_lead(node, id), *id));
+    let text = |(id, peer)| format!("{id} has a lower ID, but {}", reason(node, election, id, peer, now));
+    let texts: Vec<String> = lower.into_iter().take(EXPLAINED_MAX).map(text).collect();
+    (!texts.is_empty()).then(|| texts.join("; "))
+}
+
+/// `peer` is `None` for this agent.
+fn reason(node: &Node, election: &Election, id: &MemberId, peer: Option<&Peer>, now: Now) -> String {
+    let member = Voter { id: id.clone(), instance: peer.map_or(node.me.instance, |peer| peer.instance) };
+    let text = if !witness::may_ever_lead(node, id) {
+        "is a witness, which never leads"
+    } else if version::is_too_old(node, id) {
+        "is too old for the cluster version"
+    } else if !node.voters().contains(&member) {
+        return why_no_vote(node, election, &member);
+    } else if let Some((leading, peer)) = election.leading().zip(peer) {
+        match hand_over::delay(node, &election.succession, leading, (id, peer), now) {
+            Some(Delay::Postponed(Postponement::ActiveRuns)) => "waits for the leader's active runs to finish",
+            Some(Delay::Postponed(Postponement::SteppedDown)) => "was asked to step down in the last ten minutes",
+            Some(Delay::Postponed(Postponement::Ineligible)) => INELIGIBLE,
+            Some(Delay::Withdrawn) => "has given up the leadership",
+            Some(Delay::ClockDiffers) => "its clock runs at another rate than the leader's",
+            Some(Delay::CannotReplicate) => CANNOT_REPLICATE,
+            Some(Delay::Settling) => "`settle` has not passed since it started or the leader changed",
+            Some(Delay::CatchingUp) | None => "is catching up for the leadership transfer",
+        }
+    } else if is_unable(node, id) {
+        INELIGIBLE
+    } else {
+        "the leader has not transferred the leadership yet"
+    };
+    text.to_owned()
+}
+
+fn why_no_vote(node: &Node, election: &Election, learner: &Voter) -> String {
+    let is_older = |id: &MemberId| node.peers.get(id).is_some_and(|peer| !peer.has_autopilot());
+    if node.assessment.failing.contains(&learner.instance) {
+        CANNOT_REPLICATE.to_owned()
+    } else if node.voters().iter().any(|voter| voter.id == learner.id) {
+        "its previous data directory still has the vote".to_owned()
+    } else if node.is_tiebreaker_in_use() {
+        "has no vote: a pair with a Consul witness keeps its voters".to_owned()
+    } else if let Some(older) = election.leader.id.iter().chain([&learner.id]).find(|id| is_older(id)) {
+        format!("has no vote until {older} is upgraded")
+    } else if let Some(lowest) = selection::lowest_voter(node).filter(|voter| voter.id < learner.id) {
+        format!("has no vote while {}, which is lower still, is a voter", lowest.id)
+    } else if swap::pending(node).is_some() {
+        "has no vote until the current voter change is complete".to_owned()
+    } else {
+        "has no vote until it has caught up and has been alive for `settle`".to_owned()
+    }
+}

@@ -1,0 +1,82 @@
+//! The leader's decision whether a new agent may become ready. A rollout stops the next machine at that moment, so every
+//! voter change that the new agent makes possible must be complete.
+
+use quorate_proto::message::{Voter, Voters};
+
+use super::selection::{Health, Selection};
+use super::swap;
+use crate::Now;
+use crate::leadership::election::{Election, tiebreaker};
+use crate::leadership::leading::Leading;
+use crate::leadership::leading::hand_over::{self, Delay};
+use crate::leadership::node::Node;
+use crate::leadership::witness;
+
+const CHANGING: &str = "the leader is changing the voters";
+
+/// Returns what the new agent still waits for, in words for its operator.
+pub(crate) fn check(node: &Node, election: &Election, agent: &Voter, now: Now) -> Result<(), String> {
+    let leading = election.leading().filter(|leading| leading.has_stable_voters(node)).ok_or(CHANGING)?;
+    let (_, voters) = node.acceptor.voters().ok_or(CHANGING)?;
+    let selection = leading.selection(node, &election.succession);
+    let is_learner = !voters.0.contains(agent);
+    if is_learner && !selection.is_stable(&agent.id, now) {
+        let settle = node.peers.settle_time(&agent.id, node.timing.settle, now.mono);
+        return Err(format!("this agent has not been alive for `settle` ({settle:?}) yet"));
+    }
+    if is_learner && voters.0.iter().any(|voter| voter.id == agent.id) {
+        return Err(format!(
+            "the previous data directory of this agent still has its vote; if it is lost, run `quorate force-leave {}`",
+            agent.id
+        ));
+    }
+    let is_suspect = is_learner && selection.learners(voters).all(|(learner, _)| learner != *agent);
+    if is_suspect || node.assessment.unverified.contains(&agent.instance) {
+        return Err("the leader cannot replicate to this agent yet".to_owned());
+    }
+    // A change is due even if its learner is a few writes behind at this moment.
+    let answers = |learner: &Voter| learner == agent || leading.followers().hears(learner, node.timing.grant, now);
+    let learners: Vec<Voter> = selection.learners_settled(voters, now).filter(answers).collect();
+    let replaces_soon = |learner: &&Voter| is_learner || node.assessment.new.contains(&learner.instance);
+    check_voters(&selection, voters, &learners.iter().filter(replaces_soon).cloned().collect::<Vec<_>>(), now)?;
+    let is_changing = if node.is_tiebreaker_in_use() {
+        let lists_both = tiebreaker::status::view(node, election).is_none_or(|key| key.names.len() == 2);
+        if !lists_both && all_are_healthy(&selection, voters, now) {
+            return Err("the Consul witness does not list both voters yet".to_owned());
+        }
+        selection.wanted_pair(now).is_some()
+    } else {
+        selection.wanted_step(voters, &learners, now).is_some() || swap_ends_soon(&selection, leading, voters, now)
+    };
+    if is_changing { Err(CHANGING.to_owned()) } else { Ok(()) }
+}
+
+/// Fails if a voter does not work and one of these learners could take its place.
+fn check_voters(selection: &Selection<'_>, voters: &Voters, learners: &[Voter], now: Now) -> Result<(), String> {
+    for voter in &voters.0 {
+        let state = match selection.health(voter, now) {
+            Health::Healthy => continue,
+            Health::Down => "is down and has not been replaced yet",
+            Health::Stopping => "is stopping, or has resigned and needs a restart",
+            Health::Failing => "cannot replicate: repair it, or stop it so that it is replaced",
+            Health::Suspect | Health::Silent => "does not respond",
+        };
+        if witness::next_voter(selection.node, voters, learners.to_vec(), Some(voter), voters.0.len()).is_some() {
+            return Err(format!("the voter {} {state}", voter.id));
+        }
+    }
+    Ok(())
+}
+
+/// Whether a swap is half done, unless all voters are healthy and the leadership transfer may take any time.
+fn swap_ends_soon(selection: &Selection<'_>, leading: &Leading, voters: &Voters, now: Now) -> bool {
+    let Selection { node, succession, .. } = selection;
+    let Some(swap) = swap::pending(node) else { return false };
+    let id = &swap.incoming.id;
+    let delay = node.peers.get(id).and_then(|peer| hand_over::delay(node, succession, leading, (id, peer), now));
+    matches!(delay, None | Some(Delay::Settling | Delay::CatchingUp)) || !all_are_healthy(selection, voters, now)
+}
+
+fn all_are_healthy(selection: &Selection<'_>, voters: &Voters, now: Now) -> bool {
+    voters.0.iter().all(|voter| selection.health(voter, now) == Health::Healthy)
+}

@@ -1,0 +1,333 @@
+//! The leader's choice of the next voter change (docs/protocol.md, "Voter changes").
+//!
+//! Operators spread voters over zones, so a healthy voter keeps its vote unless the lowest ID needs it to lead.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use quorate_proto::message::{Horizon, Voter, Voters};
+use quorate_proto::{MemberId, Seq};
+
+use super::VoterChanges;
+use super::swap::{self, Swap};
+use crate::Now;
+use crate::leadership::election::succession::Succession;
+use crate::leadership::leading::followers::Followers;
+use crate::leadership::node::Node;
+use crate::leadership::{Peer, Rule, version, witness};
+use crate::member::MemberState;
+
+/// A change of one voter (R18).
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Step {
+    Add(Voter),
+    Remove(MemberId),
+    /// Adds the incoming voter. A later step removes the outgoing one.
+    BeginSwap(Swap),
+}
+
+impl Step {
+    pub(crate) fn applied_to(&self, old: &Voters) -> Voters {
+        let mut voters = old.0.clone();
+        match self {
+            Self::Add(incoming) | Self::BeginSwap(Swap { incoming, .. }) => voters.push(incoming.clone()),
+            Self::Remove(id) => voters.retain(|voter| voter.id != *id),
+        }
+        voters.sort();
+        Voters(voters)
+    }
+}
+
+/// The state of a voter as the leader sees it, from the worst to the best.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Health {
+    /// Gossip reports it as down or stopped, and it does not answer the leader either.
+    Down,
+    /// Alive, but it has announced that its process is ending. That can take longer than `settle`.
+    Stopping,
+    /// Alive, but unable to replicate.
+    Failing,
+    /// Gossip does not report it as alive, or reports another agent under its ID.
+    Suspect,
+    /// Alive in gossip, but without a recent reply to the leader.
+    Silent,
+    Healthy,
+}
+
+/// The choice of the next voter set, from what the leader knows.
+pub(crate) struct Selection<'a> {
+    pub(crate) node: &'a Node,
+    pub(crate) changes: &'a VoterChanges,
+    pub(crate) followers: &'a Followers,
+    pub(crate) succession: &'a Succession,
+    /// The highest batch up to which all are committed.
+    pub(crate) committed: Seq,
+    pub(crate) leading_since: Duration,
+}
+
+impl Selection<'_> {
+    /// The next step towards the best voter set, if one is wanted and safe.
+    pub(crate) fn next_step(&self, old: &Voters, now: Now) -> Option<Step> {
+        if self.is_final(old) {
+            return None;
+        }
+        let step = self.wanted_step(old, &self.learners_ready(old, now), now)?;
+        let new = step.applied_to(old);
+        // R19: a majority of the new set has every register too, and the new voter has promised this epoch (it answers
+        // renewals and has applied everything that is committed).
+        let ready = new.0.iter().filter(|v| v.id == self.node.me.id || self.is_ready(v, now));
+        let ready: BTreeSet<MemberId> = ready.map(|v| v.id.clone()).collect();
+        (!self.node.keeps(Rule::StateFirst) || self.node.majority(&new).is_met_by(&ready)).then_some(step)
+    }
+
+    /// The learner that completes the voters when this one has gone.
+    pub(crate) fn replacement_of(&self, id: &MemberId, now: Now) -> Option<Voter> {
+        let (_, old) = self.node.acceptor.voters()?;
+        let going = old.0.iter().find(|voter| voter.id == *id)?;
+        let rest = Voters(old.0.iter().filter(|voter| *voter != going).cloned().collect());
+        let is_incomplete =
+            if self.node.is_tiebreaker_in_use() { rest.0.len() < 2 } else { rest.0.len().is_multiple_of(2) };
+        let mut learners: Vec<Voter> = self.learners(&rest).map(|(it, _)| it).filter(|it| it != going).collect();
+        learners.sort_by_key(|learner| !self.is_ready(learner, now));
+        witness::next_voter(self.node, &rest, learners, None, rest.0.len() + 1).filter(|_| is_incomplete)
+    }
+
+    /// Removes the other voter or adds a second one: one at a time, and always with this leader.
+    pub(crate) fn wanted_pair(&self, now: Now) -> Option<Voters> {
+        let (_, old) = self.node.acceptor.voters()?;
+        let me = old.0.iter().find(|v| v.id == self.node.me.id && v.instance == self.node.me.instance)?;
+        let mut ready = self.learners_ready(old, now);
+        ready.retain(|learner| witness::may_ever_lead(self.node, &learner.id));
+        let Some(other) = old.0.iter().find(|v| v.id != self.node.me.id) else {
+            let mut pair = vec![me.clone(), ready.first()?.clone()];
+            pair.sort();
+            return Some(Voters(pair));
+        };
+        let replaced = self.is_replaced(other, now);
+        let leaves = self.changes.leavers.contains_key(&other.id) || self.changes.lost.contains(other);
+        let goes = replaced || leaves || ready.iter().any(|learner| self.may_replace(learner, other, now));
+        goes.then(|| Voters(vec![me.clone()]))
+    }
+
+    /// Recognizes the usual case, in which no rule applies, without a pass over all learners.
+    fn is_final(&self, old: &Voters) -> bool {
+        let Self { node, changes, .. } = self;
+        let has_no_learner = || node.peers.iter().all(|(id, _)| old.0.iter().any(|voter| voter.id == *id));
+        old.0.len() % 2 == 1
+            && changes.leavers.is_empty()
+            && changes.lost.is_empty()
+            && old.0.iter().all(|voter| voter.id == node.me.id || node.peers.has_voter(voter))
+            && (old.0.len() + 1 >= node.voting.max_voters || has_no_learner())
+            && witness::one_too_many(node, old, old.0.len()).is_none()
+            && below_all_voters(node).next().is_none()
+            && swap::pending(node).is_none()
+    }
+
+    /// The step of the first rule that applies. `learners` may get a vote, and are sorted by ID.
+    pub(super) fn wanted_step(&self, old: &Voters, learners: &[Voter], now: Now) -> Option<Step> {
+        if let Some(departed) = self.departed(old, now) {
+            return Some(Step::Remove(departed.id.clone()));
+        }
+        if let Some(swap) = swap::pending(self.node) {
+            return self.finish_swap(old, &swap, now).or_else(|| self.grow(old, learners, now));
+        }
+        self.grow(old, learners, now)
+            .or_else(|| self.promote_lowest(old, learners, now))
+            .or_else(|| self.replace_down(old, learners, now))
+            .or_else(|| self.shrink(old, now))
+            .or_else(|| self.replace_surplus_witness(old, learners))
+    }
+
+    /// A voter that has lost its data directory, was removed with `force-leave`, or has asked to leave.
+    fn departed<'a>(&'a self, old: &'a Voters, now: Now) -> Option<&'a Voter> {
+        let replaced = old.0.iter().find(|voter| self.is_replaced(voter, now));
+        let leaver = || old.0.iter().find(|voter| self.changes.leavers.contains_key(&voter.id));
+        replaced.or(self.changes.lost.first()).or_else(leaver).filter(|_| old.0.len() > 1)
+    }
+
+    /// Removes the voter that a swap has made surplus. One that does not work goes before a healthy one.
+    fn finish_swap(&self, old: &Voters, swap: &Swap, now: Now) -> Option<Step> {
+        let me = &self.node.me.id;
+        let ranked = old.0.iter().map(|voter| (self.health(voter, now), voter.id != swap.outgoing, &voter.id));
+        let going = match ranked.min()? {
+            (Health::Down | Health::Stopping | Health::Failing, _, worst) => worst,
+            // Another voter may turn out to be down.
+            (Health::Suspect | Health::Silent, true, _) => return None,
+            _ if swap.outgoing != *me => &swap.outgoing,
+            // The leader keeps its vote until the ordinary leadership transfer.
+            _ if swap.incoming.id < *me => return None,
+            // The voter that was to be replaced has returned and leads.
+            _ => &swap.incoming.id,
+        };
+        Some(Step::Remove(going.clone()))
+    }
+
+    /// Adds a learner if the set can reach a larger odd size. Beyond its minimum, it grows only while all voters work.
+    fn grow(&self, old: &Voters, learners: &[Voter], now: Now) -> Option<Step> {
+        let target = target_size(self.node, old, learners);
+        let fills_vacancy = old.0.len() < self.node.voting.min_voters
+            || old.0.len().is_multiple_of(2) && self.changes.replacement.is_some();
+        let all_work = || old.0.iter().all(|voter| self.health(voter, now) >= Health::Silent);
+        if old.0.len() >= target || !fills_vacancy && !all_work() {
+            return None;
+        }
+        witness::next_voter(self.node, old, learners.to_vec(), None, target).map(Step::Add)
+    }
+
+    /// Gives a learner whose ID is below every voter's the vote of a down voter, or else that of the lowest voter.
+    fn promote_lowest(&self, old: &Voters, learners: &[Voter], now: Now) -> Option<Step> {
+        let mut lower = below_all_voters(self.node).filter_map(|id| learners.iter().find(|learner| learner.id == *id));
+        let incoming = lower.find(|learner| self.is_stable(&learner.id, now))?.clone();
+        let down = old.0.iter().find(|voter| self.health(voter, now) == Health::Down);
+        let outgoing = down.or(lowest_voter(self.node))?.id.clone();
+        Some(Step::BeginSwap(Swap { incoming, outgoing }))
+    }
+
+    /// Gives the vote of a voter that has been down for long enough to a learner. The longest absence comes first.
+    fn replace_down(&self, old: &Voters, learners: &[Voter], now: Now) -> Option<Step> {
+        let swaps = old.0.iter().filter_map(|voter| {
+            let since = self.node.peers.absent_since(&voter.id)?;
+            let entitled = learners.iter().filter(|learner| self.may_replace(learner, voter, now)).cloned().collect();
+            let incoming = witness::next_voter(self.node, old, entitled, Some(voter), old.0.len())?;
+            Some((since, Swap { incoming, outgoing: voter.id.clone() }))
+        });
+        // A set that is one too large needs no replacement for its dead voter.
+        let is_oversized = old.0.len().is_multiple_of(2) && old.0.len() > self.node.voting.max_voters;
+        let (_, swap) = swaps.min_by_key(|(since, _)| *since)?;
+        Some(if is_oversized { Step::Remove(swap.outgoing) } else { Step::BeginSwap(swap) })
+    }
+
+    /// Removes a dead voter where that raises the fault tolerance: one of an even set, or the first of two.
+    fn shrink(&self, old: &Voters, now: Now) -> Option<Step> {
+        let mut dead = old.0.iter().filter(|voter| self.is_dead(voter, now));
+        let first = dead.next()?;
+        let may_lose_two = dead.next().is_some() && old.0.len() >= self.node.voting.min_voters + 2;
+        (old.0.len().is_multiple_of(2) || may_lose_two).then(|| Step::Remove(first.id.clone()))
+    }
+
+    /// Gives the vote of a witness to an agent while more than half of the voters are witnesses.
+    fn replace_surplus_witness(&self, old: &Voters, learners: &[Voter]) -> Option<Step> {
+        let target = target_size(self.node, old, learners);
+        let surplus = witness::one_too_many(self.node, old, target)?;
+        if old.0.len() > target {
+            return Some(Step::Remove(surplus.id.clone()));
+        }
+        let incoming = witness::next_voter(self.node, old, learners.to_vec(), Some(surplus), target)?;
+        Some(Step::BeginSwap(Swap { incoming, outgoing: surplus.id.clone() }))
+    }
+
+    /// A new learner replaces a voter that has been down for `settle`. An older one is a spare, which outwaits a reboot.
+    fn may_replace(&self, learner: &Voter, voter: &Voter, now: Now) -> bool {
+        self.is_dead(voter, now)
+            || self.node.assessment.new.contains(&learner.instance)
+                && self.is_absent_for(voter, self.node.timing.settle, now)
+                && self.health(voter, now) == Health::Down
+                && self.is_stable(&learner.id, now)
+    }
+
+    /// Whether this member has been alive for `settle`, or for longer if it is flapping.
+    pub(super) fn is_stable(&self, id: &MemberId, now: Now) -> bool {
+        let settle = self.node.peers.settle_time(id, self.node.timing.settle, now.mono);
+        self.node.peers.get(id).is_some_and(|peer| now.mono >= peer.alive_since + settle)
+    }
+
+    pub(super) fn health(&self, voter: &Voter, now: Now) -> Health {
+        let Self { node, followers, .. } = self;
+        let silence = node.timing.grant * 2;
+        let is_alive = |peer: &Peer| peer.state == MemberState::Alive && peer.instance == voter.instance;
+        if voter.id == node.me.id {
+            Health::Healthy
+        } else if !node.peers.has(&voter.id) {
+            // A new leader may have been the one that was cut off, so it listens first.
+            let is_silent = now.mono >= self.leading_since + silence && !followers.hears(voter, silence, now);
+            if is_silent { Health::Down } else { Health::Suspect }
+        } else if self.succession.has_retired(&voter.id) {
+            Health::Stopping
+        } else if node.assessment.failing.contains(&voter.instance) {
+            Health::Failing
+        } else if !node.peers.get(&voter.id).is_some_and(is_alive) {
+            Health::Suspect
+        } else if followers.hears(voter, node.timing.grant, now) {
+            Health::Healthy
+        } else {
+            Health::Silent
+        }
+    }
+
+    /// The members that could become voters some time.
+    pub(super) fn learners<'a>(&'a self, old: &'a Voters) -> impl Iterator<Item = (Voter, &'a Peer)> {
+        // Once there is a horizon, an agent that knows none could never lead (R22).
+        let any = self.node.acceptor.horizon() == Horizon::default();
+
+        self.node
+            .peers
+            .iter()
+            .filter(move |(id, p)| {
+                p.state == MemberState::Alive
+                    && !old.0.iter().any(|voter| voter.id == **id)
+                    && !self.succession.has_withdrawn(id)
+                    && !self.changes.leavers.contains_key(*id)
+                    && !self.node.assessment.failing.contains(&p.instance)
+                    && (any || p.versions.has_horizon())
+                    && !version::is_too_old(self.node, id)
+            })
+            .map(|(id, p)| (Voter { id: id.clone(), instance: p.instance }, p))
+    }
+
+    /// The learners that have been alive for `settle`, or need not wait for it.
+    pub(super) fn learners_settled<'a>(&'a self, old: &'a Voters, now: Now) -> impl Iterator<Item = Voter> {
+        let has_settled = move |(learner, peer): &(Voter, &Peer)| {
+            now.mono >= peer.alive_since + self.node.timing.settle || self.changes.replacement.as_ref() == Some(learner)
+        };
+        self.learners(old).filter(has_settled).map(|(learner, _)| learner)
+    }
+
+    fn learners_ready(&self, old: &Voters, now: Now) -> Vec<Voter> {
+        let is_verified = |learner: &Voter| !self.node.assessment.unverified.contains(&learner.instance);
+        self.learners_settled(old, now).filter(|learner| is_verified(learner) && self.is_ready(learner, now)).collect()
+    }
+
+    pub(crate) fn is_ready(&self, voter: &Voter, now: Now) -> bool {
+        self.followers.has(&voter.id, voter.instance, self.committed, self.node.timing.grant, now)
+    }
+
+    /// Whether the data directory of this voter is lost, because another one answers under its id. At its address this
+    /// is certain. Elsewhere it may be another agent that was started with this id by mistake, while the voter only
+    /// restarts. So the voter keeps its vote as long as any voter that does not answer.
+    fn is_replaced(&self, voter: &Voter, now: Now) -> bool {
+        let replaced = |peer: &Peer| peer.state == MemberState::Alive && peer.instance != voter.instance;
+        self.node.peers.get(&voter.id).is_some_and(replaced)
+            && (self.node.peers.is_succeeded(voter) || self.is_dead(voter, now))
+            && !self.followers.hears(voter, self.node.timing.grant * 2, now)
+    }
+
+    fn is_dead(&self, voter: &Voter, now: Now) -> bool {
+        self.is_absent_for(voter, self.node.voting.replace_after, now)
+    }
+
+    fn is_absent_for(&self, voter: &Voter, time: Duration, now: Now) -> bool {
+        self.node.peers.absent_since(&voter.id).is_some_and(|since| now.mono.saturating_sub(since) >= time)
+    }
+}
+
+/// The voter with the lowest ID that is no witness, even if it is down or ineligible.
+pub(crate) fn lowest_voter(node: &Node) -> Option<&Voter> {
+    let (_, voters) = node.acceptor.voters()?;
+    voters.0.iter().filter(|voter| witness::may_ever_lead(node, &voter.id)).min()
+}
+
+/// The live learners that are due a vote because of their ID, lowest first. An earlier release would not finish the swap.
+pub(crate) fn below_all_voters(node: &Node) -> impl Iterator<Item = &MemberId> {
+    let lowest = lowest_voter(node);
+    let lower = node.peers.iter().take_while(move |(id, _)| lowest.is_some_and(|voter| **id < voter.id));
+    let live = lower.filter(|(_, peer)| peer.state == MemberState::Alive && peer.has_autopilot());
+    live.map(|(id, _)| id).filter(|id| witness::may_ever_lead(node, id))
+}
+
+/// Voter sets should have odd sizes. They grow only when two learners are ready, or to make an even set odd.
+pub(crate) fn target_size(node: &Node, old: &Voters, learners: &[Voter]) -> usize {
+    let size = old.0.len();
+    let reach = witness::reach(node, old, learners);
+    let odd = if reach.is_multiple_of(2) { reach.saturating_sub(1) } else { reach };
+    odd.max(if size % 2 == 1 { size } else { size - 1 })
+}

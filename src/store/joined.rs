@@ -1,0 +1,46 @@
+//! When a data directory first joined its cluster, which tells a replacement machine from a restarted spare.
+//!
+//! The time has a file of its own, because earlier releases refuse a database with an unknown record. A directory without
+//! that file counts as old, which only makes a voter change wait longer.
+
+use std::fs::{self, OpenOptions};
+use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+use std::time::Duration;
+
+use tracing::warn;
+
+/// The file inside the data directory: milliseconds since 1970.
+pub(super) const FILE: &str = "quorate.joined";
+
+/// Stores the time at which the directory joined.
+pub(super) fn record(file: &Path, unix_ms: i64) {
+    let opened = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(file);
+    if let Err(error) = opened.and_then(|mut opened| writeln!(opened, "{unix_ms}").and_then(|()| opened.sync_all())) {
+        warn!(%error, file = %file.display(), "cannot store the join time: after a restart, this agent counts as a spare");
+    }
+}
+
+/// How long ago the directory joined. A clock that was set far back does not make it new again.
+pub(super) fn age(file: &Path, unix_ms: u64) -> Option<Duration> {
+    let joined: u64 = fs::read_to_string(file).ok()?.trim().parse().ok()?;
+    Some(Duration::from_millis(unix_ms.abs_diff(joined)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_recorded_time_gives_an_age() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join(FILE);
+        assert_eq!(age(&file, 5_000), None);
+        record(&file, 3_600_000);
+        assert_eq!(age(&file, 3_605_000), Some(Duration::from_secs(5)));
+        assert_eq!(age(&file, 0), Some(Duration::from_hours(1)));
+        fs::write(&file, "").unwrap();
+        assert_eq!(age(&file, 5_000), None);
+    }
+}
