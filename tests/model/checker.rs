@@ -14,7 +14,7 @@
 //! # What is covered
 //!
 //! I1 to I5, I8, I10, I11, I16 with clocks that have no bound at all (I12), I6 and I9 with every clock at the edge of its
-//! bound; R1 and R5 as rules of one agent; crashes, lost disks, founding with N + 1 and 2N agents, removal and growth
+//! bound; R1 and R5 as rules of one agent; crashes, lost disks, founding with N + 1 and 2N agents, removal, swaps and growth
 //! of voters, hand-over, journal, guardian, release, W. Reported as `exhausted`: every behaviour within the bounds of
 //! that model. `cut off`: all behaviours up to about that depth. The short run takes one thread for a model, so that it
 //! sees the same states every time; it goes further by itself where something that should be reachable was not reached

@@ -69,6 +69,10 @@ pub(crate) struct Config {
     pub(crate) agents: usize,
     /// The first `voters` agents vote from the start. With 0 the model begins with founding.
     pub(crate) voters: usize,
+    /// So many agents with the lowest IDs are learners at the start, and the voters follow them.
+    pub(crate) late: usize,
+    /// With zero, a leader replaces or removes a voter as soon as it is told that the voter is down.
+    pub(crate) replace_after: Duration,
     pub(crate) expect: u16,
     pub(crate) seeds: usize,
     /// The agents that each agent sees alive at the start, a bit for each. It takes all others for down.
@@ -136,6 +140,8 @@ impl Config {
             about,
             agents: count,
             voters: count,
+            late: 0,
+            replace_after: Duration::from_hours(1),
             expect: u16::try_from(count).unwrap(),
             seeds: count,
             sees: vec![u8::try_from(all).unwrap(); count],
@@ -222,7 +228,7 @@ impl Config {
             mode: LeadershipMode::Quorum,
             timing,
             max_voters: self.max_voters,
-            replace_after: Duration::from_hours(1),
+            replace_after: self.replace_after,
             founds_paused: false,
             role: self.role(agent),
             tiebreaker: self.tiebreaker,

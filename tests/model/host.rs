@@ -90,11 +90,12 @@ impl Host {
         let mut durable = Durable::fresh(member(id), instance(id, 0));
         if config.voters > 0 {
             let voter = |agent| Voter { id: member(agent), instance: instance(agent, 0) };
-            let voters = Voters((0..config.voters).map(voter).collect());
+            let first_voters = config.late..config.late + config.voters;
+            let voters = Voters(first_voters.clone().map(voter).collect());
             let stamp = Stamp { epoch: Epoch(0), seq: Seq(1) };
             durable.cluster = Some(ClusterId([7; 16]));
             // A learner knows nothing yet.
-            if id < config.voters {
+            if first_voters.contains(&id) {
                 durable
                     .registers
                     .insert(VOTERS_KEY.to_owned(), (stamp, codec::encode(&voters).ok().map(Value::Inline)));

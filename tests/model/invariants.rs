@@ -48,6 +48,11 @@ impl Invariants {
         self.cluster.is_some()
     }
 
+    /// Number of different voter sets that were sent.
+    pub(crate) fn distinct_sets(&self) -> usize {
+        self.sets.values().map(|set| &set.0).collect::<BTreeSet<_>>().len()
+    }
+
     /// Number of different sizes among the voter sets that were sent.
     pub(crate) fn sets(&self) -> usize {
         self.sets.values().map(|set| set.0.len()).collect::<BTreeSet<_>>().len()

@@ -22,7 +22,9 @@ pub(crate) use self::runs::{
 pub(crate) use self::tiebreaker::{
     pair, pair_again, pair_back, pair_free, pair_hasty, pair_late, pair_lost, pair_split, pair_unheard,
 };
-pub(crate) use self::voters::{growth, growth_in_time, removal, window};
+pub(crate) use self::voters::{
+    growth, growth_in_time, late_joiner, removal, replacement, replacement_without_tcp, shrinking, window,
+};
 use crate::config::Config;
 use crate::input::Input;
 use crate::script::Play;
@@ -85,6 +87,10 @@ pub(crate) fn all() -> Vec<Config> {
         removal(),
         growth(),
         growth_in_time(),
+        replacement(),
+        replacement_without_tcp(),
+        late_joiner(),
+        shrinking(),
         restarts(),
         runs(),
         runs_orphaned(),

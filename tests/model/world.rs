@@ -118,6 +118,7 @@ pub(crate) const PROMISED: &str = "a promise is on a disk";
 pub(crate) const ACCEPTED: &str = "founders are accepted";
 pub(crate) const FOUNDED: &str = "a cluster is founded";
 pub(crate) const CHANGED: &str = "the voter set changes";
+pub(crate) const CHANGED_TWICE: &str = "the voter set changes twice";
 pub(crate) const ALONE: &str = "an agent decides alone";
 pub(crate) const RUN: &str = "a run is journalled, and another after it";
 
@@ -143,6 +144,7 @@ fn happens(what: &'static str) -> Property<World> {
         HAND_OVER => |w, s| w.see(HAND_OVER, s.invariants.handed_over && s.invariants.leaders() > 1),
         FOUNDED => |w, s| w.see(FOUNDED, s.invariants.is_founded()),
         CHANGED => |w, s| w.see(CHANGED, s.invariants.sets() > 1),
+        CHANGED_TWICE => |w, s| w.see(CHANGED_TWICE, s.invariants.distinct_sets() > 2),
         ALONE => |w, s| w.see(ALONE, s.hosts.iter().any(|host| host.machine.tiebreaker().is_some_and(|it| it.alone))),
         RUN => |w, s| w.see(RUN, s.invariants.runs > 1),
         _ => panic!("no property {what}"),

@@ -14,9 +14,11 @@
 //! Encryption and framing (corruption is loss), and names. Torn sectors are not simulated either: the store's checksums
 //! turn a torn transaction into one that did not happen, and so does the simulated disk.
 
+mod autopilot;
 mod clients;
 mod driver;
 mod faults;
+mod fleet;
 mod gaps;
 mod healing;
 mod host;
@@ -25,6 +27,7 @@ mod mutations;
 mod overlaps;
 mod quiet;
 mod registers;
+mod rollouts;
 mod runner;
 mod runs;
 mod scenario;

@@ -1,10 +1,14 @@
 //! Changes of the voter set.
 
+use std::time::Duration;
+
+use quorate_proto::message::Body;
+
 use super::{N1, N2, N3, advise, leases, only_data, settled};
 use crate::config::{Clocks, Config, Kind};
 use crate::input::Input;
 use crate::script::Play;
-use crate::world::{CHANGED, SUCCESSION};
+use crate::world::{CHANGED, CHANGED_TWICE, SUCCESSION};
 
 /// (d) Removals.
 pub(crate) fn removal() -> Config {
@@ -56,6 +60,69 @@ pub(crate) fn growth_in_time() -> Config {
         sometimes: &[CHANGED],
         ..growth()
     }
+}
+
+/// (d) One step of a rolling replacement. The voter that is replaced only seems to be down.
+pub(crate) fn replacement() -> Config {
+    let config = Config::new("replacement", "n1 swaps n3 for n4; n2 and n3 claim between the steps", 4);
+    Config {
+        voters: 3,
+        expect: 3,
+        replace_after: Duration::ZERO,
+        clocks: Clocks::Free { each: 1 },
+        instant_disk: true,
+        carries: leases,
+        advices: vec![(1, 0b1010), (2, 0b1100)],
+        prefix: vec![settled(0), Play::Do(0, Input::Propose(9)), settled(N3), advise(0, 0b1011, 4)],
+        sometimes: &[CHANGED_TWICE],
+        ..config
+    }
+    .bare()
+    .allow(Kind::Tick, 3)
+    .allow(Kind::Advise, 1)
+}
+
+/// (d) The replacement under a TCP partition: votes and small writes arrive, but nobody can catch up.
+pub(crate) fn replacement_without_tcp() -> Config {
+    Config {
+        name: "replacement-without-tcp",
+        about: "as replacement, and no pull is answered",
+        carries: |body| leases(body) && !matches!(body, Body::Pull { .. } | Body::Values { .. }),
+        ..replacement()
+    }
+}
+
+/// (d) The lowest ID has joined later and got a vote. Whoever leads next finishes the swap.
+pub(crate) fn late_joiner() -> Config {
+    Config {
+        name: "late-joiner",
+        about: "n2 leads n3 and n4 and has added n1; n1 or n3 takes over and removes a voter",
+        late: 1,
+        replace_after: Duration::from_hours(1),
+        advices: vec![(2, 0b1100)],
+        prefix: vec![settled(0), Play::Do(1, Input::Propose(9)), settled(N3)],
+        sometimes: &[CHANGED, SUCCESSION],
+        ..replacement()
+    }
+}
+
+/// (d) Two of five voters are removed, although they only seem to be down.
+pub(crate) fn shrinking() -> Config {
+    let config = Config::new("shrinking", "n1 removes n4 and n5 from 5 voters, while n2 or n4 claims", 5);
+    Config {
+        expect: 3,
+        replace_after: Duration::ZERO,
+        clocks: Clocks::Free { each: 1 },
+        instant_disk: true,
+        carries: leases,
+        advices: vec![(1, 0b11110), (3, 0b11000)],
+        prefix: vec![settled(0), Play::Do(0, Input::Propose(9)), settled(0b11000), advise(0, 0b00111, 5)],
+        sometimes: &[CHANGED_TWICE],
+        ..config
+    }
+    .bare()
+    .allow(Kind::Tick, 3)
+    .allow(Kind::Advise, 1)
 }
 
 /// (d) For a mutation only: without renewals the set does not change.

@@ -10,6 +10,7 @@ use std::time::Duration;
 use quorate_core::cluster::durable::Change;
 use quorate_core::cluster::output::Ticket;
 use quorate_core::cluster::{Cluster, Now, Output};
+use quorate_proto::autopilot::Protocol;
 use quorate_proto::identity::Versions;
 use quorate_proto::message::{Body, Message, Put, Renewal, VOTERS_KEY, Value, Voter};
 use quorate_proto::seal::{KIND_CONTROL, KIND_RENEWAL, PLAIN_MAX};
@@ -27,7 +28,7 @@ const SEEDS_EVERY: u64 = 5 * SECOND;
 
 impl World {
     pub(super) fn start(&mut self, host: usize) {
-        if self.hosts[host].process.is_some() {
+        if self.hosts[host].process.is_some() || !self.hosts[host].is_provisioned {
             return;
         }
         self.lives += 1;
@@ -40,7 +41,6 @@ impl World {
         // Like the store when it opens, this never goes below the value on disk.
         let generation = Generation(machine.generation.0 + 1).max(Generation(u64::try_from(wall).unwrap_or(1)));
         machine.generation = generation;
-        machine.returns = true;
         let identity = Identity {
             id: machine.id.clone(),
             instance: machine.disk.durable.instance,
@@ -53,7 +53,8 @@ impl World {
             software: (0, 1, 0),
             role: self.scenario.role(host),
         };
-        let durable = machine.disk.open();
+        let mut durable = machine.disk.open();
+        durable.joined_ago = self.joined.get(&durable.instance).map(|at| Duration::from_micros(real - at));
         let (disk, promised) = (machine.disk.number, durable.promised.as_ref().map_or(Epoch(0), |p| p.epoch));
         let now = machine.now(real);
         let seeds = (0..self.scenario.founders).map(|i| format!("n{}:8559", i + 1)).collect();
@@ -162,8 +163,7 @@ impl World {
                 cluster.handle_generation(generation, now);
             }),
             Input::Seeds => {
-                let founders = self.scenario.founders;
-                let seeds = (0..founders).map(|i| (format!("n{}:8559", i + 1), vec![address(i)])).collect();
+                let seeds = (0..self.seeds).map(|i| (format!("n{}:8559", i + 1), vec![address(i)])).collect();
                 self.with(host, |cluster, now| cluster.handle_seeds(seeds, now));
                 self.later(host, SEEDS_EVERY, Input::Seeds);
             }
@@ -287,7 +287,7 @@ impl World {
             }
         } else if plain[0] == KIND_CONTROL {
             let message: Message = codec::decode_frame(&plain[1..]).unwrap();
-            self.trace(|| format!("n{} -> {to}: {:?}", host + 1, message.body));
+            self.trace(|| format!("n{} -> {to}: {}", host + 1, without_padding(&message.body)));
             if self.has_quorum() {
                 self.seen(host, who, &message);
             }
@@ -302,7 +302,11 @@ impl World {
             return;
         }
         let Some(target) = host_of(to).filter(|t| *t < self.hosts.len()) else { return };
-        if plain.len() > PLAIN_MAX {
+        let protocol = if plain.len() > PLAIN_MAX { Protocol::Tcp } else { Protocol::Udp };
+        if self.blocked.contains(&(host, target, protocol)) {
+            return;
+        }
+        if protocol == Protocol::Tcp {
             self.stats.count("frames");
             let delay = self.rng.range(MS, 15 * MS);
             self.after(delay, SimEvent::Frame { from: host, to: target, bytes: plain[1..].to_vec() });
@@ -386,6 +390,8 @@ impl World {
         self.fact(&Fact::OnDisk { disk: number, promised });
         if let Some(cluster) = cluster {
             self.fact(&Fact::Formed { cluster });
+            let real = self.real();
+            self.joined.entry(self.hosts[host].disk.durable.instance).or_insert(real);
         }
     }
 }
@@ -399,4 +405,9 @@ fn datagram(cluster: &mut Cluster, from: SocketAddr, plain: &[u8], now: Now) {
             let _ = cluster.handle_gossip(from, &plain[1..], now);
         }
     }
+}
+
+fn without_padding(body: &Body) -> String {
+    let text = format!("{body:?}");
+    text.split_once(", padding").map_or(text.as_str(), |(head, _)| head).to_owned()
 }

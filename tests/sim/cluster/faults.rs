@@ -1,6 +1,7 @@
 //! Faults. They are drawn from the scenario's weights at random moments, and end by themselves.
 
 use quorate_core::cluster::Cluster;
+use quorate_proto::autopilot::Protocol;
 
 use super::host::{GRACE, Input};
 use super::registers;
@@ -65,6 +66,14 @@ impl World {
                 let size = self.hosts.len();
                 let cut: Vec<bool> = (0..size * size).map(|_| self.rng.percent(35)).collect();
                 self.cut_where(|from, to| cut[from * size + to])
+            }
+            Fault::BlockTcp => {
+                let inward = self.rng.percent(50);
+                self.block_for_a_while(Protocol::Tcp, |from, to| any == if inward { to } else { from })
+            }
+            Fault::BlockUdp => {
+                let ends = [any, (any + 1 + self.rng.index(self.hosts.len() - 1)) % self.hosts.len()];
+                self.block_for_a_while(Protocol::Udp, |from, to| ends.contains(&from) && ends.contains(&to))
             }
             Fault::Storm => {
                 let rtt = self.scenario.profile.timing().gossip.probe_rtt;
@@ -153,13 +162,18 @@ impl World {
         if !tolerable || !self.power_off_for_a_while(host) {
             return false;
         }
+        self.replace_disk(host);
+        true
+    }
+
+    /// Gives a machine that is off an empty disk.
+    pub(super) fn replace_disk(&mut self, host: usize) {
         let durable = &self.hosts[host].disk.durable;
         let stamp = registers::voters(durable).map_or(quorate_proto::Stamp::default(), |(stamp, _)| stamp);
         let voter = quorate_proto::message::Voter { id: durable.id.clone(), instance: durable.instance };
         self.lost.insert(voter, stamp);
         self.hosts[host].disk = self.new_disk(host);
         self.hosts[host].generation = quorate_proto::Generation(0);
-        true
     }
 
     fn cut_where(&mut self, cut: impl Fn(usize, usize) -> bool) -> bool {
@@ -176,6 +190,21 @@ impl World {
         let length = self.some_time();
         self.after(length, SimEvent::HealLinks);
         any
+    }
+
+    /// Drops one protocol in these directions.
+    pub(super) fn block(&mut self, protocol: Protocol, drops: impl Fn(usize, usize) -> bool) {
+        let hosts = 0..self.hosts.len();
+        let paths = hosts.clone().flat_map(|from| hosts.clone().map(move |to| (from, to, protocol)));
+        self.blocked.extend(paths.filter(|(from, to, _)| from != to && drops(*from, *to)));
+    }
+
+    /// Some of these partitions last long enough for the probes to report them.
+    fn block_for_a_while(&mut self, protocol: Protocol, drops: impl Fn(usize, usize) -> bool) -> bool {
+        self.block(protocol, drops);
+        let length = self.rng.range(SECOND, 18 * SECOND);
+        self.after(length, SimEvent::Unblock);
+        true
     }
 
     fn pause(&mut self, host: usize, flow: Flow) -> bool {
@@ -268,6 +297,7 @@ impl World {
     pub(super) fn end_faults(&mut self) {
         self.stopped_faults = true;
         self.cuts.clear();
+        self.blocked.clear();
         self.net.heal();
         self.corrupt = 0;
         let link = usual(&self.scenario);

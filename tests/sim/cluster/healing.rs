@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quorate_core::cluster::leadership::registers::SWAP_KEY;
 use quorate_core::cluster::settings::LeadershipMode;
 use quorate_proto::identity::AgentRole;
 
@@ -60,6 +61,9 @@ impl World {
             if view.leader.as_ref() != Some(id) {
                 return Some(format!("{} believes that {:?} leads, not {id}", host.id, view.leader));
             }
+            if lowest && (view.awaits_vote.is_some() || !view.replication_faults.is_empty()) {
+                return Some(format!("{} is not ready: {:?} {:?}", host.id, view.awaits_vote, view.replication_faults));
+            }
             let alive =
                 view.members.iter().filter(|m| m.state == quorate_core::cluster::member::MemberState::Alive).count();
             if alive != self.hosts.len() {
@@ -84,8 +88,11 @@ impl World {
         if voters.0.len() < odd {
             return Some(format!("{} voters of {odd} that could be", voters.0.len()));
         }
-        if lowest && voters.0.iter().map(|v| &v.id).filter(|id| self.can_lead(id)).min() != Some(id) {
-            return Some(format!("{id} leads, a lower voter does not"));
+        if lowest && self.hosts.iter().map(|h| &h.id).filter(|id| self.can_lead(id)).min() != Some(id) {
+            return Some(format!("{id} leads, a lower agent does not"));
+        }
+        if lowest && stored.registers.get(SWAP_KEY).is_some_and(|(_, value)| value.is_some()) {
+            return Some(format!("a swap is half done: {voters:?}"));
         }
         let above = process.window?.epoch().next();
         self.checkers.data().lacks(above, &stored.registers).err().map(|(_, text)| text)

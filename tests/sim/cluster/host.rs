@@ -142,8 +142,8 @@ pub(super) struct Host {
     pub(super) excused_until: Real,
     /// Until then its runs may overlap with others. The machine was frozen, and nothing could end them.
     pub(super) runs_excused_until: Real,
-    /// Starts again at some time.
-    pub(super) returns: bool,
+    /// False: the machine does not exist now, so nothing starts on it.
+    pub(super) is_provisioned: bool,
 }
 
 impl Host {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use quorate_core::cluster::Settings;
 use quorate_core::cluster::settings::{LeadershipMode, Profile};
 use quorate_core::cluster::version::NEWEST;
+use quorate_proto::MemberId;
 use quorate_proto::identity::AgentRole;
 
 use crate::leadership::clock::Real;
@@ -30,6 +31,10 @@ pub(super) enum Fault {
     IsolateLeader,
     OneWay,
     RandomCuts,
+    /// A firewall drops TCP to or from one machine, and lets UDP pass.
+    BlockTcp,
+    /// A firewall drops UDP between two machines, and lets TCP pass.
+    BlockUdp,
     /// Loss, corruption, repetition and long delays for a while.
     Storm,
     /// SIGSTOP of the agent.
@@ -65,6 +70,8 @@ impl Fault {
             Self::IsolateLeader => "isolated leaders",
             Self::OneWay => "one-way cuts",
             Self::RandomCuts => "partial partitions",
+            Self::BlockTcp => "TCP partitions",
+            Self::BlockUdp => "UDP partitions",
             Self::Storm => "storms",
             Self::Stop => "stopped agents",
             Self::StopLeader => "stopped leaders",
@@ -109,6 +116,10 @@ pub(super) struct Scenario {
     pub(super) lowest_in: u64,
     /// Agents that are witnesses: a bit for each.
     pub(super) witnesses: u8,
+    /// The agents that join later have lower IDs than the founders.
+    pub(super) joiners_sort_first: bool,
+    /// Stands for the ten minutes after which any learner replaces a voter.
+    pub(super) replace_after: Real,
 }
 
 const MIXED: &[(Fault, u32)] = &[
@@ -145,6 +156,20 @@ const CHANGING: &[(Fault, u32)] = &[
     (Fault::StepDown, 4),
     (Fault::Leave, 5),
     (Fault::RemoveVoter, 6),
+];
+
+const JOINING: &[(Fault, u32)] = &[
+    (Fault::Kill, 4),
+    (Fault::KillLeader, 6),
+    (Fault::PowerLoss, 8),
+    (Fault::Partition, 4),
+    (Fault::IsolateLeader, 4),
+    (Fault::BlockTcp, 3),
+    (Fault::BlockUdp, 3),
+    (Fault::StopLeader, 3),
+    (Fault::SlowDisk, 3),
+    (Fault::StepDown, 3),
+    (Fault::Leave, 4),
 ];
 
 const FREEZING: &[(Fault, u32)] = &[
@@ -189,6 +214,8 @@ impl Scenario {
             heals_within: Some(30 * SECOND),
             lowest_in: 64,
             witnesses: 0,
+            joiners_sort_first: false,
+            replace_after: 4 * SECOND,
         }
     }
 
@@ -253,6 +280,26 @@ impl Scenario {
         }
     }
 
+    /// The lowest ID joins three voters later, so votes are swapped while machines and single protocols fail.
+    pub(super) fn late_joiner() -> Self {
+        Self {
+            name: "cluster-late-joiner",
+            agents: 4,
+            faults: JOINING,
+            until: 20 * SECOND,
+            every: 1_200 * MS,
+            lowest_in: 1,
+            joiners_sort_first: true,
+            replace_after: 15 * SECOND,
+            ..Self::changing()
+        }
+    }
+
+    /// Two lower IDs join five voters later.
+    pub(super) fn late_joiners() -> Self {
+        Self { name: "cluster-late-joiners", agents: 7, founders: 5, lowest_in: 2, ..Self::late_joiner() }
+    }
+
     /// Virtual machines freeze with their clocks. Leases may then overlap, but the guarantees of epochs must hold.
     pub(super) fn frozen() -> Self {
         Self { name: "cluster-frozen", faults: FREEZING, excuse_windows: true, ..Self::mixed() }
@@ -279,9 +326,14 @@ impl Scenario {
     pub(super) fn all() -> Vec<Self> {
         let mut all =
             vec![Self::mixed(), Self::two(), Self::changing(), Self::frozen(), Self::alive(), Self::lan(), Self::wan()];
-        all.extend([Self::witness(), Self::witness_changing()]);
+        all.extend([Self::witness(), Self::witness_changing(), Self::late_joiner(), Self::late_joiners()]);
         all.extend(super::mutations::scenarios());
         all
+    }
+
+    pub(super) fn id(&self, host: usize) -> MemberId {
+        let prefix = if self.joiners_sort_first && host >= self.founders { 'm' } else { 'n' };
+        MemberId::new(format!("{prefix}{}", host + 1)).unwrap()
     }
 
     pub(super) fn role(&self, host: usize) -> AgentRole {
@@ -302,7 +354,7 @@ impl Scenario {
             mode: self.mode,
             timing: self.profile.timing(),
             max_voters: 5,
-            replace_after: Duration::from_secs(4),
+            replace_after: Duration::from_micros(self.replace_after),
             founds_paused: false,
             role: self.role(host),
             tiebreaker: false,

@@ -11,6 +11,7 @@ use quorate_core::cluster::Durable;
 use quorate_core::cluster::leadership::Rules;
 use quorate_core::cluster::output::Ticket;
 use quorate_core::cluster::settings::LeadershipMode;
+use quorate_proto::autopilot::Protocol;
 use quorate_proto::message::Voter;
 use quorate_proto::{Epoch, Generation, Instance, MemberId, Stamp};
 
@@ -89,6 +90,7 @@ pub(super) enum SimEvent {
         pause: u32,
     },
     HealLinks,
+    Unblock,
     HealWeather,
     NextFault,
 }
@@ -113,6 +115,12 @@ pub(super) struct World {
     pauses: u32,
     pub(super) corrupt: u32,
     pub(super) cuts: BTreeSet<(usize, usize)>,
+    /// The directions in which only TCP, or only UDP, is dropped.
+    pub(super) blocked: BTreeSet<(usize, usize, Protocol)>,
+    /// When each data directory first joined.
+    pub(super) joined: BTreeMap<Instance, Real>,
+    /// The seeds are the first so many hosts.
+    pub(super) seeds: usize,
     pub(super) sent_voters: BTreeSet<Stamp>,
     pub(super) lost: BTreeMap<Voter, Stamp>,
     /// When a process began to lead, newest last.
@@ -169,6 +177,9 @@ impl World {
             pauses: 0,
             corrupt: 0,
             cuts: BTreeSet::new(),
+            blocked: BTreeSet::new(),
+            joined: BTreeMap::new(),
+            seeds: scenario.founders,
             sent_voters: BTreeSet::new(),
             lost: BTreeMap::new(),
             led: Vec::new(),
@@ -196,7 +207,7 @@ impl World {
         let origin = Duration::from_millis(self.rng.range(0, 5_000_000));
         let disk = self.new_disk(host);
         self.hosts.push(Host {
-            id: member(host),
+            id: self.scenario.id(host),
             addr: address(host),
             clock: HostClock::new(rate, origin),
             wall_offset: 0,
@@ -209,7 +220,7 @@ impl World {
             pause: 0,
             excused_until: 0,
             runs_excused_until: 0,
-            returns: true,
+            is_provisioned: true,
         });
         let late = if host < self.scenario.founders { 0 } else { self.scenario.from };
         let at = late + self.rng.range(0, 200 * MS);
@@ -225,7 +236,7 @@ impl World {
         let mut bytes = [0; 16];
         bytes[..4].copy_from_slice(&self.disks.to_be_bytes());
         bytes[15] = 1;
-        Disk::new(self.disks, Durable::fresh(member(host), Instance(bytes)))
+        Disk::new(self.disks, Durable::fresh(self.scenario.id(host), Instance(bytes)))
     }
 
     pub(super) fn real(&self) -> Real {
@@ -338,6 +349,7 @@ impl World {
                 self.cuts.clear();
                 self.net.heal();
             }
+            SimEvent::Unblock => self.blocked.clear(),
             SimEvent::HealWeather => {
                 self.corrupt = 0;
                 let link = usual(&self.scenario);
@@ -398,9 +410,9 @@ impl World {
         };
         let calm = self.corrupt == 0;
         let well = |i: usize| calm && self.hosts[i].is_up() && self.hosts[i].disk.busy_until < real + 50 * MS;
-        let reach: Vec<u8> = (0..self.hosts.len())
-            .map(|i| bits(&|j| !self.cuts.contains(&(i, j)) && !self.cuts.contains(&(j, i))))
-            .collect();
+        let passes =
+            |from, to| !self.cuts.contains(&(from, to)) && self.blocked.iter().all(|it| (it.0, it.1) != (from, to));
+        let reach: Vec<u8> = (0..self.hosts.len()).map(|i| bits(&|j| passes(i, j) && passes(j, i))).collect();
         let lives: Vec<u32> = self.hosts.iter().map(|h| h.process.as_ref().map_or(0, |p| p.life)).collect();
         // A voter with a lost disk still counts, although no agent has its identity any more.
         let (voting, well) = (bits(&is_voter), bits(&well));

@@ -1,0 +1,154 @@
+//! A world whose machines are created and destroyed by a script, as an operator or an autoscaling group would.
+
+use quorate_core::cluster::View;
+use quorate_core::cluster::leadership::Rules;
+use quorate_core::cluster::settings::Profile;
+use quorate_core::cluster::tolerance::Tolerance;
+use quorate_proto::MemberId;
+
+use super::registers;
+use super::scenario::{MS, SECOND, Scenario};
+use super::world::{World, usual};
+use crate::leadership::clock::Real;
+use crate::leadership::facts::Violation;
+use crate::leadership::number;
+
+/// `settle` of the profile `local`.
+pub(super) const SETTLE: Real = 2 * SECOND;
+/// Stands for the ten minutes of the voter rules.
+pub(super) const TEN_MINUTES: Real = 40 * SECOND;
+const HOSTS: usize = 8;
+const STEP: Real = 20 * MS;
+
+pub(super) type Checked = Result<(), Violation>;
+
+/// An ID that ends with `w` is that of a witness.
+pub(super) struct Fleet {
+    pub(super) world: World,
+    last_host: usize,
+}
+
+impl Fleet {
+    /// The first machines, before they have started.
+    pub(super) fn new(ids: &[impl AsRef<str>], rules: Rules, seed: u64) -> Self {
+        let scenario = Scenario {
+            founders: ids.len(),
+            ask_every: 2 * SECOND,
+            run_every: SECOND,
+            drift: 0.002,
+            replace_after: TEN_MINUTES,
+            ..Scenario::calm(Profile::Local, HOSTS)
+        };
+        let mut world = World::new(scenario, rules, seed, number("SIM_SEED").is_some());
+        world.net.set_link(usual(&world.scenario));
+        world.hosts.iter_mut().for_each(|host| host.is_provisioned = false);
+        let mut fleet = Self { world, last_host: HOSTS - 1 };
+        for id in ids {
+            fleet.provision(id.as_ref());
+        }
+        fleet
+    }
+
+    /// Runs until the cluster has formed and its lowest ID leads.
+    pub(super) fn bootstrap(&mut self) -> Checked {
+        self.pass(3 * SETTLE)?;
+        self.world.seeds = HOSTS;
+        Ok(())
+    }
+
+    fn provision(&mut self, id: &str) -> usize {
+        let world = &mut self.world;
+        let is_free = |host: &usize| !world.hosts[*host].is_provisioned && world.hosts[*host].process.is_none();
+        let host = (1..=HOSTS).map(|step| (self.last_host + step) % HOSTS).find(is_free).expect("a free host");
+        world.power_off(host);
+        world.replace_disk(host);
+        world.scenario.witnesses = world.scenario.witnesses & !(1 << host) | u8::from(id.ends_with('w')) << host;
+        let machine = &mut world.hosts[host];
+        (machine.id, machine.is_provisioned) = (MemberId::new(id).unwrap(), true);
+        machine.disk.durable.id = machine.id.clone();
+        self.last_host = host;
+        host
+    }
+
+    /// Starts a new machine.
+    pub(super) fn create(&mut self, id: &str) {
+        let host = self.provision(id);
+        self.world.start(host);
+    }
+
+    /// Stops a machine for good, with SIGTERM or by a power-off.
+    pub(super) fn destroy(&mut self, id: &str, cleanly: bool) {
+        let host = self.host(id);
+        self.world.hosts[host].is_provisioned = false;
+        if cleanly {
+            self.world.begin_stop(host);
+        } else {
+            self.world.power_off(host);
+        }
+    }
+
+    pub(super) fn reboot(&mut self, id: &str, down_for: Real) -> Checked {
+        let host = self.host(id);
+        self.world.power_off(host);
+        self.pass(down_for)?;
+        self.world.start(host);
+        Ok(())
+    }
+
+    pub(super) fn pass(&mut self, time: Real) -> Checked {
+        self.world.run_until(self.world.real() + time)
+    }
+
+    /// Runs until the condition holds, and fails if that takes longer than `limit`.
+    pub(super) fn until(&mut self, what: &str, limit: Real, holds: impl Fn(&Self) -> bool) -> Checked {
+        let end = self.world.real() + limit;
+        while !holds(self) {
+            self.check(self.world.real() < end, what)?;
+            self.pass(STEP)?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn check(&self, holds: bool, what: &str) -> Checked {
+        if holds {
+            return Ok(());
+        }
+        let state = |view: &View| format!("{} follows {:?}, awaits {:?}", view.observer, view.leader, view.awaits_vote);
+        let states: Vec<String> = self.views().map(state).collect();
+        let text = format!("expected that {what}; voters: {}; {}", self.voters(), states.join("; "));
+        Err(Violation { invariant: "maintenance", text, at: self.world.real() })
+    }
+
+    pub(super) fn host(&self, id: &str) -> usize {
+        self.world.hosts.iter().position(|host| host.id.as_str() == id).unwrap()
+    }
+
+    pub(super) fn views(&self) -> impl Iterator<Item = &View> {
+        self.world.hosts.iter().filter_map(|host| Some(host.process.as_ref()?.cluster.view()))
+    }
+
+    pub(super) fn view(&self, id: &str) -> &View {
+        self.views().find(|view| view.observer.as_str() == id).unwrap()
+    }
+
+    pub(super) fn is_ready(&self, id: &str) -> bool {
+        let view = self.view(id);
+        view.leader.is_some() && view.caught_up && view.awaits_vote.is_none()
+    }
+
+    pub(super) fn leader(&self) -> Option<&str> {
+        self.world.only_leader().map(|host| self.world.hosts[host].id.as_str())
+    }
+
+    /// Whether every agent reports that the cluster survives so many losses.
+    pub(super) fn tolerates(&self, losses: usize) -> bool {
+        self.views().all(|view| Tolerance::of(view).map(Tolerance::losses_survived) == Some(losses))
+    }
+
+    /// The IDs of the newest voter set on any disk, separated by spaces.
+    pub(super) fn voters(&self) -> String {
+        let stored = self.world.hosts.iter().filter_map(|host| registers::voters(&host.disk.durable));
+        let voters = stored.max_by_key(|(stamp, _)| *stamp).map(|(_, voters)| voters.0).unwrap_or_default();
+        voters.iter().map(|voter| voter.id.as_str()).collect::<Vec<_>>().join(" ")
+    }
+}

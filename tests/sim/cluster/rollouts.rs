@@ -1,0 +1,99 @@
+//! Rolling replacement: automation replaces every machine under a new ID, and checks only the readiness of each new one.
+//!
+//! The seed chooses the size, the order of start and stop, the IDs, boot times, clean stops or power-offs, and a witness.
+
+use quorate_core::cluster::leadership::Rules;
+
+use super::fleet::{Checked, Fleet, SETTLE, TEN_MINUTES};
+use super::scenario::{MS, SECOND};
+use crate::leadership::rng::Rng;
+use crate::leadership::{fresh_seed, number, wanted};
+use crate::seeds::{Outcome, run_band};
+
+const NAME: &str = "cluster-rollout";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Order {
+    StopFirst,
+    StartFirst,
+    /// Each old machine stops only when the next new one is ready too.
+    Overlap,
+}
+
+/// What the automation checks before it stops the next machine.
+type Gate = fn(&Fleet, &str) -> bool;
+
+fn run(seed: u64, gate: Gate) -> Outcome {
+    let mut rng = Rng::new(seed);
+    let size = [3, 3, 5][rng.index(3)];
+    let witness = rng.percent(25).then(|| rng.index(size));
+    let role = |at: usize| if Some(at % size) == witness { "w" } else { "" };
+    let ids: Vec<String> = (0..2 * size).map(|at| format!("i{}-{at}{}", rng.range(10, 99), role(at))).collect();
+    let (old, new) = ids.split_at(size);
+    let mut fleet = Fleet::new(old, Rules::default(), seed);
+    let result = replace_all(&mut fleet, old, new, gate, &mut rng);
+    let world = fleet.world;
+    Outcome { result, simulated: world.real(), gap: world.gaps.longest, stats: world.stats }
+}
+
+fn replace_all(fleet: &mut Fleet, old: &[String], new: &[String], gate: Gate, rng: &mut Rng) -> Checked {
+    let order = [Order::StopFirst, Order::StartFirst, Order::Overlap][rng.index(3)];
+    fleet.world.trace(|| format!("{order:?}: {old:?} to {new:?}"));
+    fleet.bootstrap()?;
+    fleet.pass(if rng.percent(50) { TEN_MINUTES } else { 0 })?;
+    for (at, id) in new.iter().enumerate() {
+        if order == Order::StopFirst {
+            fleet.destroy(&old[at], rng.percent(50));
+        }
+        fleet.pass([0, 0, 400 * MS, SETTLE, 3 * SETTLE][rng.index(5)])?;
+        fleet.create(id);
+        fleet.until(&format!("{id} becomes ready ({order:?})"), 6 * SETTLE, |fleet| gate(fleet, id))?;
+        match order {
+            Order::StartFirst => fleet.destroy(&old[at], rng.percent(50)),
+            Order::Overlap if at > 0 => fleet.destroy(&old[at - 1], rng.percent(50)),
+            Order::StopFirst | Order::Overlap => {}
+        }
+    }
+    let mut limit = 6 * SETTLE;
+    if order == Order::Overlap {
+        fleet.pass(3 * SETTLE)?;
+        fleet.destroy(&old[old.len() - 1], rng.percent(50));
+        limit += TEN_MINUTES;
+    }
+    let mut sorted = new.to_vec();
+    sorted.sort();
+    let lowest = sorted.iter().find(|id| !id.ends_with('w')).map(String::as_str);
+    fleet.until(&format!("exactly the new machines vote ({order:?})"), limit, |fleet| {
+        fleet.voters() == sorted.join(" ")
+    })?;
+    fleet.until("the lowest ID leads", 30 * SECOND, |fleet| {
+        fleet.leader() == lowest && fleet.tolerates(new.len() / 2)
+    })?;
+    fleet.world.check_histories();
+    fleet.pass(0)
+}
+
+#[test]
+fn a_band_of_seeds_replaces_every_machine() {
+    if wanted().is_some_and(|name| name != NAME) {
+        return;
+    }
+    let from = number("SIM_SEED").or(number("SIM_FROM")).unwrap_or_else(fresh_seed);
+    let seeds = number("SIM_SEED").map_or(number("SIM_SEEDS").unwrap_or(20), |_| 1);
+    let keep_going = number("SIM_KEEP_GOING").is_some();
+    let band = run_band(NAME, from..from + seeds, |seed| run(seed, Fleet::is_ready), |_| !keep_going);
+    println!("{NAME}: {band}; {}", band.stats);
+    let failures: Vec<String> = band.failures.iter().map(ToString::to_string).collect();
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+#[test]
+fn a_voter_that_takes_longer_than_settle_to_stop_does_not_count() -> Checked {
+    [108, 277].into_iter().try_for_each(|seed| run(seed, Fleet::is_ready).result)
+}
+
+#[test]
+fn a_rollout_that_only_waits_for_the_data_loses_quorum() {
+    let has_data: Gate = |fleet, id| fleet.view(id).caught_up;
+    assert!((1..=10).any(|seed| run(seed, has_data).result.is_err_and(|it| it.text.contains("follows None"))));
+}
