@@ -17,6 +17,7 @@
 mod addresses;
 mod approval;
 mod auto_reload;
+mod autopilot;
 mod cancel;
 mod delegation;
 mod deploy;

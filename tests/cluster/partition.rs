@@ -1,7 +1,11 @@
-//! A leader whose network is cut, both ways and one way. Each agent has a network namespace. Profile `lan`.
+//! A leader whose network is cut, both ways and one way, and a follower that only gossip reaches.
+//! Each agent has a network namespace. Profile `lan`.
 
+use test_support::net::nft;
 use test_support::resource::{between, now};
 use test_support::{Site, Task, eventually};
+
+use crate::autopilot::{output_of, wait_status};
 
 #[test]
 fn a_leader_cut_off_both_ways_stops_and_the_others_elect() {
@@ -29,6 +33,44 @@ fn a_leader_that_can_hear_but_not_send_stops_and_the_others_elect() {
             site.net.as_ref().unwrap().drop_incoming(other, 0);
         }
     });
+}
+
+#[test]
+fn a_follower_behind_a_tcp_firewall_does_not_count() {
+    cannot_replicate("tcp dport 8559");
+}
+
+#[test]
+fn a_follower_behind_an_mtu_black_hole_does_not_count() {
+    cannot_replicate("iifname eth0 meta length > 1400");
+}
+
+/// The second agent drops the packets that match.
+fn cannot_replicate(packets: &str) {
+    let mut site = Site::on_hosts(3, "lan", "3200ms", vec![Task::once("web")]);
+    site.found();
+    let host = site.net.as_ref().unwrap().host(1);
+    nft(&host, &format!("add rule inet chaos in {packets} drop"));
+    let text = "a2 (10.77.0.2:8559) cannot replicate with a1 (10.77.0.1:8559), a3 (10.77.0.3:8559) over TCP";
+    let series = r#"quorate_replication_fault{member="a2",address="10.77.0.2:8559",peer="a1",protocol="tcp"} 1"#;
+    let body = |number: usize, path| site[number].get(path).unwrap().body;
+    eventually("the follower is not ready", || body(1, "/readyz").contains(text));
+    for number in [0, 2] {
+        wait_status(&site, number, text);
+        wait_status(&site, number, "a2 cannot replicate; survives no more");
+        assert!(body(number, "/metrics").contains(series));
+        output_of(&site, number, &["ready", "-wait", "30s"]);
+    }
+    wait_status(&site, 1, text);
+
+    nft(&host, "flush chain inet chaos in");
+    output_of(&site, 1, &["ready", "-wait", "1m"]);
+    wait_status(&site, 0, "survives 1 more loss");
+    assert!(!body(0, "/metrics").contains(series));
+    site[0].kill();
+    site.wait_leader(1, &[1, 2]);
+    site.wait_all_ran(1);
+    site.end();
 }
 
 fn cut(what: &str, fault: impl Fn(&Site)) {

@@ -107,7 +107,7 @@ fn replacements_of_a_lost_majority_name_the_recovery() {
     site.end();
 }
 
-fn voters(view: &Cluster) -> Vec<&str> {
+pub(crate) fn voters(view: &Cluster) -> Vec<&str> {
     view.members.iter().filter(|m| m.voter).map(|m| m.id.as_str()).collect()
 }
 

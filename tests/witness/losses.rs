@@ -56,6 +56,29 @@ fn any_one_of_two_agents_and_a_consul_may_be_lost() {
 }
 
 #[test]
+fn a_pair_is_replaced_under_new_ids_and_a_lower_id_takes_no_healthy_vote() {
+    let consul = Consul::on_disk(&json!({}), None);
+    let mut site = Site::new(2, "lan", "3200ms", tasks());
+    found(&mut site, &consul);
+    switch(&site, 0, false);
+    let join = |site: &mut Site, id| {
+        let number = site.add_as(id, id);
+        site.start(number);
+        assert!(site.command(number, &["ready", "-wait", "2m"]).status.success());
+        number
+    };
+    site[0].kill_with_guardian();
+    join(&mut site, "b1");
+    let lowest = join(&mut site, "a0");
+    assert!(!site.view(1).unwrap().members[0].voter);
+    site[1].kill_with_guardian();
+    site.wait_leader(lowest, &[2]);
+    wait_names(&site, lowest, &["a0", "b1"]);
+    wait_switched(&site, lowest, false);
+    site.end();
+}
+
+#[test]
 fn an_agent_that_lacks_what_the_other_wrote_alone_waits_for_it() {
     let consul = Consul::on_disk(&json!({}), None);
     let mut site = Site::new(2, "lan", "3200ms", tasks());
