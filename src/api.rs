@@ -49,6 +49,10 @@ use crate::agent::handle::{ClusterSnapshot, Forwarded, Handle};
 use crate::peer::address::listen_hint;
 use crate::report::audit::Trail;
 
+/// With this request header, a caller on the admin socket has only the rights of its token. The response repeats the
+/// header, so that a client can recognize an older agent, which ignores it.
+pub(crate) const USE_TOKEN_HEADER: &str = "x-quorate-use-token";
+
 /// How a follower handles requests that only the leader can answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum FollowerRequests {

@@ -52,6 +52,9 @@ pub(super) struct Address {
     /// How long to wait for a leader, if the command needs one (15s by default) [env: QUORATE_LEADER_WAIT]
     #[arg(long, value_name = "DURATION", help_heading = HEADING)]
     leader_wait: Option<String>,
+    /// The command is about one agent, so it never moves to another.
+    #[arg(skip)]
+    is_pinned: bool,
 }
 
 impl Address {
@@ -69,6 +72,22 @@ impl Address {
     /// Whether flags or the environment say where the agent is.
     pub(super) fn is_given(&self) -> bool {
         self.http_addr.is_some() || env::read("QUORATE_HTTP_ADDR").is_some() || env::read("CTS_ADDRESS").is_some()
+    }
+
+    /// Whether the user has chosen neither an address nor a port.
+    pub(super) fn is_default(&self) -> bool {
+        !self.is_given() && self.port.is_none()
+    }
+
+    /// The same flags, for a command that is about one agent and must not move to another.
+    pub(super) fn pinned(&self) -> Self {
+        Self { is_pinned: true, ..self.clone() }
+    }
+
+    /// The value of `QUORATE_HTTP_ADDRS`, if the command may use it. An address in a flag means exactly that agent.
+    pub(super) fn recorded_agents(&self) -> Option<String> {
+        let is_exact = self.is_pinned || self.http_addr.is_some() || self.port.is_some();
+        env::read("QUORATE_HTTP_ADDRS").filter(|_| !is_exact && env::read("QUORATE_HTTP_ADDR").is_some())
     }
 
     /// The same flags, but with an agent on a Unix socket.

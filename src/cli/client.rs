@@ -1,23 +1,32 @@
-//! The HTTP client for the API of an agent, over TCP, TLS or a Unix socket.
+//! The HTTP client for the agents' API. It decides which agent gets a request, and when a request is sent again.
+//!
+//! A read is repeated if its agent is lost. A change is repeated only if it is known to have had no effect.
 
-use std::error::Error;
-use std::io::ErrorKind;
-use std::path::PathBuf;
+mod connection;
+mod failover;
+mod local;
+mod origin;
+
+use std::mem::ManuallyDrop;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use reqwest::header::{AUTHORIZATION, HeaderValue};
-use reqwest::{Method, RequestBuilder, StatusCode, Url};
+use reqwest::{RequestBuilder, Response, StatusCode};
 use serde_json::Value;
 use tokio::runtime::Runtime;
 
+use self::connection::Connection;
+use self::failover::{Agents, LONG_PATIENCE, PATIENCE};
 use super::address::Address;
 use super::client_error::ClientError;
 use super::color::{clean, clean_lines};
 use super::leader_wait::LeaderWait;
 use super::token_source::Token;
 use crate::api::Endpoint;
-use crate::api::bodies::{ErrorBody, Failure};
-use crate::tls::{self, Probe, TlsProblem, causes};
+use crate::api::bodies::{ErrorBody, ErrorCode, Failure};
+use crate::api::endpoints::GET_EXECUTORS;
+use crate::tls::TlsProblem;
 
 /// Timeout of an answer: the agent itself needs up to 65 s for commands.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(75);
@@ -25,17 +34,17 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(75);
 /// Maximum size of an answer. The largest one is a Terraform state.
 const ANSWER_MAX: usize = crate::state::CONTENT_MAX + (1 << 20);
 
-/// A client of one agent.
+/// The client of one command.
 #[derive(Debug)]
 pub(super) struct Client {
-    /// The agent's address, for messages.
-    shown: String,
-    base: String,
-    http: reqwest::Client,
-    runtime: Runtime,
-    probe: Option<Probe>,
-    /// Whether the client presents a certificate.
-    has_client_certificate: bool,
+    address: Address,
+    agents: Agents,
+    /// The admin socket of this host's agent, once it has replaced the default address.
+    local: OnceLock<Connection>,
+    /// Whether the last request got a response, so that a read needs no probe.
+    is_connected: AtomicBool,
+    /// Never dropped, because that would wait for the DNS lookups of abandoned probes.
+    runtime: ManuallyDrop<Runtime>,
     token: Option<Token>,
     request_timeout: Option<Duration>,
     leader_wait: LeaderWait,
@@ -68,47 +77,39 @@ impl Client {
     }
 
     fn with(address: &Address, request_timeout: Option<Duration>) -> Result<Self, ClientError> {
-        let place = Origin::of(&address.url()?)?;
-        let setting = |why: &dyn std::fmt::Display| ClientError::Setting(why.to_string());
-        // Without TLS, the certificate files are not read.
-        let trust = if place.is_sealed() { address.trust()?.client() } else { tls::Client::default() };
-        let config = trust.config().map_err(|error| setting(&format!("{}: {}", error.path.display(), error.why)))?;
-        let has_client_certificate = trust.identity.is_some();
-        let probe = place.url().filter(|_| place.is_sealed()).and_then(|url| {
-            let host = url.host_str()?.to_owned();
-            Some(Probe::new(&host, url.port_or_known_default()?, &host, has_client_certificate, &config))
-        });
-        let mut builder = crate::http_client::builder(config)
-            .connect_timeout(RESPONSE_TIMEOUT)
-            // Agents are on the local network, so the environment's proxy does not apply.
-            .no_proxy()
-            .redirect(reqwest::redirect::Policy::none());
-        if let Some(socket) = &place.socket {
-            builder = builder.unix_socket(socket.as_path());
-        }
-        let http = builder.build().map_err(|error| setting(&causes(&error)))?;
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let runtime = runtime.map_err(|error| setting(&error))?;
+        let url = address.url()?;
         let token = address.token()?;
+        let recorded = address.recorded_agents().unwrap_or_default();
+        let urls = std::iter::once(url.as_str()).chain(origin::alternatives(&url, &recorded)?);
+        let agents = urls.map(|url| Connection::new(url, address, token.as_ref())).collect::<Result<_, _>>()?;
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         Ok(Self {
-            shown: place.shown,
-            base: place.base,
-            http,
-            runtime,
-            probe,
-            has_client_certificate,
+            address: address.clone(),
+            agents: Agents::new(agents),
+            local: OnceLock::new(),
+            is_connected: AtomicBool::new(false),
+            runtime: ManuallyDrop::new(runtime.map_err(|error| ClientError::Setting(error.to_string()))?),
             token,
             request_timeout,
             leader_wait: LeaderWait::new(address.leader_wait()?),
         })
     }
 
+    /// Whether the command has other agents to move to.
+    pub(super) fn can_fail_over(&self) -> bool {
+        self.agents.count() > 1
+    }
+
+    /// Moves to another live agent, if there is one. An agent that knows no leader may be cut off from the others.
+    pub(super) fn try_another_agent(&self) {
+        self.runtime.block_on(self.agents.rotate());
+    }
+
     /// Sends a request without a body.
     pub(super) fn call(&self, endpoint: Endpoint) -> Result<Value, ClientError> {
         // Some proxies refuse a POST without a length.
         let is_post = endpoint.method() == "POST";
-        let request = self.request(endpoint);
-        self.answer(if is_post { request.header("content-length", 0) } else { request })
+        self.json(&self.read(endpoint, &|request| if is_post { request.header("content-length", 0) } else { request })?)
     }
 
     /// The same with a typed answer.
@@ -118,46 +119,59 @@ impl Client {
 
     /// Sends a request with a JSON body.
     pub(super) fn send(&self, endpoint: Endpoint, body: &Value) -> Result<Value, ClientError> {
-        self.answer(self.request(endpoint).json(body))
+        self.json(&self.read(endpoint, &|request| request.json(body))?)
     }
 
     /// Passes the answer to `take` piece by piece. The inner error is one of `take`, which ends the request.
     pub(super) fn stream(
         &self,
         endpoint: Endpoint,
+        take: impl FnMut(&[u8]) -> std::io::Result<()>,
+    ) -> Result<std::io::Result<()>, ClientError> {
+        self.stream_as("*/*", LONG_PATIENCE, endpoint, take)
+    }
+
+    fn stream_as(
+        &self,
+        media_type: &str,
+        patience: Duration,
+        endpoint: Endpoint,
         mut take: impl FnMut(&[u8]) -> std::io::Result<()>,
     ) -> Result<std::io::Result<()>, ClientError> {
         // Without a timeout, because a run may print nothing for hours.
-        let mut response = self.open(self.plain(endpoint))?;
-        while let Some(chunk) = self.runtime.block_on(response.chunk()).map_err(|error| self.unreachable(&error))? {
+        let (agent, mut response) = self.exchange(endpoint, async |agent, request| {
+            Ok((agent, self.open(agent, request.header("accept", media_type)).await?))
+        })?;
+        loop {
+            let next = async { response.chunk().await.map_err(|error| agent.unreachable(&error)) };
+            let Some(chunk) = self.while_alive(agent, patience, next)? else { return Ok(Ok(())) };
             if let Err(error) = take(&chunk) {
                 return Ok(Err(error));
             }
         }
-        Ok(Ok(()))
     }
 
     /// Returns the answer unparsed, for Terraform states.
     pub(super) fn get_bytes(&self, endpoint: Endpoint) -> Result<Vec<u8>, ClientError> {
-        self.read(self.request(endpoint))
+        self.read(endpoint, &|request| request)
     }
 
     /// Reads a path that answers 200 or 503 with a body. Returns whether it was 200, and the body.
     pub(super) fn get_whether(&self, endpoint: Endpoint) -> Result<(bool, Value), ClientError> {
-        let request = self.request(endpoint);
-        let (status, body) = self.runtime.block_on(whole(request)).map_err(|error| self.no_answer(error))?;
+        let (status, body) = self.exchange(endpoint, async |agent, request| {
+            let response = self.timed(request).send().await.map_err(|error| agent.unreachable(&error))?;
+            Ok((response.status(), body(agent, response).await?))
+        })?;
         if !status.is_success() && status != StatusCode::SERVICE_UNAVAILABLE {
             return Err(self.refusal(status, &body));
         }
-        match serde_json::from_slice(&body) {
-            Ok(value) => Ok((status.is_success(), value)),
-            Err(error) => Err(ClientError::Strange(self.shown.clone(), error.to_string())),
-        }
+        Ok((status.is_success(), self.json(&body)?))
     }
 
     pub(super) fn put_bytes(&self, endpoint: Endpoint, body: &[u8]) -> Result<Value, ClientError> {
-        let request = self.request(endpoint).header("content-type", "application/json");
-        self.answer(request.body(body.to_vec()))
+        self.json(
+            &self.read(endpoint, &|request| request.header("content-type", "application/json").body(body.to_vec()))?,
+        )
     }
 
     /// Sends a body of this size, which `next` returns piece by piece. An empty piece is its end.
@@ -168,71 +182,137 @@ impl Client {
         next: impl FnMut() -> std::io::Result<Vec<u8>> + Send + 'static,
     ) -> Result<Value, ClientError> {
         let pieces = std::iter::repeat_with(next).take_while(|piece| !piece.as_ref().is_ok_and(Vec::is_empty));
-        let request = self.plain(endpoint).header("content-type", "application/octet-stream");
-        let body = reqwest::Body::wrap_stream(futures_util::stream::iter(pieces));
-        self.answer(request.header("content-length", size).body(body))
+        let content = reqwest::Body::wrap_stream(futures_util::stream::iter(pieces));
+        let agent = self.choose_agent(false)?;
+        let request = agent.request(endpoint).header("content-type", "application/octet-stream");
+        let request = request.header("content-length", size).body(content);
+        let answer = async { body(agent, self.open(agent, request).await?).await };
+        self.json(&self.while_alive(agent, LONG_PATIENCE, answer)?)
     }
 
     /// Reads a typed answer.
     pub(super) fn typed<T: serde::de::DeserializeOwned>(&self, value: &Value) -> Result<T, ClientError> {
-        T::deserialize(value).map_err(|error| ClientError::Strange(self.shown.clone(), error.to_string()))
+        T::deserialize(value).map_err(|error| ClientError::Strange(self.agent().shown(), error.to_string()))
     }
 
-    fn request(&self, endpoint: Endpoint) -> RequestBuilder {
-        let request = self.plain(endpoint);
+    fn json(&self, body: &[u8]) -> Result<Value, ClientError> {
+        serde_json::from_slice(body).map_err(|error| ClientError::Strange(self.agent().shown(), error.to_string()))
+    }
+
+    fn timed(&self, request: RequestBuilder) -> RequestBuilder {
         match self.request_timeout {
             Some(request_timeout) => request.timeout(request_timeout),
             None => request,
         }
     }
 
-    /// A request without a timeout.
-    fn plain(&self, endpoint: Endpoint) -> RequestBuilder {
-        let (method, target) = endpoint.into_parts();
-        let method = Method::from_bytes(method.as_bytes()).expect("each route has a valid method");
-        let mut request = self.http.request(method, format!("{}{target}", self.base));
-        let header = self.token.as_ref().and_then(|token| HeaderValue::try_from(token.bearer()).ok());
-        if let Some(mut header) = header {
-            header.set_sensitive(true);
-            request = request.header(AUTHORIZATION, header);
-        }
-        request
+    /// Returns the body of a successful response. `complete` adds the request's headers and body.
+    fn read(
+        &self,
+        endpoint: Endpoint,
+        complete: &dyn Fn(RequestBuilder) -> RequestBuilder,
+    ) -> Result<Vec<u8>, ClientError> {
+        self.exchange(endpoint, async |agent, request| {
+            body(agent, self.open(agent, self.timed(complete(request))).await?).await
+        })
     }
 
-    fn answer(&self, request: RequestBuilder) -> Result<Value, ClientError> {
-        serde_json::from_slice(&self.read(request)?)
-            .map_err(|error| ClientError::Strange(self.shown.clone(), error.to_string()))
-    }
-
-    fn read(&self, request: RequestBuilder) -> Result<Vec<u8>, ClientError> {
-        self.runtime.block_on(body(&mut self.open(request)?)).map_err(|error| self.no_answer(error))
-    }
-
-    /// Sends a request until a leader takes it or the wait is over. Returns a successful answer, before its body.
-    fn open(&self, mut request: RequestBuilder) -> Result<reqwest::Response, ClientError> {
+    /// Runs `attempt` until it succeeds, or repeating it is unsafe or useless.
+    fn exchange<'a, T>(
+        &'a self,
+        mut endpoint: Endpoint,
+        attempt: impl AsyncFn(&'a Connection, RequestBuilder) -> Result<T, ClientError>,
+    ) -> Result<T, ClientError> {
+        let is_read = endpoint.method() == "GET";
+        let patience = if is_read { PATIENCE } else { LONG_PATIENCE };
+        let mut moves_left = self.agents.count() - 1;
         loop {
-            let copy = request.try_clone();
-            // `send` starts its timer at once, which needs the runtime.
-            let mut response =
-                self.runtime.block_on(async { request.send().await }).map_err(|error| self.unreachable(&error))?;
-            if response.status().is_success() {
-                if !response.headers().contains_key("x-quorate-stale") {
-                    self.leader_wait.end();
+            let agent = self.choose_agent(is_read)?;
+            let error = match self.while_alive(agent, patience, attempt(agent, agent.request(endpoint.clone()))) {
+                Ok(answer) => return Ok(answer),
+                Err(error) => error,
+            };
+            let is_between_leaders = error.has_code(ErrorCode::NoLeader)
+                || self.can_fail_over()
+                    && (error.is_stopping() || is_read && error.has_code(ErrorCode::OutcomeUnknown));
+            match error {
+                ClientError::Refused(_) | ClientError::Tls(_, TlsProblem::ServerNeedsTls)
+                    if self.address.is_default() && self.local.get().is_none() =>
+                {
+                    let local = self.runtime.block_on(local::connect(&self.address, self.token.as_ref(), error))?;
+                    drop(self.local.set(local));
                 }
-                return Ok(response);
+                ClientError::Unreachable(shown, why) if !is_read && self.can_fail_over() => {
+                    let why = format!("{why}\nthe request may have taken effect, so it was not sent to another agent");
+                    return Err(ClientError::Unreachable(shown, why));
+                }
+                ClientError::Refused(_) | ClientError::Unreachable(..) if moves_left > 0 => moves_left -= 1,
+                ClientError::Refusal { ref message, .. } if is_between_leaders && self.leader_wait.retries(message) => {
+                    self.try_another_agent();
+                }
+                _ => return Err(error),
             }
-            let body = self.runtime.block_on(body(&mut response)).map_err(|error| self.no_answer(error))?;
-            let refusal = self.refusal(response.status(), &body);
-            request = copy.filter(|_| self.leader_wait.retries(&refusal)).ok_or(refusal)?;
+            // The index of a long poll means nothing to another agent.
+            endpoint = endpoint.without("index");
         }
     }
 
-    /// `None`: the answer is too large.
-    fn no_answer(&self, error: Option<reqwest::Error>) -> ClientError {
-        match error {
-            Some(error) => self.unreachable(&error),
-            None => ClientError::Strange(self.shown.clone(), format!("its answer is larger than {ANSWER_MAX} bytes")),
+    fn agent(&self) -> &Connection {
+        self.local.get().unwrap_or_else(|| self.agents.current())
+    }
+
+    /// The agent for the next request. A change gets only one try, so it goes to an agent that has just answered.
+    fn choose_agent(&self, is_read: bool) -> Result<&Connection, ClientError> {
+        if !self.can_fail_over() || is_read && self.is_connected.load(Ordering::Relaxed) {
+            return Ok(self.agent());
         }
+        self.runtime.block_on(self.agents.select())?;
+        if !is_read && self.agents.has_moved() {
+            // The lost agent may have been the leader, and this one may still forward to it. A read that only a leader
+            // answers waits that out. If it fails, the change reports the reason.
+            drop(
+                self.exchange(GET_EXECUTORS, async |agent, request| self.successful(agent, self.timed(request)).await),
+            );
+        }
+        Ok(self.agent())
+    }
+
+    /// Waits for `work`, unless its agent is lost first.
+    fn while_alive<T>(
+        &self,
+        agent: &Connection,
+        patience: Duration,
+        work: impl Future<Output = Result<T, ClientError>>,
+    ) -> Result<T, ClientError> {
+        let outcome = self.runtime.block_on(async {
+            tokio::select! {
+                biased;
+                outcome = work => outcome,
+                () = self.agents.until_lost(agent, patience) => {
+                    Err(ClientError::Unreachable(agent.shown(), "it stopped answering".to_owned()))
+                }
+            }
+        });
+        self.is_connected.store(outcome.is_ok(), Ordering::Relaxed);
+        outcome
+    }
+
+    /// Sends a request once. Returns a successful response, before its body.
+    async fn successful(&self, agent: &Connection, request: RequestBuilder) -> Result<Response, ClientError> {
+        let response = request.send().await.map_err(|error| agent.unreachable(&error))?;
+        if !response.status().is_success() {
+            return Err(self.refusal(response.status(), &body(agent, response).await?));
+        }
+        Ok(response)
+    }
+
+    /// Sends a request as [`Self::successful`] does, and ends the wait for a leader if one has answered.
+    async fn open(&self, agent: &Connection, request: RequestBuilder) -> Result<Response, ClientError> {
+        let response = self.successful(agent, request).await?;
+        if !response.headers().contains_key("x-quorate-stale") {
+            self.leader_wait.end();
+        }
+        Ok(response)
     }
 
     fn refusal(&self, status: StatusCode, body: &[u8]) -> ClientError {
@@ -266,94 +346,17 @@ impl Client {
             _ => String::new(),
         }
     }
-
-    fn unreachable(&self, error: &reqwest::Error) -> ClientError {
-        let shown = self.shown.clone();
-        let hung_up = !error.is_connect() && !error.is_timeout();
-        let tls_problem = match (tls::tls_problem(error, self.has_client_certificate), &self.probe) {
-            (None, Some(probe)) if hung_up => probe.reason(),
-            (vague @ Some(TlsProblem::HandshakeFailure), Some(probe)) => probe.reason().or(vague),
-            // A server that does not speak HTTP may speak TLS. If it does, that is the reason.
-            (None, None) if hung_up && self.speaks_tls() => Some(TlsProblem::ServerNeedsTls),
-            (tls_problem, _) => tls_problem,
-        };
-        if let Some(tls_problem) = tls_problem {
-            return ClientError::Tls(shown, tls_problem);
-        }
-        match io_kind(error) {
-            Some(ErrorKind::ConnectionRefused) => ClientError::Refused(shown),
-            _ if error.is_timeout() => ClientError::Unreachable(shown, "no answer in time".to_owned()),
-            _ => ClientError::Unreachable(shown, causes(error)),
-        }
-    }
-
-    /// Whether a TLS server is at this address, trusted or not.
-    fn speaks_tls(&self) -> bool {
-        let url = Url::parse(&self.shown).ok().filter(|url| url.scheme() == "http");
-        let probe = url.and_then(|url| Probe::for_anybody(url.host_str()?, url.port_or_known_default()?));
-        probe.is_some_and(|probe| probe.speaks_tls())
-    }
 }
 
-/// Status and body. `Err(None)`: the body is too large.
-async fn whole(request: RequestBuilder) -> Result<(StatusCode, Vec<u8>), Option<reqwest::Error>> {
-    let mut response = request.send().await.map_err(Some)?;
-    let body = body(&mut response).await?;
-    Ok((response.status(), body))
-}
-
-async fn body(response: &mut reqwest::Response) -> Result<Vec<u8>, Option<reqwest::Error>> {
+async fn body(agent: &Connection, mut response: Response) -> Result<Vec<u8>, ClientError> {
     let mut body = Vec::new();
-    while let Some(chunk) = response.chunk().await.map_err(Some)? {
+    while let Some(chunk) = response.chunk().await.map_err(|error| agent.unreachable(&error))? {
         if body.len() + chunk.len() > ANSWER_MAX {
-            return Err(None);
+            return Err(ClientError::Strange(agent.shown(), format!("its answer is larger than {ANSWER_MAX} bytes")));
         }
         body.extend_from_slice(&chunk);
     }
     Ok(body)
-}
-
-/// The kind of the I/O error inside another error.
-fn io_kind(error: &reqwest::Error) -> Option<ErrorKind> {
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        if let Some(io) = error.downcast_ref::<std::io::Error>() {
-            return Some(io.kind());
-        }
-        cause = error.source();
-    }
-    None
-}
-
-/// The address of an agent.
-#[derive(Debug, PartialEq, Eq)]
-struct Origin {
-    /// The address as the user wrote it, with its scheme and without a slash at the end.
-    shown: String,
-    /// The beginning of request URLs.
-    base: String,
-    socket: Option<PathBuf>,
-}
-
-impl Origin {
-    fn of(address: &str) -> Result<Self, ClientError> {
-        let shown = if address.contains("://") { address.to_owned() } else { format!("http://{address}") };
-        if let Some(path) = shown.strip_prefix("unix://").filter(|path| !path.is_empty()) {
-            let socket = Some(PathBuf::from(path));
-            return Ok(Self { base: "http://localhost".to_owned(), socket, shown });
-        }
-        let shown = shown.trim_end_matches('/').to_owned();
-        let known = shown.starts_with("http://") || shown.starts_with("https://");
-        if known { Ok(Self { base: shown.clone(), socket: None, shown }) } else { Err(ClientError::Scheme(shown)) }
-    }
-
-    fn is_sealed(&self) -> bool {
-        self.base.starts_with("https://")
-    }
-
-    fn url(&self) -> Option<Url> {
-        Url::parse(&self.base).ok()
-    }
 }
 
 impl From<ClientError> for super::output::Failure {
@@ -365,17 +368,6 @@ impl From<ClientError> for super::output::Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn an_address_may_lack_its_scheme() {
-        let base = |address: &str| Origin::of(address).map(|place| place.base);
-        assert_eq!(base("10.0.0.1:8558").unwrap(), "http://10.0.0.1:8558");
-        assert_eq!(base("http://a:1/").unwrap(), "http://a:1");
-        assert_eq!(base("https://a:1").unwrap(), "https://a:1");
-        assert!(base("ftp://a:1").is_err() && base("unix://").is_err());
-        let socket = Origin::of("unix:///run/q.sock").unwrap();
-        assert_eq!((socket.shown.as_str(), socket.socket), ("unix:///run/q.sock", Some("/run/q.sock".into())));
-    }
 
     #[test]
     fn a_refusal_has_its_reason_and_the_request() {

@@ -5,6 +5,7 @@ use reqwest::StatusCode;
 use super::color::clean_lines;
 use super::tls::explain;
 use super::token_source::TokenError;
+use crate::agent::handle::AskError;
 use crate::api::bodies::ErrorCode;
 use crate::tls::TlsProblem;
 
@@ -19,6 +20,14 @@ pub(super) enum ClientError {
     /// There was no answer, or none in time.
     #[error("cannot reach {0}: {1}")]
     Unreachable(String, String),
+    /// Neither the address nor any of its fallbacks can be used. No agent got the request.
+    #[error("{cause}\n{advice}")]
+    NotSent {
+        /// Why the address failed.
+        cause: Box<Self>,
+        /// Why the fallbacks failed, and what to do.
+        advice: String,
+    },
     /// The address has none of the three known schemes.
     #[error(
         "{0}: an address of an agent begins with http://, https:// or unix://, such as http://localhost:8558 or \
@@ -59,6 +68,28 @@ impl ClientError {
     /// Whether the agent has refused the request with this code.
     pub(super) fn has_code(&self, wanted: ErrorCode) -> bool {
         matches!(self, Self::Refusal { code, .. } if *code == wanted)
+    }
+
+    /// Whether nothing listens at the address, and no fallback answers.
+    pub(super) fn is_connection_refused(&self) -> bool {
+        match self {
+            Self::NotSent { cause, .. } => cause.is_connection_refused(),
+            other => matches!(other, Self::Refused(_)),
+        }
+    }
+
+    /// Whether the error can come from a failover or an agent's restart, also behind a proxy.
+    pub(super) fn is_transient(&self) -> bool {
+        match self {
+            Self::NotSent { cause, .. } => cause.is_transient(),
+            Self::Refusal { status, .. } => matches!(status.as_u16(), 502..=504),
+            other => matches!(other, Self::Refused(_) | Self::Unreachable(..)),
+        }
+    }
+
+    /// Whether the agent did nothing because it is shutting down. This refusal has no code of its own.
+    pub(super) fn is_stopping(&self) -> bool {
+        matches!(self, Self::Refusal { message, .. } if *message == AskError::Stopping.to_string())
     }
 
     /// The text that CTS uses when a task was not created or deleted.

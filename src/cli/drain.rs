@@ -42,7 +42,8 @@ fn span(text: &str) -> Result<Duration, String> {
 }
 
 pub(super) fn run(args: &DrainArgs) -> Result<(), Failure> {
-    let client = Client::new(&args.address)?;
+    let address = if args.id.is_some() { args.address.clone() } else { args.address.pinned() };
+    let client = Client::new(&address)?;
     let failed = |error: String| {
         let what = if args.off { "let it take runs again" } else { "drain it" };
         Failure::new(format!("unable to {what}\n{error}"))

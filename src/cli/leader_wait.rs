@@ -3,9 +3,7 @@
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use super::client_error::ClientError;
 use super::output::print_stderr;
-use crate::api::bodies::ErrorCode;
 use crate::clock;
 use crate::definition::duration;
 
@@ -24,9 +22,8 @@ impl LeaderWait {
         Self { limit, since: Mutex::new(None) }
     }
 
-    /// Whether to repeat the request that got this error. If so, this returns after a pause.
-    pub(super) fn retries(&self, error: &ClientError) -> bool {
-        let ClientError::Refusal { code: ErrorCode::NoLeader, message, .. } = error else { return false };
+    /// Whether to repeat a request that found no leader, for the reason in `message`. If so, this returns after a pause.
+    pub(super) fn retries(&self, message: &str) -> bool {
         if self.limit.is_zero() {
             return false;
         }

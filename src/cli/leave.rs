@@ -52,7 +52,7 @@ pub(super) struct StepDownArgs {
 }
 
 pub(super) fn run_leave(args: &LeaveArgs) -> Result<(), Failure> {
-    let client = Client::new(&args.address)?;
+    let client = Client::new(&args.address.pinned())?;
     if !args.approval.is_given() && !has_no_input() && !confirmed(&client, &args.approval)? {
         return Ok(());
     }

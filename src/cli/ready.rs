@@ -48,7 +48,7 @@ fn span(text: &str) -> Result<Duration, String> {
 }
 
 pub(super) fn run(args: &ReadyArgs) -> Result<(), Failure> {
-    let client = Client::without_leader_wait(&args.address)?;
+    let client = Client::without_leader_wait(&args.address.pinned())?;
     let until = args.wait.map(|wait| clock::now().mono + wait);
     loop {
         let is_last = until.is_none_or(|until| clock::now().mono >= until);

@@ -20,7 +20,7 @@ pub(super) struct ReloadArgs {
 }
 
 pub(super) fn run(args: &ReloadArgs) -> Result<(), Failure> {
-    let client = Client::new(&args.address)?;
+    let client = Client::new(&args.address.pinned())?;
     let value = client.call(RELOAD);
     let value = value.map_err(|error| Failure::new(format!("unable to reload\n{error}")))?;
     let body: Body = client.typed(&value)?;

@@ -143,7 +143,7 @@ fn bootstrap(args: &BootstrapArgs) -> Result<(), Failure> {
     let what = "create the first token";
     // A data directory from the flags has priority over an address.
     let is_elsewhere = args.data_dir.is_none() && args.config.is_empty() && args.address.is_given();
-    let address = if is_elsewhere { args.address.clone() } else { args.address.at_socket(&socket(args)?) };
+    let address = if is_elsewhere { args.address.pinned() } else { args.address.at_socket(&socket(args)?) };
     let client = Client::new(&address)?;
     let value = client.call(BOOTSTRAP_TOKEN).map_err(|error| match &error {
         ClientError::Refused(_) | ClientError::Unreachable(..) => Failure::new(format!(

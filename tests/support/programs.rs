@@ -7,12 +7,13 @@ use std::sync::LazyLock;
 use crate::files::repository;
 
 /// With these variables, the shell of a developer would send a test to real servers.
-const NOT_INHERITED: [&str; 8] = [
+const NOT_INHERITED: [&str; 9] = [
     "CONSUL_HTTP_ADDR",
     "CONSUL_HTTP_TOKEN",
     "CONSUL_TOKEN",
     "CTS_ADDRESS",
     "QUORATE_HTTP_ADDR",
+    "QUORATE_HTTP_ADDRS",
     "QUORATE_TOKEN",
     "QUORATE_TOKEN_FILE",
     "VAULT_ADDR",

@@ -47,6 +47,14 @@ impl Endpoint {
         self.with_some(name, is_set.then_some(true))
     }
 
+    /// Removes a parameter from the query.
+    pub(crate) fn without(self, name: &str) -> Self {
+        let pairs =
+            self.query.split(['?', '&']).filter(|pair| pair.split_once('=').is_some_and(|(key, _)| key != name));
+        let kept = pairs.collect::<Vec<_>>().join("&");
+        Self { query: if kept.is_empty() { kept } else { format!("?{kept}") }, ..self }
+    }
+
     pub(crate) fn method(&self) -> &'static str {
         self.method
     }

@@ -5,6 +5,7 @@ use actix_web::http::StatusCode;
 use actix_web::http::header::AUTHORIZATION;
 
 use super::answer::Answer;
+use super::caller::is_local_administrator;
 use super::forward;
 use crate::access::{Identity, Locked, Secret, TokenError, TokenIdentity, Unknown};
 use crate::agent::handle::{ApiRequest, Caller, Handle};
@@ -29,7 +30,7 @@ pub(crate) async fn check_request(
         return Ok(());
     }
     // The local administrator needs no token, so a wrong one must not lock it out.
-    let text = if context.admin { None } else { token(request)? };
+    let text = if is_local_administrator(request, context) { None } else { token(request)? };
     let Some(text) = text else { return admit_known(context, operation, caller) };
     let address = request.peer_addr().map(|peer| peer.ip());
     let secret = Secret::parse(&text);

@@ -7,7 +7,7 @@ use actix_web::HttpRequest;
 use super::stream::Stream;
 use crate::access::{Identity, NAME_MAX, NAMES_MAX};
 use crate::agent::handle::Caller;
-use crate::api::ApiContext;
+use crate::api::{ApiContext, USE_TOKEN_HEADER};
 use crate::tls;
 
 /// The file with the names of the machine's users.
@@ -55,6 +55,11 @@ fn user(users: &str, uid: u32) -> Option<String> {
     fits.find_map(|fields| fields.first().filter(|name| !name.is_empty()).map(|name| (*name).to_owned()))
 }
 
+/// Whether the request came over the admin socket, and does not ask to be limited to its token.
+pub(super) fn is_local_administrator(request: &HttpRequest, context: &ApiContext) -> bool {
+    context.admin && !request.headers().contains_key(USE_TOKEN_HEADER)
+}
+
 /// The caller, by its connection.
 pub(crate) fn of(request: &HttpRequest, context: &ApiContext) -> Caller {
     let agent = context.handle.snapshots.cluster.borrow().view.observer.as_str().to_owned();
@@ -63,7 +68,7 @@ pub(crate) fn of(request: &HttpRequest, context: &ApiContext) -> Caller {
         None | Some(PeerCredential::Nothing) => Identity::Anonymous,
         Some(PeerCredential::Certificate(names)) => Identity::Certificate(names.clone()),
         Some(PeerCredential::User(uid, user)) => {
-            Identity::Socket { uid: *uid, user: user.clone(), admin: context.admin }
+            Identity::Socket { uid: *uid, user: user.clone(), admin: is_local_administrator(request, context) }
         }
     };
     Caller { address, agent, identity }

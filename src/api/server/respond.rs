@@ -19,7 +19,7 @@ use crate::api::handlers::error::{ApiError, Shape, error};
 use crate::api::handlers::refusal;
 use crate::api::handlers::time::rfc3339;
 use crate::api::routes::{Handler, Operation, Streamed};
-use crate::api::{ApiContext, ui};
+use crate::api::{ApiContext, USE_TOKEN_HEADER, ui};
 use crate::clock;
 
 /// What follows the head of an answer, instead of its body.
@@ -73,6 +73,9 @@ pub(crate) async fn respond(http: HttpRequest, payload: web::Payload, context: w
     count(status);
     tracing::debug!(method = %http.method(), path = http.path(), status, request_id, "answered");
     let mut builder = write_head(&answer);
+    if context.admin && !caller::is_local_administrator(&http, &context) {
+        builder.insert_header((USE_TOKEN_HEADER, "true"));
+    }
     match rest {
         Rest::Stream(stream) => builder.streaming(stream.into_stream(busy)),
         Rest::Snapshot(download) => builder.body(download.into_body(busy)),

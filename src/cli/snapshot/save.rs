@@ -66,7 +66,8 @@ pub(super) fn run(args: &SaveArgs) -> Result<(), Failure> {
 }
 
 fn from_agent(args: &SaveArgs, file: &mut Unverified) -> Result<(), String> {
-    let client = Client::new(&args.address).map_err(|error| error.to_string())?;
+    let address = if args.stale { args.address.pinned() } else { args.address.clone() };
+    let client = Client::new(&address).map_err(|error| error.to_string())?;
     let (mut reader, mut progress, mut has_begun) = (Reader::default(), Progress::new("saving"), false);
     let streamed = client.stream(SAVE_SNAPSHOT.flag("stale", args.stale), |bytes| {
         has_begun = true;
@@ -82,7 +83,7 @@ fn from_agent(args: &SaveArgs, file: &mut Unverified) -> Result<(), String> {
         Err(error) if has_begun => {
             Err(format!("the transfer broke off, perhaps because the leader changed: try again\n{error}"))
         }
-        Err(error @ ClientError::Refused(_)) => Err(format!("{error}\n{stopped}")),
+        Err(error) if error.is_connection_refused() => Err(format!("{error}\n{stopped}")),
         Err(ClientError::Refusal { status, .. }) if status == 404 => {
             Err(format!("this agent is too old to save a snapshot; {stopped}"))
         }

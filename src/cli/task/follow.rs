@@ -14,11 +14,12 @@ use crate::cli::client_error::ClientError;
 use crate::cli::color::clean;
 use crate::cli::interrupt::StartedRun;
 use crate::cli::output::{Failure, print_stderr};
+use crate::clock;
 use crate::task::{ObstacleKind, Trigger};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// The number of looks in a row that may find no leader: a minute.
-const FAULTS_MAX: u32 = 300;
+/// How long a command that follows a run keeps trying while no leader answers.
+pub(super) const OUTAGE_MAX: Duration = Duration::from_mins(1);
 /// The number of looks in a row that may find the task idle and no result. A restore, for example, drops a request.
 const IDLE_MAX: u32 = 50;
 
@@ -61,7 +62,8 @@ pub(super) fn follow(
     requested: &Requested,
     prints_logs: bool,
 ) -> Result<RunBody, Failure> {
-    let (mut printed, mut told, mut faults, mut idle) = (BTreeSet::new(), None, 0, 0);
+    let (mut printed, mut told, mut idle) = (BTreeSet::new(), None, 0);
+    let mut deadline = clock::now().mono + OUTAGE_MAX;
     let lost = |why: String| Failure::new(format!("the run of '{}' was requested, but {why}", clean(name)));
     loop {
         // The task is read first: if it was idle, the list has every run up to then.
@@ -69,15 +71,14 @@ pub(super) fn follow(
             .and_then(|task| Ok((task, runs(client, name, requested.answer["request"].as_str())?)));
         let (task, runs) = match look {
             Ok((task, Runs { stale_since: None, runs, .. })) => (task, runs),
-            _ if faults < FAULTS_MAX && !matches!(look, Err(ClientError::Refused(_))) => {
-                faults += 1;
+            _ if clock::now().mono < deadline && !look.as_ref().is_err_and(ClientError::is_connection_refused) => {
+                client.try_another_agent();
                 std::thread::sleep(POLL_INTERVAL);
                 continue;
             }
             Ok(_) => return Err(lost("its result is unknown\nno agent leads".to_owned())),
             Err(error) => return Err(lost(format!("its result is unknown\n{error}"))),
         };
-        faults = 0;
         let Some(task) = task else { return Err(lost("the task is gone".to_owned())) };
         let shown = requested.run(&runs, task.activity.state == "idle");
         let found = shown.filter(|run| is_over(run));
@@ -87,6 +88,7 @@ pub(super) fn follow(
                 failure.print_stderr();
             }
         }
+        deadline = clock::now().mono + OUTAGE_MAX;
         idle = if task.activity.state == "idle" { idle + 1 } else { 0 };
         match (found, task.activity.state.as_str()) {
             (Some(run), _) => return Ok(run.clone()),

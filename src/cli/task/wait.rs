@@ -66,8 +66,8 @@ fn follow(args: &WaitArgs) -> Result<WaitBody, ClientError> {
         match ask(&client, args, &last.id) {
             Ok(body) => last = WaitBody { seen: body.seen.max(last.seen), ..body },
             // Nothing has ever listened there, so the address is probably wrong.
-            Err(error @ ClientError::Refused(_)) if shown.is_empty() => return Err(error),
-            Err(error) if is_passing(&error) => last.unanswered = error.to_string().lines().next().map(str::to_owned),
+            Err(error) if error.is_connection_refused() && shown.is_empty() => return Err(error),
+            Err(error) if error.is_transient() => last.unanswered = error.to_string().lines().next().map(str::to_owned),
             Err(error) => return Err(error),
         }
         if last.done || clock::now().mono >= deadline {
@@ -80,6 +80,7 @@ fn follow(args: &WaitArgs) -> Result<WaitBody, ClientError> {
         shown = lines;
         if last.unanswered.is_some() {
             std::thread::sleep(RETRY_PAUSE);
+            client.try_another_agent();
         }
     }
 }
@@ -96,12 +97,6 @@ fn ask(client: &Client, args: &WaitArgs, id: &str) -> Result<WaitBody, ClientErr
         Some(why) => Ok(WaitBody { id: id.to_owned(), unanswered: Some(why.to_owned()), ..WaitBody::default() }),
         None => client.typed(&value),
     }
-}
-
-/// Whether an error can come from the restart of the agent, also behind a proxy.
-fn is_passing(error: &ClientError) -> bool {
-    matches!(error, ClientError::Refused(_) | ClientError::Unreachable(..))
-        || matches!(error, ClientError::Refusal { status, .. } if matches!(status.as_u16(), 502..=504))
 }
 
 /// One line for each thing that is not done.

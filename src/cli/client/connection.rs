@@ -1,0 +1,133 @@
+//! The HTTP connection to one agent, over TCP, TLS or a Unix socket.
+
+use std::error::Error;
+use std::io::ErrorKind;
+use std::time::Duration;
+
+use reqwest::header::{AUTHORIZATION, HeaderMap, HeaderValue};
+use reqwest::{Method, RequestBuilder, Url};
+
+use super::RESPONSE_TIMEOUT;
+use super::origin::Origin;
+use crate::api::Endpoint;
+use crate::api::endpoints::GET_LIVE;
+use crate::cli::address::Address;
+use crate::cli::client_error::ClientError;
+use crate::cli::token_source::Token;
+use crate::tls::{self, Probe, TlsProblem, causes};
+
+/// The timeout of a liveness probe. It leaves room for a DNS lookup that has to try a second server.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Builds the requests to one agent, and explains their transport errors.
+#[derive(Debug)]
+pub(super) struct Connection {
+    shown: String,
+    base: String,
+    http: reqwest::Client,
+    tls_probe: Option<Probe>,
+    has_client_certificate: bool,
+    /// Sent with every request.
+    headers: HeaderMap,
+}
+
+impl Connection {
+    /// Prepares a connection to `url` with the TLS settings of `address`. Nothing is sent yet.
+    pub(super) fn new(url: &str, address: &Address, token: Option<&Token>) -> Result<Self, ClientError> {
+        let place = Origin::of(url)?;
+        let setting = |why: &dyn std::fmt::Display| ClientError::Setting(why.to_string());
+        // Without TLS, the certificate files are not read.
+        let trust = if place.is_sealed() { address.trust()?.client() } else { tls::Client::default() };
+        let config = trust.config().map_err(|error| setting(&format!("{}: {}", error.path.display(), error.why)))?;
+        let has_client_certificate = trust.identity.is_some();
+        let tls_probe = place.url().filter(|_| place.is_sealed()).and_then(|url| {
+            let host = url.host_str()?.to_owned();
+            Some(Probe::new(&host, url.port_or_known_default()?, &host, has_client_certificate, &config))
+        });
+        let mut builder = crate::http_client::builder(config)
+            .connect_timeout(RESPONSE_TIMEOUT)
+            // Agents are on the local network, so the environment's proxy does not apply.
+            .no_proxy()
+            .redirect(reqwest::redirect::Policy::none());
+        if let Some(socket) = &place.socket {
+            builder = builder.unix_socket(socket.as_path());
+        }
+        let http = builder.build().map_err(|error| setting(&causes(&error)))?;
+        let mut headers = HeaderMap::new();
+        if let Some(mut header) = token.and_then(|token| HeaderValue::try_from(token.bearer()).ok()) {
+            header.set_sensitive(true);
+            headers.insert(AUTHORIZATION, header);
+        }
+        Ok(Self { shown: place.shown, base: place.base, http, tls_probe, has_client_certificate, headers })
+    }
+
+    pub(super) fn with_header(mut self, name: &'static str, value: &'static str) -> Self {
+        self.headers.insert(name, HeaderValue::from_static(value));
+        self
+    }
+
+    /// The agent's address, for messages.
+    pub(super) fn shown(&self) -> String {
+        self.shown.clone()
+    }
+
+    /// A request without a timeout.
+    pub(super) fn request(&self, endpoint: Endpoint) -> RequestBuilder {
+        let (method, target) = endpoint.into_parts();
+        let method = Method::from_bytes(method.as_bytes()).expect("each route has a valid method");
+        self.http.request(method, format!("{}{target}", self.base)).headers(self.headers.clone())
+    }
+
+    /// Checks that the agent is alive, and returns the response headers. A refusal of the caller counts as alive.
+    pub(super) async fn probe(&self) -> Result<HeaderMap, ClientError> {
+        let sent = self.request(GET_LIVE).timeout(PROBE_TIMEOUT).send().await;
+        let response = sent.map_err(|error| self.unreachable(&error))?;
+        if response.status().is_server_error() {
+            return Err(ClientError::Unreachable(self.shown(), format!("/livez returned {}", response.status())));
+        }
+        let headers = response.headers().clone();
+        // Reading the body frees the connection for the next request.
+        drop(super::body(self, response).await);
+        Ok(headers)
+    }
+
+    /// Explains why a request got no response.
+    pub(super) fn unreachable(&self, error: &reqwest::Error) -> ClientError {
+        let shown = self.shown.clone();
+        let hung_up = !error.is_connect() && !error.is_timeout();
+        let tls_problem = match (tls::tls_problem(error, self.has_client_certificate), &self.tls_probe) {
+            (None, Some(probe)) if hung_up => probe.reason(),
+            (vague @ Some(TlsProblem::HandshakeFailure), Some(probe)) => probe.reason().or(vague),
+            // A server that does not speak HTTP may speak TLS. If it does, that is the reason.
+            (None, None) if hung_up && self.speaks_tls() => Some(TlsProblem::ServerNeedsTls),
+            (tls_problem, _) => tls_problem,
+        };
+        if let Some(tls_problem) = tls_problem {
+            return ClientError::Tls(shown, tls_problem);
+        }
+        match io_kind(error) {
+            Some(ErrorKind::ConnectionRefused) => ClientError::Refused(shown),
+            _ if error.is_timeout() => ClientError::Unreachable(shown, "no answer in time".to_owned()),
+            _ => ClientError::Unreachable(shown, causes(error)),
+        }
+    }
+
+    /// Whether a TLS server is at this address, trusted or not.
+    fn speaks_tls(&self) -> bool {
+        let url = Url::parse(&self.shown).ok().filter(|url| url.scheme() == "http");
+        let probe = url.and_then(|url| Probe::for_anybody(url.host_str()?, url.port_or_known_default()?));
+        probe.is_some_and(|probe| probe.speaks_tls())
+    }
+}
+
+/// The kind of the I/O error inside another error.
+fn io_kind(error: &reqwest::Error) -> Option<ErrorKind> {
+    let mut cause = error.source();
+    while let Some(error) = cause {
+        if let Some(io) = error.downcast_ref::<std::io::Error>() {
+            return Some(io.kind());
+        }
+        cause = error.source();
+    }
+    None
+}

@@ -1,0 +1,121 @@
+//! Chooses the agent that gets a request, among those in `QUORATE_HTTP_ADDRS`, and notices when it is lost.
+//!
+//! A frozen agent still accepts connections, and a powered-off host never closes one. So an agent counts as alive only if
+//! it answers a probe. An agent is abandoned only for another one that answers: a slow network alone fails no command.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use tokio::time::{sleep, timeout};
+
+use super::connection::Connection;
+use crate::cli::client_error::ClientError;
+use crate::cli::output::print_stderr;
+
+/// How long an agent may take to answer a probe before the others are tried.
+pub(super) const PATIENCE: Duration = Duration::from_secs(2);
+/// The patience during a request that cannot be repeated, so that a short stall does not cost its result.
+pub(super) const LONG_PATIENCE: Duration = Duration::from_secs(8);
+/// The interval of probes while a request waits for its response.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// The delay between the probes of two agents. They overlap, because the list may have many machines that are gone.
+const STAGGER: Duration = Duration::from_millis(20);
+
+/// The agents that a command may use, in order of preference.
+#[derive(Debug)]
+pub(super) struct Agents {
+    all: Vec<Connection>,
+    current: AtomicUsize,
+}
+
+impl Agents {
+    /// `all` must not be empty.
+    pub(super) fn new(all: Vec<Connection>) -> Self {
+        Self { all, current: AtomicUsize::new(0) }
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.all.len()
+    }
+
+    pub(super) fn current(&self) -> &Connection {
+        &self.all[self.position()]
+    }
+
+    /// Whether the current agent is not the preferred one.
+    pub(super) fn has_moved(&self) -> bool {
+        self.position() != 0
+    }
+
+    /// Makes sure that the current agent is alive, and moves to another one if it is not.
+    pub(super) async fn select(&self) -> Result<(), ClientError> {
+        self.keep_or_replace(self.position(), PATIENCE).await.map(drop).map_err(|cause| ClientError::NotSent {
+            cause: Box::new(cause),
+            advice: "no other agent in QUORATE_HTTP_ADDRS can be reached either".to_owned(),
+        })
+    }
+
+    /// Moves to the next live agent, if there is one.
+    pub(super) async fn rotate(&self) {
+        if let Ok(Ok(next)) = timeout(PATIENCE, self.next_alive(self.position())).await {
+            self.current.store(next, Ordering::Relaxed);
+        }
+    }
+
+    /// Returns when `agent` has stopped answering and another one has replaced it.
+    pub(super) async fn until_lost(&self, agent: &Connection, patience: Duration) {
+        let position = self.all.iter().position(|it| std::ptr::eq(it, agent)).filter(|_| self.count() > 1);
+        let Some(position) = position else { return std::future::pending().await };
+        loop {
+            sleep(PROBE_INTERVAL).await;
+            if self.keep_or_replace(position, patience).await.is_ok_and(|alive| alive != position) {
+                return;
+            }
+        }
+    }
+
+    fn position(&self) -> usize {
+        self.current.load(Ordering::Relaxed)
+    }
+
+    /// Returns the position of a live agent. The one at `from` has a head start of `patience`.
+    async fn keep_or_replace(&self, from: usize, patience: Duration) -> Result<usize, ClientError> {
+        let delayed = async {
+            sleep(patience).await;
+            self.next_alive(from).await
+        };
+        let next = tokio::select! {
+            biased;
+            own = self.all[from].probe() => match own {
+                Ok(_) => return Ok(from),
+                Err(error) => self.next_alive(from).await.map_err(|tls_error| tls_error.unwrap_or(error))?,
+            },
+            Ok(next) = delayed => next,
+        };
+        if self.current.compare_exchange(from, next, Ordering::Relaxed, Ordering::Relaxed).is_ok() {
+            print_stderr(&format!("==> Cannot reach {}; using {}", self.all[from].shown(), self.all[next].shown()));
+        }
+        Ok(next)
+    }
+
+    /// Finds a live agent other than the one at `from`. Fails with a TLS error if there was one, since that is likely
+    /// what the user must fix.
+    async fn next_alive(&self, from: usize) -> Result<usize, Option<ClientError>> {
+        let probe = |(position, turn): (usize, u32)| async move {
+            sleep(STAGGER * turn).await;
+            self.all[position].probe().await.map(|_| position)
+        };
+        let mut probes: FuturesUnordered<_> = (from + 1..self.count()).chain(0..from).zip(0..).map(probe).collect();
+        let mut tls_error = None;
+        while let Some(outcome) = probes.next().await {
+            match outcome {
+                Ok(position) => return Ok(position),
+                Err(error @ ClientError::Tls(..)) => tls_error = Some(error),
+                Err(_) => {}
+            }
+        }
+        Err(tls_error)
+    }
+}

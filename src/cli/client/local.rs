@@ -1,0 +1,73 @@
+//! Finds the admin socket of this host's agent, for a command that has no address and cannot use the default one.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use tokio::net::UnixStream;
+
+use super::connection::Connection;
+use crate::api::USE_TOKEN_HEADER;
+use crate::cli::address::Address;
+use crate::cli::client_error::ClientError;
+use crate::cli::env::Environment;
+use crate::cli::token_source::Token;
+use crate::config::{self, ADMIN_SOCKET, DATA_DIR, Overrides};
+
+/// The configuration directory of the systemd unit.
+const CONFIG_DIR: &str = "/etc/quorate";
+/// The working directory of the systemd unit, and the data directory that `config init` writes.
+const SERVICE_DIR: &str = "/var/lib/quorate";
+
+/// Connects to the local agent. A caller with credentials never gets more than their role.
+///
+/// `cause` is why the default address failed. It is returned if this host has no such agent.
+pub(super) async fn connect(
+    address: &Address,
+    token: Option<&Token>,
+    cause: ClientError,
+) -> Result<Connection, ClientError> {
+    let problem = match find_socket().await {
+        Ok(None) => return Err(cause),
+        Err(path) => format!("only root and the agent's user may use {}: run this command with sudo", path.display()),
+        Ok(Some(_)) if token.is_none() && address.trust()?.identity.is_some() => {
+            "the local agent's socket cannot check a client certificate: run this command without one".to_owned()
+        }
+        Ok(Some(path)) => {
+            let agent = Connection::new(&format!("unix://{}", path.display()), address, token)?;
+            if token.is_none() {
+                return Ok(agent);
+            }
+            let agent = agent.with_header(USE_TOKEN_HEADER, "true");
+            if agent.probe().await?.contains_key(USE_TOKEN_HEADER) {
+                return Ok(agent);
+            }
+            "the local agent is too old to check a token on its socket: run this command without one".to_owned()
+        }
+    };
+    let advice =
+        format!("{problem},\nor set QUORATE_HTTP_ADDR to the agent's API address and QUORATE_CACERT to its CA");
+    Err(ClientError::NotSent { cause: Box::new(cause), advice })
+}
+
+/// The socket on which an agent listens. Fails with a path that this user may not use.
+async fn find_socket() -> Result<Option<PathBuf>, PathBuf> {
+    // The usual places come first, so that an error in the configuration files does not hide a running agent.
+    let usual = [PathBuf::from(SERVICE_DIR), Path::new(SERVICE_DIR).join(DATA_DIR)];
+    let mut denied = None;
+    for directory in usual.into_iter().chain(std::iter::once_with(configured_data_dir).flatten()) {
+        let path = directory.join(ADMIN_SOCKET);
+        match UnixStream::connect(&path).await {
+            Ok(_) => return Ok(Some(path)),
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => denied = denied.or(Some(path)),
+            Err(_) => {}
+        }
+    }
+    denied.map_or(Ok(None), Err)
+}
+
+fn configured_data_dir() -> Option<PathBuf> {
+    let Environment { env, hostname, .. } = Environment::read();
+    let cwd = Path::new(SERVICE_DIR);
+    let settings = config::load(&[CONFIG_DIR.into()], &Overrides::default(), &env, &hostname, cwd).ok()?;
+    Some(cwd.join(settings.data_dir))
+}

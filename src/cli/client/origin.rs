@@ -1,0 +1,70 @@
+//! Parses agent addresses, and decides which ones a command may fall back to.
+
+use std::path::PathBuf;
+
+use reqwest::Url;
+
+use crate::cli::client_error::ClientError;
+
+/// The address of an agent.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Origin {
+    /// The address as the user wrote it, with its scheme and without a slash at the end.
+    pub(super) shown: String,
+    /// The beginning of request URLs.
+    pub(super) base: String,
+    pub(super) socket: Option<PathBuf>,
+}
+
+impl Origin {
+    pub(super) fn of(address: &str) -> Result<Self, ClientError> {
+        let shown = if address.contains("://") { address.to_owned() } else { format!("http://{address}") };
+        if let Some(path) = shown.strip_prefix("unix://").filter(|path| !path.is_empty()) {
+            let socket = Some(PathBuf::from(path));
+            return Ok(Self { base: "http://localhost".to_owned(), socket, shown });
+        }
+        let shown = shown.trim_end_matches('/').to_owned();
+        let known = shown.starts_with("http://") || shown.starts_with("https://");
+        if known { Ok(Self { base: shown.clone(), socket: None, shown }) } else { Err(ClientError::Scheme(shown)) }
+    }
+
+    pub(super) fn is_sealed(&self) -> bool {
+        self.base.starts_with("https://")
+    }
+
+    pub(super) fn url(&self) -> Option<Url> {
+        Url::parse(&self.base).ok()
+    }
+}
+
+/// The other agents in the comma-separated list `recorded`. Empty unless the list has `address`, which may belong to
+/// another cluster.
+pub(super) fn alternatives<'a>(address: &str, recorded: &'a str) -> Result<Vec<&'a str>, ClientError> {
+    let identity = |address: &str| Origin::of(address).ok().and_then(|origin| Some((origin.url()?, origin.socket)));
+    let own = identity(address);
+    let entries = recorded.split(',').map(str::trim).filter(|entry| !entry.is_empty());
+    if let Some(wrong) = entries.clone().find(|entry| identity(entry).is_none()) {
+        return Err(ClientError::Setting(format!(
+            "QUORATE_HTTP_ADDRS contains {wrong:?}, which is not an agent's address\n\
+             separate URLs with commas, as in https://10.0.0.1:8558,https://10.0.0.2:8558"
+        )));
+    }
+    let (same, others): (Vec<_>, Vec<_>) = entries.partition(|entry| identity(entry) == own);
+    Ok(if same.is_empty() { Vec::new() } else { others })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_address_may_lack_its_scheme() {
+        let base = |address: &str| Origin::of(address).map(|place| place.base);
+        assert_eq!(base("10.0.0.1:8558").unwrap(), "http://10.0.0.1:8558");
+        assert_eq!(base("http://a:1/").unwrap(), "http://a:1");
+        assert_eq!(base("https://a:1").unwrap(), "https://a:1");
+        assert!(base("ftp://a:1").is_err() && base("unix://").is_err());
+        let socket = Origin::of("unix:///run/q.sock").unwrap();
+        assert_eq!((socket.shown.as_str(), socket.socket), ("unix:///run/q.sock", Some("/run/q.sock".into())));
+    }
+}
