@@ -187,6 +187,7 @@ routes! {
             .flag("force", "true: run although the cluster is paused or the window of the task is closed.")
             .one_of("run", &["inspect"], "inspect: only plan.")
             .text("plan", "Id of the plan; 409 if the task, its inputs, its state or the leader has changed since.")
+            .text("change_id", "A unique text, sent with the request that plans. The history shows it on the new revision.")
             .takes::<DeployRequest>()
             .answers::<DeploymentBody>(200, "The plan, or what was deployed.")
             .fails(&[404, 409, 500]);
@@ -197,6 +198,7 @@ routes! {
             .flag("force", "true: run although the cluster is paused or the window of the task is closed.")
             .one_of("run", &["inspect"], "inspect: only plan.")
             .text("plan", "Id of the plan; 409 if the task, its inputs, its state or the leader has changed since.")
+            .text("change_id", "A unique text, sent with the request that plans. The history shows it on the new revision.")
             .may_take::<super::bodies::RevisionNote>()
             .answers::<DeploymentBody>(200, "The plan, or what was deployed.")
             .fails(&[404, 409, 500]);
@@ -210,6 +212,7 @@ routes! {
                  both happen.")
             .query("run", json!({"type": "string", "enum": ["inspect"]}), "inspect: only plan.")
             .text("revision", "Id of the plan or of its revision; 409 if the task, the plan or the leader has changed since.")
+            .text("change_id", "A unique text, sent with the request that plans. The history shows it on the new revision.")
             .may_take::<super::bodies::RevisionNote>()
             .answers::<Upgrade>(200, "The revisions before and after.")
             .fails(&[404, 409, 500]);

@@ -195,6 +195,9 @@ pub struct ListedRevision {
     /// The Git commit from which its files were sent. It ends in `-dirty` if they had changes that were not committed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub commit: Option<String>,
+    /// The `change_id` parameter of the request that planned it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub change_id: Option<String>,
     /// The changed lines of the Terraform files: with `diff=true`, and only for the role `admin`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub diffs: Vec<FileDiff>,

@@ -20,7 +20,7 @@ use crate::revision::{Digest, FILES_SIZE_MAX, Package, Packed, RevisionId};
 use crate::roster::{Source, module_directory};
 use crate::terraform::revision::list_packed;
 
-/// The most bytes of the message of a revision, and of its commit.
+/// The most bytes of the message of a revision, of its commit and of its change ID.
 const NOTE_MAX: usize = 4096;
 
 /// What a request asks for.
@@ -36,7 +36,7 @@ impl Wanted {
     /// not turn a plan into a change.
     pub(super) fn read(query: &str, planned: &str, others: &[&str]) -> ApiResult<Self> {
         let mut pairs = form_pairs(query);
-        pairs.retain(|(key, _)| key != "force" && !others.contains(&key.as_str()));
+        pairs.retain(|(key, _)| key != "force" && key != "change_id" && !others.contains(&key.as_str()));
         match &pairs[..] {
             [] => Ok(Self::Both),
             [(key, value)] if key == "run" && value == "inspect" => Ok(Self::Plan),
@@ -107,7 +107,9 @@ pub(super) async fn ask(
     source: Source,
     options: DeployOptions,
 ) -> ApiResult<Deployment> {
-    for (name, text) in [("message", &options.message), ("commit", &options.commit)] {
+    let options = DeployOptions { change_id: call.value("change_id"), ..options };
+    for (name, text) in [("message", &options.message), ("commit", &options.commit), ("change_id", &options.change_id)]
+    {
         if text.as_ref().is_some_and(|text| text.len() > NOTE_MAX) {
             return Err(ApiError::invalid(format!("the {name} has more than {NOTE_MAX} bytes: shorten it")));
         }

@@ -50,6 +50,7 @@ pub(crate) async fn list(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
             error: revision.last_rejection().map(|rejection| rejection.why.clone()),
             message: revision.message.clone(),
             commit: revision.commit.clone(),
+            change_id: revision.change_id.clone(),
             diffs,
         });
     }

@@ -181,6 +181,7 @@ fn draft(
     let mut submission = state.roster.plan(task, source, by.kept(), &definitions::leader(state))?;
     let revision = Arc::make_mut(&mut submission.revision);
     revision.message.clone_from(&options.message);
+    revision.change_id.clone_from(&options.change_id);
     revision.sent_code = options.sent_code;
     // A roll-back keeps the commit of the files that it brings back.
     revision.commit = options.commit.clone().or(revision.commit.take());

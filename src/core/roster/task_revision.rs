@@ -49,6 +49,9 @@ pub struct TaskRevision {
     /// The Git commit from which its files were sent.
     #[serde(default, skip_serializing_if = "is_default")]
     pub commit: Option<String>,
+    /// An ID that its submitter chose, to recognize the revision if the response is lost.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub change_id: Option<String>,
     /// The hash of its sent block, variables and module code. Neither a global default nor a README changes it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub sent_code: Option<Digest>,
@@ -100,6 +103,7 @@ impl TaskRevision {
             cause: Cause::First,
             message: None,
             commit: None,
+            change_id: None,
             sent_code: None,
             spec: Secrets::split(spec).0,
             sent_program: None,

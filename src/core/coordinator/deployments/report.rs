@@ -15,6 +15,8 @@ pub struct DeployOptions {
     pub message: Option<String>,
     /// The Git commit of the sent files.
     pub commit: Option<String>,
+    /// Becomes [`TaskRevision::change_id`].
+    pub change_id: Option<String>,
     /// Becomes [`TaskRevision::sent_code`].
     pub sent_code: Option<Digest>,
     /// The task is one of several that are deployed together.
