@@ -131,6 +131,15 @@ impl Client {
         self.stream_as("*/*", LONG_PATIENCE, endpoint, take)
     }
 
+    /// Streams server-sent events. The caller can resume them, so a silent agent is abandoned early.
+    pub(super) fn stream_events(
+        &self,
+        endpoint: Endpoint,
+        take: impl FnMut(&[u8]) -> std::io::Result<()>,
+    ) -> Result<std::io::Result<()>, ClientError> {
+        self.stream_as("text/event-stream", PATIENCE, endpoint, take)
+    }
+
     fn stream_as(
         &self,
         media_type: &str,
@@ -246,7 +255,11 @@ impl Client {
                     let why = format!("{why}\nthe request may have taken effect, so it was not sent to another agent");
                     return Err(ClientError::Unreachable(shown, why));
                 }
-                ClientError::Refused(_) | ClientError::Unreachable(..) if moves_left > 0 => moves_left -= 1,
+                ClientError::Refused(_) | ClientError::Unconnected(..) | ClientError::Unreachable(..)
+                    if moves_left > 0 =>
+                {
+                    moves_left -= 1
+                }
                 ClientError::Refusal { ref message, .. } if is_between_leaders && self.leader_wait.retries(message) => {
                     self.try_another_agent();
                 }

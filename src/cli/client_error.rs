@@ -17,6 +17,9 @@ pub(super) enum ClientError {
         "no agent answers at {0}: connection refused\nis one running, and is this where its API listens? (-http-addr)"
     )]
     Refused(String),
+    /// The connection failed for another reason, such as an unknown host. The agent did nothing.
+    #[error("cannot reach {0}: {1}")]
+    Unconnected(String, String),
     /// There was no answer, or none in time.
     #[error("cannot reach {0}: {1}")]
     Unreachable(String, String),
@@ -83,7 +86,7 @@ impl ClientError {
         match self {
             Self::NotSent { cause, .. } => cause.is_transient(),
             Self::Refusal { status, .. } => matches!(status.as_u16(), 502..=504),
-            other => matches!(other, Self::Refused(_) | Self::Unreachable(..)),
+            other => matches!(other, Self::Refused(_) | Self::Unconnected(..) | Self::Unreachable(..)),
         }
     }
 

@@ -146,7 +146,7 @@ fn bootstrap(args: &BootstrapArgs) -> Result<(), Failure> {
     let address = if is_elsewhere { args.address.pinned() } else { args.address.at_socket(&socket(args)?) };
     let client = Client::new(&address)?;
     let value = client.call(BOOTSTRAP_TOKEN).map_err(|error| match &error {
-        ClientError::Refused(_) | ClientError::Unreachable(..) => Failure::new(format!(
+        ClientError::Refused(_) | ClientError::Unconnected(..) | ClientError::Unreachable(..) => Failure::new(format!(
             "unable to {what}\n{error}\nis the agent running with an `access` block, and is this its data directory? \
              (-data-dir, -config-file); only the agent's user and root may use the socket"
         )),

@@ -105,10 +105,11 @@ impl Connection {
         if let Some(tls_problem) = tls_problem {
             return ClientError::Tls(shown, tls_problem);
         }
+        let why = if error.is_timeout() { "no answer in time".to_owned() } else { causes(error) };
         match io_kind(error) {
             Some(ErrorKind::ConnectionRefused) => ClientError::Refused(shown),
-            _ if error.is_timeout() => ClientError::Unreachable(shown, "no answer in time".to_owned()),
-            _ => ClientError::Unreachable(shown, causes(error)),
+            _ if error.is_connect() => ClientError::Unconnected(shown, why),
+            _ => ClientError::Unreachable(shown, why),
         }
     }
 

@@ -50,8 +50,16 @@ impl Requested {
     }
 }
 
+/// Whether a run does the task's regular work.
+pub(super) fn is_own(run: &RunBody) -> bool {
+    !matches!(
+        run.trigger.as_deref().and_then(Trigger::parse),
+        Some(Trigger::DriftCheck | Trigger::Terraform | Trigger::Destroy)
+    )
+}
+
 /// An interrupted run is repeated, so it is not the result.
-fn is_over(run: &RunBody) -> bool {
+pub(super) fn is_over(run: &RunBody) -> bool {
     run.outcome.as_deref().is_some_and(|outcome| outcome != "interrupted")
 }
 
@@ -154,13 +162,7 @@ impl Search {
 
     /// The task's own runs since the request, oldest first.
     fn new_runs<'a>(&self, runs: &'a [RunBody]) -> impl Iterator<Item = &'a RunBody> {
-        let is_own = |run: &&RunBody| {
-            !matches!(
-                run.trigger.as_deref().and_then(Trigger::parse),
-                Some(Trigger::DriftCheck | Trigger::Terraform | Trigger::Destroy)
-            )
-        };
-        runs.iter().rev().filter(is_own).filter(|run| !self.known.contains(&run.id))
+        runs.iter().rev().filter(|run| is_own(run) && !self.known.contains(&run.id))
     }
 
     /// The first requested run that came to an end. An interrupted one is repeated. If there is none and the task is
@@ -173,7 +175,7 @@ impl Search {
     }
 }
 
-fn runs(client: &Client, name: &str, handle: Option<&str>) -> Result<Runs, ClientError> {
+pub(super) fn runs(client: &Client, name: &str, handle: Option<&str>) -> Result<Runs, ClientError> {
     client.fetch(GET_RUNS.with("limit", 1000).with("task", name).with_some("request", handle))
 }
 

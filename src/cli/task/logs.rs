@@ -1,5 +1,8 @@
 //! `quorate task logs`: prints the log of a run.
 
+mod resume;
+mod transcript;
+
 use std::io::Write as _;
 use std::time::Duration;
 
@@ -55,7 +58,7 @@ pub(super) fn logs(args: &LogsArgs) -> Result<(), Failure> {
 pub(super) fn print(client: &Client, run: &str, name: &str, follows: bool) -> Result<bool, Failure> {
     let (mut out, for_people) = (std::io::stdout().lock(), on_terminal());
     let mut characters = Vec::new();
-    let outcome = client.stream(GET_RUN_LOG.of(run).flag("follow", follows), |bytes| {
+    let outcome = resume::read(client, GET_RUN_LOG.of(run).flag("follow", follows), |bytes| {
         if !for_people {
             return out.write_all(bytes).and_then(|()| out.flush());
         }

@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::{Source, StreamOutput, event};
 use crate::agent::handle::ApiResponse;
-use crate::api::bodies::LogPiece;
+use crate::api::bodies::{LogNotice, LogPiece};
 use crate::api::handlers::query::form_pairs;
 use crate::api::limits;
 
@@ -109,7 +109,7 @@ impl Log {
         if self.wanted.events {
             out.chunks.push_back(event("end", None, &json!({"why": why})));
         } else if let Some(why) = why {
-            out.chunks.push_back(Bytes::from(format!("\n[... the log breaks off here: {why} ...]\n")));
+            out.chunks.push_back(Bytes::from(LogNotice::BreaksOff(why).to_string()));
         }
     }
 
@@ -119,16 +119,14 @@ impl Log {
         if self.wanted.events {
             return event("lost", Some(&stored.to_string()), &json!({"bytes": bytes}));
         }
-        Bytes::from(format!(
-            "\n[... the agent that ran it was lost: the last {bytes} bytes above are not stored ...]\n"
-        ))
+        Bytes::from(LogNotice::Lost(bytes).to_string())
     }
 
     fn left_out(&self, bytes: u64) -> Bytes {
         if self.wanted.events {
             return event("left-out", None, &json!({"bytes": bytes}));
         }
-        Bytes::from(format!("\n[... {bytes} bytes are left out here: the log was larger than runs.max_size ...]\n"))
+        Bytes::from(LogNotice::LeftOut(bytes).to_string())
     }
 }
 

@@ -1,0 +1,25 @@
+//! The notices that mark missing parts in the text of a run's log.
+
+use std::fmt;
+
+/// A line that the API and the command line insert into a log.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum LogNotice<'a> {
+    /// This many bytes were shown, but the cluster did not store them.
+    Lost(u64),
+    /// This many bytes were dropped because of the size limit.
+    LeftOut(u64),
+    /// The rest cannot be read, for this reason.
+    BreaksOff(&'a str),
+}
+
+impl fmt::Display for LogNotice<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let text = match self {
+            Self::Lost(bytes) => format!("the agent that ran it was lost: the last {bytes} bytes above are not stored"),
+            Self::LeftOut(bytes) => format!("{bytes} bytes are left out here: the log was larger than runs.max_size"),
+            Self::BreaksOff(why) => format!("the log breaks off here: {why}"),
+        };
+        writeln!(f, "\n[... {text} ...]")
+    }
+}

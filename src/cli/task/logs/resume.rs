@@ -1,0 +1,46 @@
+//! Reads the log of a run, and resumes it on another agent if the current one is lost.
+
+use std::io;
+use std::time::Duration;
+
+use super::transcript::Transcript;
+use crate::api::Endpoint;
+use crate::api::bodies::{ErrorCode, LogNotice};
+use crate::cli::client::Client;
+use crate::cli::client_error::ClientError;
+use crate::cli::task::follow::OUTAGE_MAX;
+use crate::clock;
+
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+
+/// Passes the log to `write` piece by piece. The inner error is one of `write`.
+pub(super) fn read(
+    client: &Client,
+    log: Endpoint,
+    mut write: impl FnMut(&[u8]) -> io::Result<()>,
+) -> Result<io::Result<()>, ClientError> {
+    if !client.can_fail_over() {
+        return client.stream(log, write);
+    }
+    let mut transcript = Transcript::default();
+    let mut last_received = None;
+    loop {
+        let outcome = client.stream_events(log.clone().with("offset", transcript.rewind()), |bytes| {
+            let written = write(transcript.push(bytes).as_bytes());
+            last_received = Some(clock::now().mono);
+            written
+        });
+        let may_resume = last_received.is_some_and(|at| clock::now().mono < at + OUTAGE_MAX);
+        match outcome {
+            Ok(Err(error)) => return Ok(Err(error)),
+            _ if transcript.is_complete => return Ok(Ok(())),
+            // The agent ended the stream early: it is stopping, or has no leader.
+            Ok(Ok(())) if may_resume => client.try_another_agent(),
+            Ok(Ok(())) => return Ok(write(LogNotice::BreaksOff("the response is empty").to_string().as_bytes())),
+            // A new leader may not know the run yet.
+            Err(error) if may_resume && (error.is_transient() || error.has_code(ErrorCode::NotFound)) => {}
+            Err(error) => return Err(error),
+        }
+        std::thread::sleep(RETRY_PAUSE);
+    }
+}

@@ -1,0 +1,150 @@
+//! Joins the event streams of one run's log, from one agent after another, into a text without gaps or repetitions.
+//!
+//! A new leader may have less of the log than was printed, followed by different text. So a resumed stream starts before
+//! the end of the printed text, and the overlap is compared.
+
+use serde::Deserialize;
+
+use crate::api::bodies::LogNotice;
+
+/// The most bytes that a resumed stream reads again.
+const OVERLAP_MAX: usize = 256 * 1024;
+
+/// The fields of all event types.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Data {
+    text: String,
+    bytes: u64,
+    why: Option<String>,
+}
+
+/// The progress through one log.
+#[derive(Debug, Default)]
+pub(super) struct Transcript {
+    /// The offset in the log that the current stream has reached.
+    offset: u64,
+    /// The printed text just before `offset`.
+    tail: String,
+    /// The printed text after `offset`, which the current stream is expected to repeat.
+    ahead: String,
+    /// The received part of an incomplete event.
+    partial: Vec<u8>,
+    /// Whether a stream has reached the end of the log.
+    pub(super) is_complete: bool,
+}
+
+impl Transcript {
+    /// Prepares for a new stream, and returns the offset at which it must start.
+    pub(super) fn rewind(&mut self) -> u64 {
+        self.offset = self.offset.saturating_sub(self.tail.len() as u64);
+        self.ahead = std::mem::take(&mut self.tail) + &self.ahead;
+        self.partial.clear();
+        self.offset
+    }
+
+    /// Takes the next bytes of the stream, and returns the text to print.
+    pub(super) fn push(&mut self, bytes: &[u8]) -> String {
+        let mut output = String::new();
+        for &byte in bytes {
+            self.partial.push(byte);
+            if self.partial.ends_with(b"\n\n") {
+                let event = std::mem::take(&mut self.partial);
+                output.extend(self.read_event(&String::from_utf8_lossy(&event)));
+            }
+        }
+        output
+    }
+
+    fn read_event(&mut self, event: &str) -> Option<String> {
+        let field = |name: &str| event.lines().find_map(|line| line.strip_prefix(name));
+        let Data { text, bytes, why } = serde_json::from_str(field("data: ")?).ok()?;
+        self.offset = field("id: ").and_then(|id| id.parse().ok()).unwrap_or(self.offset);
+        match field("event: ")? {
+            "log" => Some(self.append(&text)),
+            "left-out" => self.skip(bytes),
+            "lost" => {
+                self.tail.clear();
+                self.discard_ahead(bytes)
+            }
+            "end" if why.is_none() => {
+                self.is_complete = true;
+                self.discard_ahead(0)
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns the part of `text` that is not printed yet.
+    fn append(&mut self, text: &str) -> String {
+        let same = text.chars().zip(self.ahead.chars()).take_while(|(new, printed)| new == printed);
+        let mut known: usize = same.map(|(character, _)| character.len_utf8()).sum();
+        let diverges = known < text.len().min(self.ahead.len());
+        if diverges {
+            // Different lines may begin alike.
+            known = text[..known].rfind('\n').map_or(0, |newline| newline + 1);
+        }
+        self.ahead.drain(..known);
+        self.tail.push_str(text);
+        self.tail.drain(..self.tail.ceil_char_boundary(self.tail.len().saturating_sub(OVERLAP_MAX)));
+        let notice = if diverges { self.discard_ahead(0) } else { None };
+        notice.unwrap_or_default() + &text[known..]
+    }
+
+    /// Passes bytes that the cluster dropped because of the size limit. Only those that were not printed are reported.
+    fn skip(&mut self, bytes: u64) -> Option<String> {
+        let missed = bytes.saturating_sub(self.ahead.len() as u64);
+        self.ahead.drain(..self.ahead.ceil_char_boundary(usize::try_from(bytes).unwrap_or(usize::MAX)));
+        self.tail.clear();
+        self.offset = self.offset.saturating_add(bytes);
+        (missed > 0).then(|| LogNotice::LeftOut(missed).to_string())
+    }
+
+    /// Reports that the cluster did not store `ahead`, nor this many bytes before it.
+    fn discard_ahead(&mut self, before: u64) -> Option<String> {
+        let lost = before.saturating_add(std::mem::take(&mut self.ahead).len() as u64);
+        (lost > 0).then(|| LogNotice::Lost(lost).to_string())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// The output while successive agents have these logs. All streams but the last break off inside an event.
+    fn printed(logs: &[&str]) -> String {
+        let mut transcript = Transcript::default();
+        let mut output = String::new();
+        for log in logs {
+            let text = &log[usize::try_from(transcript.rewind()).unwrap()..];
+            let stream =
+                format!("retry: 1\n\nevent: log\nid: {}\ndata: {}\n\nevent: ", log.len(), json!({"text": text}));
+            output.extend(stream.as_bytes().chunks(3).map(|chunk| transcript.push(chunk)));
+        }
+        output + &transcript.push(b"end\ndata: {\"why\":null}\n\n")
+    }
+
+    #[test]
+    fn a_resumed_log_repeats_nothing() {
+        assert_eq!(printed(&["a\n\u{1f600}", "a", "", "a\n\u{1f600}\nc"]), "a\n\u{1f600}\nc");
+        let long = "\u{20ac}".repeat(OVERLAP_MAX / 2);
+        assert_eq!(printed(&[&long, &format!("{long}end")]), format!("{long}end"));
+    }
+
+    #[test]
+    fn text_that_was_not_stored_is_reported_and_hides_nothing() {
+        let lost = LogNotice::Lost(3);
+        assert_eq!(printed(&["a\nin\n", "a\ninterrupted\n"]), format!("a\nin\n{lost}interrupted\n"));
+        assert_eq!(printed(&["a\nin\n", "a\n"]), format!("a\nin\n{lost}"));
+    }
+
+    #[test]
+    fn printed_text_is_not_reported_as_left_out() {
+        let mut transcript = Transcript { ahead: "abcd".to_owned(), ..Transcript::default() };
+        assert_eq!(transcript.skip(3), None);
+        assert_eq!(transcript.skip(3), Some(LogNotice::LeftOut(2).to_string()));
+        assert_eq!(transcript.rewind(), 6);
+    }
+}
