@@ -1,5 +1,7 @@
 //! The dialogue of `task deploy`, `rollback` and `upgrade`: show the plan, ask, apply it, and say what has happened.
 
+mod recovery;
+
 use std::time::Duration;
 
 use clap::Args;
@@ -23,6 +25,9 @@ use crate::cli::pause::Force;
 /// The pause before a request for a busy task is repeated.
 const REPEAT_PAUSE: Duration = Duration::from_millis(250);
 
+/// How often a plan is requested again after its response was lost.
+const PLAN_RETRIES: usize = 2;
+
 /// The flags of the three commands.
 #[derive(Debug, Args)]
 pub(super) struct Flags {
@@ -41,6 +46,9 @@ pub(super) struct Flags {
     /// Why this change is made; `task history` shows it
     #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
     message: Option<String>,
+    /// Marks the revisions that this command submits.
+    #[arg(skip = uuid::Uuid::new_v4().to_string())]
+    change_id: String,
 }
 
 impl Flags {
@@ -137,8 +145,11 @@ impl Dialogue<'_> {
         let verb = self.change.verb();
         let shown = clean(self.task);
         self.flags.say(&format!("==> Planning to {verb} '{shown}'...\n\n"))?;
-        let mut report =
-            if self.flags.approval.is_given() { self.begin(&self.endpoint(), request) } else { self.plan(request) };
+        let mut report = if self.flags.approval.is_given() {
+            self.recover(self.begin(self.endpoint(), request))
+        } else {
+            self.plan(request)
+        };
         if self.change == Change::Upgrade
             && report.outcome == ChangeOutcome::Planned
             && report.json["from"]["id"] == report.json["to"]["id"]
@@ -154,9 +165,16 @@ impl Dialogue<'_> {
         Ok(is_confirmed.then(|| self.confirm(&report)))
     }
 
-    /// Asks for the plan. Nothing changes.
+    /// Asks for the plan. Nothing changes, so the request can be repeated.
     pub(super) fn plan(&self, request: &DeployRequest) -> Report {
-        self.begin(&self.endpoint().with("run", "inspect"), request)
+        let mut retries = if self.client.can_fail_over() { PLAN_RETRIES } else { 0 };
+        loop {
+            let report = self.begin(self.endpoint().with("run", "inspect"), request);
+            if report.outcome != ChangeOutcome::Unknown || retries == 0 {
+                return report;
+            }
+            retries -= 1;
+        }
     }
 
     /// Applies a plan that the person has read.
@@ -164,7 +182,15 @@ impl Dialogue<'_> {
         let parameter = if self.change == Change::Upgrade { "revision" } else { "plan" };
         // An older leader knows the plan of an upgrade only by its revision.
         let id = planned.json["id"].as_str().or(planned.json["to"]["id"].as_str()).unwrap_or_default();
-        self.report(self.send(&self.endpoint().with(parameter, id), &DeployRequest::default()))
+        self.recover(self.report(self.send(&self.endpoint().with(parameter, id), &DeployRequest::default())))
+    }
+
+    /// Replaces an unknown outcome with the real one, if the cluster has stored the revision.
+    fn recover(&self, report: Report) -> Report {
+        if report.outcome != ChangeOutcome::Unknown {
+            return report;
+        }
+        during_run(self.task, || recovery::follow(self)).unwrap_or(report)
     }
 
     /// Prints the plan in a report, and what differs between its revisions.
@@ -173,6 +199,8 @@ impl Dialogue<'_> {
             return Ok(());
         }
         let differences = match self.change {
+            // A recovered report does not know the earlier versions.
+            Change::Upgrade if report.json["plan"].is_null() && report.json["from"].is_null() => return Ok(()),
             Change::Upgrade => upgrade::differences(&self.client.typed(&report.json)?),
             Change::Deploy | Change::Rollback(_) => deploy::differences(&self.client.typed(&report.json)?),
         };
@@ -237,17 +265,23 @@ impl Dialogue<'_> {
     }
 
     /// Sends the first request of a change.
-    fn begin(&self, endpoint: &Endpoint, request: &DeployRequest) -> Report {
+    fn begin(&self, endpoint: Endpoint, request: &DeployRequest) -> Report {
         let request = DeployRequest { message: self.flags.message.clone(), ..request.clone() };
-        self.report(match self.send(endpoint, &request) {
-            // An older leader records no commit, and nobody has asked for that.
-            Err(ClientError::Refusal { status: StatusCode::BAD_REQUEST, message, .. })
-                if message.contains("unknown field `commit`") =>
-            {
-                self.send(endpoint, &DeployRequest { commit: None, ..request })
-            }
-            answer => answer,
-        })
+        let is_refused = |answer: &Result<Value, ClientError>, words: &str| match answer {
+            Err(ClientError::Refusal { status: StatusCode::BAD_REQUEST, message, .. }) => message.contains(words),
+            _ => false,
+        };
+        let mut endpoint = endpoint.with("change_id", &self.flags.change_id);
+        let mut answer = self.send(&endpoint, &request);
+        // An older leader records no change ID or no commit, and the user has asked for neither.
+        if is_refused(&answer, "takes run=inspect") {
+            endpoint = endpoint.without("change_id");
+            answer = self.send(&endpoint, &request);
+        }
+        if is_refused(&answer, "unknown field `commit`") {
+            answer = self.send(&endpoint, &DeployRequest { commit: None, ..request });
+        }
+        self.report(answer)
     }
 
     /// Repeats a request for as long as the leader refuses it because its task has a run.
@@ -305,6 +339,7 @@ fn outcome_of_error(error: &ClientError) -> ChangeOutcome {
     match error {
         ClientError::Unreachable(..)
         | ClientError::Strange(..)
+        | ClientError::Refusal { code: ErrorCode::OutcomeUnknown, .. }
         | ClientError::Refusal { status: StatusCode::GATEWAY_TIMEOUT | StatusCode::BAD_GATEWAY, .. } => {
             ChangeOutcome::Unknown
         }

@@ -1,0 +1,180 @@
+//! Finds out what became of a deployment, rollback or upgrade whose response was lost. It only reads.
+//!
+//! A revision carries the change ID of the command that submitted it, so another caller's revision is never mistaken for
+//! this one. Any leader runs a stored revision, and that run decides the outcome.
+
+use std::time::Duration;
+
+use serde_json::json;
+
+use super::{Change, Dialogue, Report};
+use crate::api::bodies::{
+    ChangeOutcome, ClusterTaskBody, ClusterTasksBody, ErrorCode, ListedRevision, ObstacleBody, RunBody, TaskHistory,
+};
+use crate::api::endpoints::{GET_CLUSTER_TASKS, GET_TASK_HISTORY};
+use crate::cli::client_error::ClientError;
+use crate::cli::color::clean;
+use crate::cli::output::print_stderr;
+use crate::cli::task::follow::{OUTAGE_MAX, is_over, is_own, runs};
+use crate::clock;
+use crate::task::ObstacleKind;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// How many polls must find no progress before that is the result. A new leader needs a moment to resume the work.
+const STALLED_POLLS_MAX: u32 = 20;
+/// How long to wait for the revision while the leader is busy with what may be its plan.
+const PLAN_TIMEOUT: Duration = Duration::from_mins(10);
+
+/// What the leader reports about the task.
+struct Observation {
+    task: Option<ClusterTaskBody>,
+    /// Whether the leader may still be planning the change, or keeping it queued behind a run.
+    is_busy: bool,
+    /// Newest first.
+    revisions: Vec<ListedRevision>,
+    /// Newest first.
+    runs: Vec<RunBody>,
+}
+
+/// An outcome, with the reason and the error code that the lost response would have had.
+struct Verdict {
+    outcome: ChangeOutcome,
+    reason: Option<String>,
+    error: Option<ErrorCode>,
+}
+
+enum Progress {
+    Underway,
+    /// This is the verdict unless the task moves on soon.
+    Stalled(Verdict),
+    Done(Verdict),
+}
+
+/// Follows the change to its outcome. `None`: its revision was not found, or no leader answers.
+pub(super) fn follow(dialogue: &Dialogue<'_>) -> Option<Report> {
+    print_stderr(&format!("==> The response was lost; checking what became of '{}'", clean(dialogue.task)));
+    let started = clock::now().mono;
+    let mut stalled_polls = 0;
+    while stalled_polls <= STALLED_POLLS_MAX {
+        let seen = wait_for_leader(dialogue)?;
+        let own = seen.revisions.iter().rfind(|it| it.change_id.as_ref() == Some(&dialogue.flags.change_id));
+        if let Some((revision, task)) = own.zip(seen.task.as_ref()) {
+            match progress(revision, task, &seen.runs) {
+                Progress::Underway => stalled_polls = 0,
+                Progress::Stalled(_) if stalled_polls < STALLED_POLLS_MAX => stalled_polls += 1,
+                Progress::Stalled(verdict) | Progress::Done(verdict) => {
+                    return Some(report(dialogue.change, revision, task, verdict));
+                }
+            }
+        } else if !seen.is_busy || clock::now().mono > started + PLAN_TIMEOUT {
+            stalled_polls += 1;
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    None
+}
+
+fn wait_for_leader(dialogue: &Dialogue<'_>) -> Option<Observation> {
+    let deadline = clock::now().mono + OUTAGE_MAX;
+    while clock::now().mono < deadline {
+        match observe(dialogue) {
+            Ok(Some(seen)) => return Some(seen),
+            Err(error) if error.is_connection_refused() || !error.is_transient() => return None,
+            Ok(None) | Err(_) => dialogue.client.try_another_agent(),
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    None
+}
+
+/// Reads the task before its runs: if it was idle, the list has every run up to then. `None`: there is no leader.
+fn observe(&Dialogue { client, task: name, .. }: &Dialogue<'_>) -> Result<Option<Observation>, ClientError> {
+    let ClusterTasksBody { tasks, trials, stale_since, .. } = client.fetch(GET_CLUSTER_TASKS.with("task", name))?;
+    let revisions = match client.fetch::<TaskHistory>(GET_TASK_HISTORY.of(name)) {
+        Err(error) if error.has_code(ErrorCode::UnknownTask) => Vec::new(),
+        history => history?.revisions,
+    };
+    let runs = runs(client, name, None)?;
+    let task = tasks.into_iter().find(|task| task.name == name);
+    let is_busy = !trials.is_empty() || task.as_ref().is_some_and(|task| task.activity.state == "running");
+    let is_current = stale_since.is_none() && runs.stale_since.is_none();
+    Ok(is_current.then_some(Observation { task, is_busy, revisions, runs: runs.runs }))
+}
+
+fn progress(revision: &ListedRevision, task: &ClusterTaskBody, runs: &[RunBody]) -> Progress {
+    let verdict = |outcome, reason: &str, error| Verdict { outcome, reason: Some(reason.to_owned()), error };
+    let failed = |why: &str| Progress::Done(verdict(ChangeOutcome::Failed, why, Some(ErrorCode::Failed)));
+    let blocked = |why: &str| Progress::Stalled(verdict(ChangeOutcome::Waiting, why, Some(ErrorCode::Conflict)));
+    let waiting = |why: &str| verdict(ChangeOutcome::Waiting, why, None);
+    let name = &task.name;
+    let state = task.activity.state.as_str();
+    let run = runs.iter().rfind(|run| {
+        is_own(run) && run.revision_number == Some(revision.number) && (is_over(run) || run.outcome.is_none())
+    });
+    if let Some(why) = &revision.error {
+        return failed(why);
+    }
+    if let Some(run) = run {
+        return match run.outcome.as_deref() {
+            Some("success") => Progress::Done(Verdict { outcome: ChangeOutcome::Applied, reason: None, error: None }),
+            Some("planned") => {
+                Progress::Done(waiting(&format!("its plan waits for approval: quorate task approve {name}")))
+            }
+            Some(outcome) => failed(run.error.as_deref().unwrap_or(outcome)),
+            None => Progress::Underway,
+        };
+    }
+    if revision.status == "replaced" {
+        let why = "a later revision has replaced it before it was applied";
+        return Progress::Stalled(verdict(ChangeOutcome::Replaced, why, Some(ErrorCode::Conflict)));
+    }
+    if !task.enabled {
+        return Progress::Stalled(waiting(&format!("the task is disabled: quorate task enable {name}")));
+    }
+    // Only a module has `revision`, and a scheduled command never runs for a deployment.
+    if task.schedule.is_some() && task.revision.is_none() && state == "idle" {
+        return Progress::Stalled(waiting("the task runs at the next time of its schedule"));
+    }
+    match (state, task.obstacles.iter().find(|it| is_lasting(it))) {
+        ("idle" | "waiting", Some(ObstacleBody { text, command: Some(command), .. })) => {
+            blocked(&format!("{text}. To continue, run: {command}"))
+        }
+        ("idle" | "waiting", Some(obstacle)) => blocked(&obstacle.text),
+        ("idle", None) => blocked(&format!("no run has applied it: quorate task show {name}")),
+        _ => Progress::Underway,
+    }
+}
+
+/// Whether an obstacle may keep a requested run waiting for hours.
+fn is_lasting(obstacle: &ObstacleBody) -> bool {
+    use ObstacleKind::{ClusterVersion, EarlierTask, FilesWait, NoExecutor, Order, SourceFailing};
+    let is_one_of = |kinds: &[ObstacleKind]| kinds.iter().any(|kind| kind.name() == obstacle.name);
+    let needs_operator = obstacle.chosen || obstacle.command.is_some();
+    needs_operator && !is_one_of(&[FilesWait, SourceFailing, Order])
+        || is_one_of(&[ClusterVersion, NoExecutor, EarlierTask])
+}
+
+/// Rebuilds the lost response, except for its plan and IDs.
+fn report(change: Change, revision: &ListedRevision, task: &ClusterTaskBody, verdict: Verdict) -> Report {
+    let Verdict { outcome, reason, error } = verdict;
+    let ran = outcome == ChangeOutcome::Applied || error.is_none() && task.plan.is_some();
+    let mut json = json!({"request_id": "", "task": task.name, "id": "", "outcome": outcome, "ran": ran});
+    if change == Change::Upgrade {
+        json["upgraded"] = true.into();
+        json["to"] = json!(task.revision.as_ref().filter(|_| revision.status == "current"));
+    } else {
+        json["deployed"] = true.into();
+        json["to"] = revision.number.into();
+        json["changes"] = json!(revision.changes);
+        if revision.number > 1 {
+            json["from"] = (revision.number - 1).into();
+        }
+    }
+    if let Some(code) = error {
+        json["error"] = json!({"message": reason, "code": code});
+    }
+    if let Some(reason) = reason {
+        json["reason"] = reason.into();
+    }
+    Report { outcome, json }
+}
