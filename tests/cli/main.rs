@@ -10,7 +10,9 @@ use serde_json::{Value, json};
 use test_support::request::Request;
 use test_support::{free_port, quorate};
 
+mod failover;
 mod init;
+mod local;
 mod usage;
 
 #[test]

@@ -19,6 +19,7 @@ mod approval;
 mod auto_reload;
 mod autopilot;
 mod cancel;
+mod cli_failover;
 mod delegation;
 mod deploy;
 mod disk;
