@@ -33,6 +33,9 @@ pub(super) struct ConfigArgs {
     /// Number of agents that a new cluster waits for at its first start
     #[arg(long, value_name = "N")]
     pub(super) expect: Option<u16>,
+    /// File with the gossip encryption key from `quorate keygen`; the same key on all agents
+    #[arg(long, value_name = "PATH")]
+    pub(super) encrypt_file: Option<PathBuf>,
     /// Directory for the agent's votes and the replicated data
     #[arg(long, value_name = "DIR")]
     pub(super) data_dir: Option<PathBuf>,
@@ -59,6 +62,7 @@ impl ConfigArgs {
             advertise: self.advertise.clone(),
             join: self.join.clone(),
             expect: self.expect,
+            encrypt_file: path(&self.encrypt_file),
             data_dir: path(&self.data_dir),
             working_dir: path(&self.working_dir),
             log_level: self.log_level.clone(),

@@ -50,9 +50,17 @@ pub(super) fn variables(text: &str) -> String {
     shown.into_text()
 }
 
-/// A text without secrets, as it is.
-pub(super) fn public(text: &str) -> String {
-    Shown::new(text).into_text()
+/// The flags, without a key that was given in place of its file.
+pub(super) fn command_line(text: &str) -> String {
+    let mut shown = Shown::new(text);
+    let mut start = 0;
+    for word in text.split(' ') {
+        if text[..start].ends_with("-file ") && looks_like_secret(word) {
+            shown.hide(start..start + word.len());
+        }
+        start += word.len() + 1;
+    }
+    shown.into_text()
 }
 
 /// The length of `name =` at the start of a line, with its blanks. A line of base64 that ends in `=` has none.

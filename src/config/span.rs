@@ -57,7 +57,7 @@ impl SourceFile {
 
     /// The flags of a command. None of them takes a secret.
     pub(super) fn command_line(text: String) -> Arc<Self> {
-        let (name, shown) = ("command line".to_owned(), redact::public(&text));
+        let (name, shown) = ("command line".to_owned(), redact::command_line(&text));
         Arc::new(Self { name, text, shown, format: Format::Plain, line_starts: OnceLock::new() })
     }
 

@@ -464,3 +464,21 @@ fn a_missing_label_says_where_it_goes() {
 "#,
     );
 }
+
+#[test]
+fn mistakes_with_the_key_flag_get_advice_and_show_no_key() {
+    let key = test_support::programs::new_key();
+    let sandbox = test_support::Sandbox::new();
+    sandbox.file("a.hcl", "id = \"a1\"");
+    for (flags, advice) in [
+        (["-join", "10.0.0.1"], "-encrypt-file"),
+        (["-gossip-addr", "10.0.0.1"], "-encrypt-file"),
+        (["-encrypt-file", "gone"], "quorate keygen > gone"),
+        (["-encrypt-file", &key], "write the key into a file"),
+    ] {
+        let output =
+            sandbox.command(&["config", "check", "-config-file=a.hcl", "-expect=3"]).args(flags).output().unwrap();
+        let said = format!("{output:?}");
+        assert!(!output.status.success() && said.contains(advice) && !said.contains(&key), "{said}");
+    }
+}

@@ -13,7 +13,7 @@ use crate::config::raw::RawRoot;
 use crate::config::raw::cluster::{RawCluster, RawGossip, RawHighAvailability, RawStorage};
 use crate::config::read::{Read, Spanned};
 use crate::config::settings::{CLUSTER_NAME, FollowerRequests, GOSSIP_PORT, HighAvailability};
-use crate::config::span::Span;
+use crate::config::span::{Format, Span};
 use crate::config::tree::Kind;
 
 /// Maximum number of voters. With five, two may fail, and a write still waits for only two others.
@@ -22,6 +22,8 @@ const MAX_VOTERS: usize = 5;
 const REPLACE_AFTER: Duration = Duration::from_mins(10);
 /// Longest cluster name, in bytes.
 const NAME_MAX: usize = 63;
+/// How to give a key to an agent that is configured with flags.
+const KEY_FLAG_HELP: &str = "run `quorate keygen > key` once, copy that file to every host, and add -encrypt-file key";
 
 /// `None` without the block: a single agent.
 pub(super) fn high_availability(
@@ -185,11 +187,13 @@ fn bind(gossip: &RawGossip, head: &Span, seal: &Seal, seeds: &[(String, Span)], 
             Diagnostic::error(format!("`bind` {bind} can be reached by others, and there is no key"))
                 .at(&text.span, "only a loopback address is allowed without `encrypt`")
                 .at(head, "`encrypt` or `encrypt_file` is missing here")
-                .help(
+                .help(if is_flag(&text.span) {
+                    KEY_FLAG_HELP
+                } else {
                     "run `quorate keygen` once, and give what it prints to every agent as encrypt = \"..\" \
                      (or keep it in a file and name that as encrypt_file); encrypt = \"none\" switches encryption \
-                     off, for a network where every machine is trusted",
-                ),
+                     off, for a network where every machine is trusted"
+                }),
         );
     }
     unreachable_seed(bind, seeds, problems);
@@ -203,11 +207,18 @@ fn unreachable_seed(bind: SocketAddr, seeds: &[(String, Span)], problems: &mut P
     problems.add(
         Diagnostic::error(format!("{seed} cannot be reached from {bind}"))
             .at(span, "another machine, while gossip is bound to this one")
-            .help(
+            .help(if is_flag(span) {
+                format!("{KEY_FLAG_HELP}; -gossip-addr then defaults to 0.0.0.0:{GOSSIP_PORT}")
+            } else {
                 "make a key with `quorate keygen`, give it to every agent as encrypt = \"..\" (or encrypt_file), and \
-                 bind = \"0.0.0.0:8559\", which is the default once there is a key",
-            ),
+                 bind = \"0.0.0.0:8559\", which is the default once there is a key"
+                    .to_owned()
+            }),
     );
+}
+
+fn is_flag(span: &Span) -> bool {
+    span.file.format == Format::Plain
 }
 
 fn advertise(gossip: &RawGossip, bind: SocketAddr, problems: &mut Problems) -> Option<SocketAddr> {
