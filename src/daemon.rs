@@ -122,7 +122,7 @@ pub fn run(files: &[PathBuf], overrides: config::Overrides, mode: Mode, flags: F
         drop(guards);
         return Ok(exit);
     }
-    let objects = Objects::new(settings.api.objects.clone(), settings.sources.consul.is_some());
+    let objects = Objects::new(settings.api.objects.clone());
     let manager = ServiceManager::find();
     let reload = Files::new(files.to_vec(), overrides, &settings, manager.clone(), objects.clone());
     let runtime = tokio::runtime::Builder::new_multi_thread()

@@ -80,7 +80,7 @@ impl Agent {
         let services = Services::start(&settings, &peer, &published, requests.clone());
         let (execution, from_execution) =
             Execution::start(&settings, &seed, &peer, &published, &services, channels.runs)?;
-        let (sources, updates) = Sources::start(&settings, &seed, execution.runner.clone()).await?;
+        let (sources, updates) = Sources::start(&settings, &seed, execution.runner.clone()).await;
         let (reload, hang_up) = mpsc::channel(1);
         let shutdown = CancellationToken::new();
         let watchdog = Watchdog { replica: peer.replica.clone(), requests: requests.clone() };

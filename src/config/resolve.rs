@@ -158,6 +158,7 @@ pub(super) fn settings(raw: &RawRoot, world: &ConfigContext<'_>, problems: &mut 
         blocks,
         terraform,
         sources: Sources {
+            default_consul: (!asked).then(|| consul.clone()),
             consul: asked.then_some(consul),
             inventories: inventory::inventories(raw, world, problems),
             vault,

@@ -61,12 +61,21 @@ pub struct Settings {
 /// The servers from which tasks get data and secrets.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Sources {
-    /// Consul, when there is a block for it or something configured asks it.
+    /// Consul, when the files have a block for it or use it. The agent registers there, and may keep Terraform state there.
     pub consul: Option<consul::Settings>,
+    /// Otherwise, the Consul of the environment or at the default address. It is only read, by tasks that are added later.
+    pub default_consul: Option<consul::Settings>,
     /// The `inventory` blocks.
     pub inventories: Vec<crate::source::inventory::Settings>,
     /// Vault, when an address is known.
     pub vault: Option<vault::Settings>,
+}
+
+impl Sources {
+    /// The Consul from which tasks read services and keys. Only a witness has none.
+    pub fn consul_for_tasks(&self) -> Option<&consul::Settings> {
+        self.consul.as_ref().or(self.default_consul.as_ref())
+    }
 }
 
 /// Facts about the text of the configuration.

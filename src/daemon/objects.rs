@@ -7,19 +7,17 @@ use serde_json::Value;
 use crate::agent::handle::TaskObjects;
 use crate::config::ObjectContext;
 use crate::config::task_object::{from_object, to_object};
-use crate::definition::{SourceId, TaskSpec};
+use crate::definition::TaskSpec;
 
 /// Converts task objects with the settings of this agent.
 #[derive(Debug, Clone)]
 pub(super) struct Objects {
     context: Arc<RwLock<ObjectContext>>,
-    has_consul: bool,
 }
 
 impl Objects {
-    /// `has_consul`: the configuration has a `consul` block.
-    pub(super) fn new(context: ObjectContext, has_consul: bool) -> Self {
-        Self { context: Arc::new(RwLock::new(context)), has_consul }
+    pub(super) fn new(context: ObjectContext) -> Self {
+        Self { context: Arc::new(RwLock::new(context)) }
     }
 
     /// Changes the global `buffer_period`, `timezone` and inventories after a reload.
@@ -37,13 +35,7 @@ impl Objects {
 
 impl TaskObjects for Objects {
     fn read(&self, object: &Value) -> Result<TaskSpec, String> {
-        let spec = from_object(object, &self.context())?;
-        if self.has_consul || !spec.sources().contains(&SourceId::Consul) {
-            return Ok(spec);
-        }
-        Err("the task asks Consul, which this agent is not configured for: add a `consul` block (an empty one asks \
-             localhost:8500) and start it again"
-            .to_owned())
+        from_object(object, &self.context())
     }
 
     fn show(&self, spec: &TaskSpec) -> Value {

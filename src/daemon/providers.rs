@@ -241,6 +241,8 @@ pub(super) async fn fetched(
             }
             (consul.token, consul.auth) = (filled.texts.token, filled.texts.auth);
         }
+    }
+    if let Some(consul) = settings.sources.consul_for_tasks() {
         asked.consul = Some(consul::Client::new(consul).await.map_err(|error| error.to_string()));
     }
     asked.wait_for_token(&settings.terraform, TOKEN_WAIT_AT_START).await;
@@ -281,7 +283,7 @@ async fn replace_expiring(
 
 /// The value of a key; null when there is none.
 async fn key(client: Option<Result<consul::Client, String>>, path: &str) -> Result<Value, String> {
-    let client = client.ok_or_else(|| "there is no `consul` block".to_owned())??;
+    let client = client.ok_or_else(|| "this agent does not use Consul".to_owned())??;
     let value = consul::watcher::kv_get(&client, path).await.map_err(|error| error.to_string())?;
     Ok(value.map_or(Value::Null, Value::String))
 }

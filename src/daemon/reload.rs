@@ -79,6 +79,8 @@ impl Files {
 fn without_tasks(mut settings: Settings) -> Settings {
     settings.tasks = Vec::new();
     settings.sources.inventories = Vec::new();
+    // The files do not define it. A rotated token file must not ask for a restart of an agent that uses no Consul.
+    settings.sources.default_consul = None;
     settings.api.objects.inventories = None;
     settings.blocks = crate::rollout::Blocks::default();
     settings.api.objects.buffer = None;
@@ -138,7 +140,7 @@ mod tests {
         std::fs::write(&path, before).unwrap();
         let (paths, overrides) = (vec![path.clone()], Overrides::default());
         let running = config::load(&paths, &overrides, &Environment::read().env, "host", dir.path()).unwrap();
-        let objects = Objects::new(running.api.objects.clone(), true);
+        let objects = Objects::new(running.api.objects.clone());
         let files = Files::new(paths, overrides, &running, ServiceManager::default(), objects.clone());
         std::fs::write(&path, after).unwrap();
         let world = Environment { hostname: "host".to_owned(), cwd: dir.path().to_owned(), ..Environment::read() };

@@ -81,7 +81,7 @@ pub(super) fn of_runtime(
     let network = settings.cluster.as_ref().map(|ha| Network { bind: ha.bind, advertise: ha.advertise, ring });
     let consul_backend = providers::consul_access(&settings);
     let secrets = AtRun::new(&settings, env::texts(), asked);
-    let consul = settings.sources.consul.clone();
+    let consul = settings.sources.consul_for_tasks().cloned();
     let path = settings.cluster.as_ref().and_then(|ha| ha.witness.clone());
     let tiebreaker = consul.clone().zip(path).map(|(consul, path)| tiebreaker::Settings { consul, path });
     let at_rest = settings.cluster.as_ref().and_then(|ha| ha.at_rest.as_ref());

@@ -13,7 +13,8 @@ use crate::definition::{Fault, SourceId};
 /// The sources that this agent is configured for.
 #[derive(Debug, Default)]
 pub struct Registry {
-    consul: Option<Arc<Consul>>,
+    /// An error means invalid `CONSUL_*` variables, which affect only the tasks that need Consul.
+    consul: Option<Result<Arc<Consul>, ConsulError>>,
     inventories: Mutex<BTreeMap<String, Polled>>,
 }
 
@@ -33,16 +34,12 @@ impl Drop for Polled {
 
 impl Registry {
     /// Asks nothing yet. `seed` spreads the retries of several agents.
-    pub async fn new(
-        consul: Option<&consul::Settings>,
-        seed: u64,
-        updates: &mpsc::UnboundedSender<Update>,
-    ) -> Result<Self, ConsulError> {
+    pub async fn new(consul: Option<&consul::Settings>, seed: u64, updates: &mpsc::UnboundedSender<Update>) -> Self {
         let consul = match consul {
-            Some(settings) => Some(Arc::new(Consul::new(settings, seed, updates.clone()).await?)),
+            Some(settings) => Some(Consul::new(settings, seed, updates.clone()).await.map(Arc::new)),
             None => None,
         };
-        Ok(Self { consul, inventories: Mutex::default() })
+        Self { consul, inventories: Mutex::default() }
     }
 
     /// From now on there are exactly these inventories. Unchanged ones go on as they were.
@@ -79,8 +76,10 @@ impl Registry {
 
     /// A task of the cluster may name a source that this agent lacks.
     pub fn get(&self, id: &SourceId) -> Result<Arc<dyn Source>, Fault> {
+        let invalid =
+            |error| Fault::new(format_args!("{error}; correct the agent's CONSUL_* variables and restart it"));
         let found = match id {
-            SourceId::Consul => self.consul.clone().map(|it| it as Arc<dyn Source>),
+            SourceId::Consul => self.consul.clone().transpose().map_err(invalid)?.map(|it| it as Arc<dyn Source>),
             SourceId::Inventory(name) => self.inventory(name).map(|it| it as Arc<dyn Source>),
         };
         found.ok_or_else(|| {
@@ -90,7 +89,7 @@ impl Registry {
 
     /// For single requests.
     pub fn consul_client(&self) -> Option<consul::Client> {
-        self.consul.as_ref().map(|consul| consul.client().clone())
+        Some(self.consul.as_ref()?.as_ref().ok()?.client().clone())
     }
 
     fn inventories(&self) -> MutexGuard<'_, BTreeMap<String, Polled>> {

@@ -7,7 +7,8 @@ use serde_json::json;
 use test_support::{Agent, Consul, Sandbox, Site, Task, until};
 
 fn module_task(sandbox: &Sandbox) -> String {
-    let text = "variable \"services\" { type = any }\noutput \"ids\" { value = keys(var.services) }\n";
+    let text =
+        "variable \"services\" { type = any }\nresource \"terraform_data\" \"ids\" { input = keys(var.services) }\n";
     sandbox.file("module/main.tf", text);
     let condition = json!({"services": {"names": ["web"]}});
     json!({"task": {"name": "t", "module": sandbox.path("module"), "condition": condition}}).to_string()
@@ -84,6 +85,10 @@ fn invalid_variables_stop_only_the_tasks_that_need_consul() {
     let agent = single_agent(&sandbox, &[("CONSUL_HTTP_ADDR", &address), ("CONSUL_CACERT", "gone.pem")]);
     let task = json!({"task": {"name": "t", "command": ["true"], "condition": {"services": {"names": ["web"]}}}});
     let (status, answer) = agent.post("/v1/tasks", &task.to_string());
-    let message = answer.to_string();
-    assert!(status >= 400 && message.contains("gone.pem") && message.contains("CONSUL_*"), "{status} {message}");
+    assert_eq!(status, 201, "{answer}");
+    until("the status says what to correct", || {
+        let faults = agent.json("/v1/cluster/tasks")["consul"]["faults"].to_string();
+        faults.contains("gone.pem") && faults.contains("CONSUL_*")
+    });
+    assert_eq!(agent.get("/readyz").unwrap().status, 200);
 }

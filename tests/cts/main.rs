@@ -15,6 +15,7 @@ mod harness;
 mod ability;
 mod api;
 mod catalog;
+mod default_consul;
 mod encryption;
 mod failover;
 mod getting_started;

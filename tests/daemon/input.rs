@@ -75,7 +75,6 @@ fn a_bad_task_object_is_refused_and_nothing_is_added() {
         task.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
         json!({"task": task})
     };
-    let kv = |path: &str| json!({"condition": {"consul_kv": {"path": path}}});
     for (body, status, expected) in [
         (with(json!({"name": "a/b"})), 400, "\"a/b\" cannot name a task"),
         (with(json!({"name": ".."})), 400, "\"..\" cannot name a task"),
@@ -88,7 +87,6 @@ fn a_bad_task_object_is_refused_and_nothing_is_added() {
         (with(json!({"variables": {"a": "\"x"}})), 400, "variable `a` is not the literal text of a value"),
         (with(json!({"variables": {"a": "1\n}\nevil = 2"}})), 400, "variable `a` is not the literal text of a value"),
         (with(json!({"buffer_period": {"min": "5 s"}})), 400, "is not a duration"),
-        (with(kv("x")), 400, "add a `consul` block"),
         (with(json!({"module": module("gone")})), 500, "no such file or directory"),
         (with(json!({"module": module("mute")})), 500, "is missing the \"services\" variable"),
         (json!({}), 400, "property \"task\" is missing"),

@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 use tracing::{info, warn};
 
 use self::resources::EarlierStates;
-use super::{Seeds, StartError};
+use super::Seeds;
 use crate::agent::settings::Settings;
 use crate::clock;
 use crate::coordinator::NewQueries;
@@ -39,12 +39,11 @@ impl Sources {
         settings: &Settings,
         seed: &Seeds,
         runner: Arc<Runner>,
-    ) -> Result<(Self, mpsc::UnboundedReceiver<Update>), StartError> {
+    ) -> (Self, mpsc::UnboundedReceiver<Update>) {
         let (updates, receiver) = mpsc::unbounded_channel();
         let registry = Registry::new(settings.tasks.consul.as_ref(), u64::from_le_bytes(seed.session), &updates).await;
-        let registry = Arc::new(registry.map_err(StartError::Consul)?);
         let sources = Self {
-            registry,
+            registry: Arc::new(registry),
             runner,
             exe: settings.runs.exe.clone(),
             updates,
@@ -53,7 +52,7 @@ impl Sources {
             is_reported: false,
         };
         sources.set_inventories(&settings.tasks.inventories);
-        Ok((sources, receiver))
+        (sources, receiver)
     }
 
     /// The files have these inventories now. Tasks may already wait for a new one.

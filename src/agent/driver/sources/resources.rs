@@ -51,7 +51,6 @@ impl EarlierStates {
     }
 
     async fn in_backend(&self, task: &TaskName) -> bool {
-        let (Some(client), Some(access)) = (&self.consul, &self.runner.state.consul) else { return true };
         let configured = self.runner.terraform.settings.backend.as_ref();
         let own_path = match configured {
             None => None,
@@ -63,6 +62,10 @@ impl EarlierStates {
                 own.body.get("path").and_then(|path| path.as_str())
             }
             Some(_) => return true,
+        };
+        // Terraform looks for no state in a Consul that only deployed tasks use.
+        let (Some(client), Some(access)) = (&self.consul, &self.runner.state.consul) else {
+            return configured.is_some();
         };
         let path = own_path.map_or_else(|| backend::state_path(&access.kv_path), ToOwned::to_owned);
         // Terraform has the same token, so it cannot use a state that is forbidden here.
