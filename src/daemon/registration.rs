@@ -3,7 +3,8 @@
 //! The id of the service is that of the agent. A second agent with the same id by mistake is told to stop before it has
 //! a leader, so it must not replace or remove the registration of the first one.
 
-use std::net::{IpAddr, SocketAddr, UdpSocket};
+mod address;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -12,6 +13,7 @@ use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use tokio::task::JoinHandle;
 
+pub(super) use self::address::unreachable_check;
 use crate::agent::handle::Handle;
 use crate::config::Settings;
 use crate::source::consul::{Client, ConsulError, Registrar};
@@ -45,7 +47,10 @@ pub(super) async fn register(
     seed: u64,
 ) -> Result<Option<Registered>, ConsulError> {
     let Some(consul) = &settings.sources.consul else { return Ok(None) };
-    let Some(registration) = consul.registration.clone() else { return Ok(None) };
+    let Some(mut registration) = consul.registration.clone() else { return Ok(None) };
+    if let Some(port) = port {
+        address::fill_in(&mut registration, settings, port, is_tls);
+    }
     let registrar = Registrar {
         client: Client::new(consul).await?,
         settings: registration,
@@ -96,35 +101,6 @@ async fn watch_check(registrar: &Registrar, agent: &Handle) {
     }
 }
 
-/// A warning if the configuration alone shows that the default check, which asks `localhost`, will not reach this agent.
-pub(super) fn unreachable_check(settings: &Settings) -> Option<String> {
-    let consul = settings.sources.consul.as_ref()?;
-    let registration = consul.registration.as_ref()?;
-    if !registration.default_check || !registration.check_address.is_empty() {
-        return None;
-    }
-    let why = why_localhost_fails(&consul.address, settings.api.addr.tcp()?)?;
-    Some(format!(
-        "this agent registers a health check on localhost in Consul, which stays critical {why}. {CHECK_ADVICE}"
-    ))
-}
-
-fn why_localhost_fails(consul: &str, api: SocketAddr) -> Option<String> {
-    if !api.ip().is_loopback() && !api.ip().is_unspecified() {
-        return Some(format!("because the API listens only on {}", api.ip()));
-    }
-    let url = if consul.contains("://") { consul.to_owned() } else { format!("http://{consul}") };
-    let url = reqwest::Url::parse(&url).ok().filter(|url| url.scheme() != "unix")?;
-    let host = url.host_str()?;
-    match host.trim_matches(['[', ']']).parse::<IpAddr>() {
-        // Only an address of this machine can be bound. Nothing is sent.
-        Ok(ip) if ip.is_loopback() || UdpSocket::bind((ip, 0)).is_ok() => None,
-        Ok(_) => Some(format!("because Consul at {host} is on another machine")),
-        Err(_) if host == "localhost" => None,
-        Err(_) => Some(format!("if Consul at {host} is on another machine")),
-    }
-}
-
 impl Registered {
     /// Removes the registration at a clean stop.
     pub(super) async fn end(mut self) {
@@ -138,22 +114,6 @@ impl Registered {
             Ok(Ok(())) => {}
             Ok(Err(error)) => tracing::warn!(%error, "the service could not be deregistered from Consul"),
             Err(_) => tracing::warn!("Consul did not deregister the service in time"),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn localhost_reaches_the_api_only_from_the_same_machine_and_on_the_loopback() {
-        let fails = |consul, api: &str| why_localhost_fails(consul, api.parse().unwrap()).is_some();
-        for local in ["localhost:8500", "https://127.0.0.1:8501", "[::1]:8500", "unix:///run/consul.sock"] {
-            assert!(!fails(local, "0.0.0.0:8558") && fails(local, "192.0.2.1:8558"), "{local}");
-        }
-        for remote in ["203.0.113.9:8500", "https://consul.example.com"] {
-            assert!(fails(remote, "0.0.0.0:8558") && fails(remote, "127.0.0.1:8558"), "{remote}");
         }
     }
 }
