@@ -131,6 +131,8 @@ pub struct Settings {
     pub expect: u16,
     /// `join`, as configured (`host:port`), sorted, without repeats.
     pub seeds: Vec<String>,
+    /// `contacts`: further members of a running cluster to join through. None of them is a seed.
+    pub contacts: Vec<String>,
     /// The rule that decides which agent may lead.
     pub mode: LeadershipMode,
     /// The timing of gossip and leases.
@@ -147,4 +149,11 @@ pub struct Settings {
     pub tiebreaker: bool,
     /// `cluster { version }`: the cluster version does not rise above this while this agent is a member.
     pub version: u8,
+}
+
+impl Settings {
+    /// The seeds and the contacts.
+    pub fn join_addresses(&self) -> Vec<String> {
+        [self.seeds.as_slice(), &self.contacts].concat()
+    }
 }

@@ -255,6 +255,10 @@ driver "terraform" {
 #:       # Host names are allowed. The agent tries again until the seeds answer.
 #:       join = []
 #:
+#:       # For an agent that is added later: further members to join through, in case the seeds are gone. An agent with
+#:       # contacts never bootstraps a cluster, except with -paused for a restore.
+#:       contacts = []
+#:
 #:       # Number of agents that start the cluster the first time, the same on each. 3 survive the loss of one, 5 of two. Must be set,
 #:       # because an agent that sees no others cannot know whether it is alone or cut off.
 #:       expect = 1

@@ -295,6 +295,8 @@ fn cluster_errors_are_reported() {
         (gossip("bind = \"0.0.0.0\""), "`bind` 0.0.0.0:8559 can be reached by others, and there is no key"),
         (gossip("expect = 1 join = [\"10.0.0.1\"]"), "10.0.0.1:8559 cannot be reached from 127.0.0.1:8559"),
         (gossip("encrypt = \"none\" join = [\"10.0.0.1\"]"), "`expect` must be given when `join` names another agent"),
+        (gossip("contacts = [\"a:1\"]"), "`contacts` needs `join`"),
+        (gossip("contacts = [\"a:0\"]"), "`contacts` \"a:0\" has no port that anyone can listen on"),
         (gossip("join = [\"a:1\", \"b:1\"] expect = 1"), "`expect` does not fit `join`"),
         (gossip("expect = 0"), "`expect` must be 1 or more"),
         (gossip("encrypt = \"AAAA\""), "the key of the cluster must be 32 bytes in base64"),

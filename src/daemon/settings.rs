@@ -72,6 +72,7 @@ pub(super) fn of_runtime(
         timing: single_agent_timing(),
         max_voters: 1,
         replace_after: Duration::MAX,
+        contacts: Vec::new(),
         founds_paused: false,
         role: AgentRole::Agent,
         tiebreaker: false,

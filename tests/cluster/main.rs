@@ -20,6 +20,7 @@ mod auto_reload;
 mod autopilot;
 mod cancel;
 mod cli_failover;
+mod contacts;
 mod delegation;
 mod deploy;
 mod disk;

@@ -229,6 +229,7 @@ impl Config {
             timing,
             max_voters: self.max_voters,
             replace_after: self.replace_after,
+            contacts: Vec::new(),
             founds_paused: false,
             role: self.role(agent),
             tiebreaker: self.tiebreaker,

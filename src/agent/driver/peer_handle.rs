@@ -116,7 +116,7 @@ impl LocalResources {
             None => (SocketAddr::from(([127, 0, 0, 1], 0)), None, None),
         };
         let needs_seeds = advertise.is_none() && bind.ip().is_unspecified();
-        let seeds = if needs_seeds { resolve::at_start(&settings.cluster.seeds).await } else { Vec::new() };
+        let seeds = if needs_seeds { resolve::at_start(&settings.cluster.join_addresses()).await } else { Vec::new() };
         let bind = address::to_bind(bind, advertise, &seeds);
         let stored = opened.durable.registers.get(crate::keyring::REGISTER);
         let told_ring = stored.map(|(stamp, _)| *stamp);
@@ -270,7 +270,7 @@ fn start_core(
     };
     gossip::start(core).map_err(StartError::Thread)?;
     if settings.network.is_some() {
-        tokio::spawn(resolve::run(settings.cluster.seeds.clone(), listener, views.clone(), commands.clone()));
+        tokio::spawn(resolve::run(settings.cluster.join_addresses(), listener, views.clone(), commands.clone()));
     }
     let bound = listener.bound;
     let peer =

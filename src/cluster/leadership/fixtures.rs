@@ -38,6 +38,7 @@ pub fn settings() -> Settings {
         timing: Profile::Lan.timing(),
         max_voters: 5,
         replace_after: Duration::from_mins(10),
+        contacts: Vec::new(),
         founds_paused: false,
         role: AgentRole::Agent,
         tiebreaker: false,

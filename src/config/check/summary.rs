@@ -61,6 +61,9 @@ pub struct ClusterSummary {
     pub expect: u16,
     /// `host:port`, sorted.
     pub join: Vec<String>,
+    /// Further members to join through.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub contacts: Vec<String>,
     /// The address for gossip.
     pub bind: String,
     /// The advertised address; `None`: it is found at start.
@@ -144,6 +147,7 @@ impl From<&HighAvailability> for ClusterSummary {
             },
             expect: ha.cluster.expect,
             join: ha.cluster.seeds.clone(),
+            contacts: ha.cluster.contacts.clone(),
             bind: ha.bind.to_string(),
             advertise: ha.advertise.map(|addr| addr.to_string()),
             encrypted: !ha.keys.is_empty(),
@@ -265,6 +269,9 @@ impl ClusterSummary {
         let founders = if self.expect == 1 { "1 founder".to_owned() } else { format!("{} founders", self.expect) };
         let join = if self.join.is_empty() { "nobody".to_owned() } else { self.join.join(", ") };
         writeln!(out, "         {founders}, joins {join}")?;
+        if !self.contacts.is_empty() {
+            writeln!(out, "         only joins a running cluster, also through {}", self.contacts.join(", "))?;
+        }
         let survives = match self.leadership {
             "quorum" if self.witness.is_some() => "survives the loss of 1 of both agents and Consul".to_owned(),
             "quorum" => format!("survives the loss of {} of the founders", (self.expect.max(1) - 1) / 2),

@@ -39,6 +39,7 @@ raw! {
         bind: String = "bind",
         advertise: String = "advertise",
         join: Vec<Spanned<String>> = "join",
+        contacts: Vec<Spanned<String>> = "contacts",
         expect: u16 = "expect",
         leadership: String = "leadership",
         profile: String = "profile",

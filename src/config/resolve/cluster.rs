@@ -64,8 +64,9 @@ pub(super) fn high_availability(
     }
 
     let seal = seal(gossip, world, problems);
-    let seeds = seeds(gossip, problems);
+    let seeds = addresses("join", gossip.join.as_ref(), problems);
     let bind = bind(gossip, head, &seal, &seeds, problems);
+    let contacts = contacts(gossip, &seeds, bind, problems);
     let advertise = advertise(gossip, bind, problems);
     let has_witness = cluster.is_some_and(|cluster| cluster.value.witness.is_some());
     let expect = expect(gossip, head, &seeds, bind, advertise, has_witness, problems);
@@ -78,6 +79,7 @@ pub(super) fn high_availability(
         name,
         expect,
         seeds: seeds.into_iter().map(|(seed, _)| seed).collect::<BTreeSet<_>>().into_iter().collect(),
+        contacts,
         mode,
         timing: timing::timing(gossip, profile, head, problems),
         max_voters: MAX_VOTERS,
@@ -244,13 +246,25 @@ fn advertise(gossip: &RawGossip, bind: SocketAddr, problems: &mut Problems) -> O
     derived
 }
 
-fn seeds(gossip: &RawGossip, problems: &mut Problems) -> Vec<(String, Span)> {
+/// The contacts that are not seeds, sorted.
+fn contacts(gossip: &RawGossip, seeds: &[(String, Span)], bind: SocketAddr, problems: &mut Problems) -> Vec<String> {
+    let contacts = addresses("contacts", gossip.contacts.as_ref(), problems);
+    unreachable_seed(bind, &contacts, problems);
+    if let Some((_, span)) = contacts.first().filter(|_| seeds.is_empty()) {
+        let error = Diagnostic::error("`contacts` needs `join`").at(span, "this only adds to the seeds");
+        problems.add(error.help("give this agent the same `join` and `expect` as the other agents"));
+    }
+    let others = contacts.into_iter().map(|(contact, _)| contact).filter(|it| seeds.iter().all(|(seed, _)| seed != it));
+    others.collect::<BTreeSet<_>>().into_iter().collect()
+}
+
+fn addresses(key: &str, list: Option<&Spanned<Vec<Spanned<String>>>>, problems: &mut Problems) -> Vec<(String, Span)> {
     let mut seeds = Vec::new();
-    for seed in gossip.join.iter().flat_map(|join| &join.value) {
+    for seed in list.iter().flat_map(|list| &list.value) {
         match address::seed(&seed.value, GOSSIP_PORT) {
             Ok(text) => seeds.push((text, seed.span.clone())),
             Err(why) => problems.add(
-                Diagnostic::error(format!("`join` {:?} {why}", seed.value))
+                Diagnostic::error(format!("`{key}` {:?} {why}", seed.value))
                     .at(&seed.span, "expected host:port")
                     .help("for example \"10.0.0.1:8559\" or \"cts-01.example.com:8559\""),
             ),
@@ -295,7 +309,9 @@ fn expect(
         problems.add(Diagnostic::error("`expect` must be 1 or more").at(&given.span, "nobody would lead").help(help));
     } else if usize::from(given.value) < count {
         let at = gossip.join.as_ref().map_or(head, |join: &Spanned<_>| &join.span);
-        let help = format!("every seed is a founder: expect = {count} or more, or take seeds out of `join`");
+        let help = format!(
+            "every seed is a founder: expect = {count} or more, or move later members from `join` to `contacts`"
+        );
         problems.add(wrong(format!("{} founders", given.value)).at(at, format!("{count} seeds")).help(help));
     } else if given.value > 1 && other.is_none() {
         let message = format!("`expect` is {} and `join` names nobody else", given.value);

@@ -185,6 +185,7 @@ impl World {
             timing,
             max_voters: 5,
             replace_after: Duration::from_mins(5),
+            contacts: Vec::new(),
             founds_paused: self.restores.lost.is_some(),
             role: AgentRole::Agent,
             tiebreaker: agents == 2,

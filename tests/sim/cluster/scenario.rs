@@ -355,6 +355,7 @@ impl Scenario {
             timing: self.profile.timing(),
             max_voters: 5,
             replace_after: Duration::from_micros(self.replace_after),
+            contacts: Vec::new(),
             founds_paused: false,
             role: self.role(host),
             tiebreaker: false,

@@ -347,6 +347,7 @@ impl Scenario {
             timing,
             max_voters: self.max_voters,
             replace_after: self.replace_after,
+            contacts: Vec::new(),
             founds_paused: false,
             role: self.role(host),
             tiebreaker: false,

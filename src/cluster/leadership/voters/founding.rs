@@ -33,6 +33,10 @@ const STUCK_AFTER: Duration = Duration::from_secs(30);
 const MISSING_SEED: &str = "a new cluster waits for every address in `join`: if a machine was replaced or is gone for good, \
                             correct `join` on all agents and restart them";
 
+/// Why an agent with `contacts` proposes nothing.
+const ONLY_JOINS: &str =
+    "waiting to join a running cluster: an agent with `contacts` bootstraps a new one only with -paused";
+
 /// The key of the alarm about a member of another cluster, before its id.
 pub(crate) const OTHER_CLUSTER: &str = "cluster:";
 
@@ -83,6 +87,8 @@ pub(crate) struct FoundingMachine {
     name: String,
     expect: u16,
     seeds: Seeds,
+    /// Contacts show that a cluster exists, even if fresh agents now have the seeds' addresses. Only a restore replaces it.
+    only_joins: bool,
     record: Founding,
     accepted: Acceptances,
     fresh: BTreeMap<MemberId, FoundingPeer>,
@@ -136,6 +142,7 @@ impl FoundingMachine {
                 addresses: BTreeMap::new(),
                 own_addr: None,
             },
+            only_joins: !settings.contacts.is_empty() && !settings.founds_paused,
             record: durable.founding.clone(),
             accepted: Acceptances {
                 by: accepted.then(|| durable.id.clone()).into_iter().collect(),
@@ -232,6 +239,9 @@ impl FoundingMachine {
 
     /// F2: all seeds, filled up to N with the lowest other fresh ids. `Err`: what is missing.
     fn candidate_proposal(&self, node: &Node) -> Result<Proposal, String> {
+        if self.only_joins {
+            return Err(ONLY_JOINS.to_owned());
+        }
         let f = self;
         let me = &node.me;
         let mut seen: BTreeMap<&MemberId, Instance> = BTreeMap::from([(&me.id, me.instance)]);
