@@ -20,6 +20,7 @@
 mod check;
 mod diagnostic;
 mod differences;
+mod endpoints;
 pub mod fuzzing;
 mod hcl1;
 mod json;
@@ -44,6 +45,7 @@ use std::sync::Arc;
 
 pub use check::{BlocksSummary, Check, ClusterSummary, Finding, Program, RolloutSummary, Summary, TaskSummary};
 pub use diagnostic::{Diagnostic, Report, Severity};
+pub use endpoints::Endpoints;
 pub use object_context::ObjectContext;
 pub use overrides::Overrides;
 pub use settings::{

@@ -4,7 +4,7 @@
 //! error, the caller of [`settings`] must not use the result.
 
 mod access;
-mod address;
+pub(super) mod address;
 mod api_tls;
 mod at_rest;
 mod audit;

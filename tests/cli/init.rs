@@ -90,13 +90,72 @@ fn a_later_call_adds_a_machine_and_renews_only_its_own_certificates() {
 
     let out = init(dir, &format!("{THREE} edge-4=10.0.0.4"));
     assert!(stderr(&out).contains("may have been rotated") && !stdout(&out).contains("bootstrap"), "{out:?}");
-    assert_eq!(changed(dir, &before), [""; 0]);
+    assert_eq!(changed(dir, &before), ["admin/env"]);
     for shared in ["cluster.hcl", "ca.pem", "secrets/gossip.key", "secrets/at-rest.keys"] {
         assert_eq!(files(dir)[&dir.join("edge-4").join(shared)], before[&dir.join("edge-3").join(shared)]);
     }
 
     assert!(stderr(&init(dir, "-renew")).contains("edge-2/secrets/api.pem is from another authority"));
-    assert_eq!(changed(dir, &before), ["edge-1/secrets/api.pem", "edge-3/secrets/api.pem"]);
+    assert_eq!(changed(dir, &before), ["admin/env", "edge-1/secrets/api.pem", "edge-3/secrets/api.pem"]);
+}
+
+/// `QUORATE_HTTP_ADDR` and `QUORATE_HTTP_ADDRS`, without the scheme and the default port.
+fn recorded(dir: &Path) -> String {
+    let script = ". ./admin/env && echo $(printenv QUORATE_HTTP_ADDR QUORATE_HTTP_ADDRS)";
+    let out = isolated("sh").args(["-c", script]).current_dir(dir).output().unwrap();
+    stdout(&out).trim().replace("https://", "").replace(":8558", "")
+}
+
+fn edit(path: &Path, old: &str, new: &str) {
+    fs::write(path, fs::read_to_string(path).unwrap().replace(old, new)).unwrap();
+}
+
+#[test]
+fn the_environment_lists_the_current_agents_and_keeps_edits() {
+    let temporary = tempfile::tempdir().unwrap();
+    let dir = temporary.path();
+    init(dir, "-witness w w=fd00::9 b=fd00::2 a=a.test");
+    assert_eq!(recorded(dir), "[fd00::2] [fd00::2],a.test");
+    assert!(stdout(&init(dir, "")).contains("Nothing"));
+    fs::remove_dir_all(dir.join("b")).unwrap();
+    assert!(stdout(&init(dir, "-witness x x=x.test c=c.test")).contains("admin/env"));
+    assert_eq!(recorded(dir), "a.test a.test,c.test");
+
+    let env = dir.join("admin/env");
+    edit(&env, "ADDR=https://a.test", "ADDR=https://balancer.test");
+    fs::set_permissions(&env, fs::Permissions::from_mode(0o600)).unwrap();
+    edit(&dir.join("c/quorate.hcl"), "8558", "9000");
+    init(dir, "");
+    assert_eq!(recorded(dir), "balancer.test a.test,c.test:9000");
+    assert_eq!(fs::metadata(&env).unwrap().permissions().mode() & 0o077, 0);
+}
+
+#[test]
+fn an_environment_of_an_earlier_release_gets_the_list() {
+    let dir = tempfile::tempdir().unwrap();
+    init(dir.path(), THREE);
+    let old = "export QUORATE_HTTP_ADDR=https://10.0.0.1:8558\n# export QUORATE_HTTP_ADDR=https://10.0.0.2:8558\n";
+    fs::write(dir.path().join("admin/env"), old).unwrap();
+    fs::remove_dir_all(dir.path().join("edge-1")).unwrap();
+    init(dir.path(), "");
+    assert_eq!(recorded(dir.path()), "10.0.0.2 10.0.0.2,10.0.0.3");
+}
+
+#[test]
+fn a_new_machine_knows_all_others_and_has_the_same_seeds() {
+    let dir = tempfile::tempdir().unwrap();
+    init(dir.path(), THREE);
+    init(dir.path(), "edge-4=d.test");
+    edit(&dir.path().join("edge-4/quorate.hcl"), "8559", "9001");
+    certificates::own(&dir.path().join("edge-4/secrets"), "api");
+    init(dir.path(), "-witness edge-6 edge-5=10.0.0.5 edge-6=10.0.0.6");
+    for (id, contacts) in [("edge-1", ""), ("edge-4", ""), ("edge-5", "10.0.0.6:8559 d.test:9001")] {
+        let home = dir.path().join(id);
+        edit(&home.join("cluster.hcl"), "/etc/quorate", home.to_str().unwrap());
+        let loaded = config::load(&[home], &Overrides::default(), &BTreeMap::new(), "host", dir.path());
+        let cluster = loaded.unwrap().cluster.unwrap().cluster;
+        assert_eq!((cluster.expect, cluster.seeds.len(), cluster.contacts.join(" ").as_str()), (3, 3, contacts));
+    }
 }
 
 #[test]

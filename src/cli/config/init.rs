@@ -1,10 +1,12 @@
 //! `quorate config init`: writes the configuration, keys and certificates of a secure cluster.
 //!
 //! The directory has one folder for each machine, and `admin` with the authority and with the originals of what all
-//! machines share. A later call creates what is missing. It replaces only certificates that it has issued itself.
+//! machines share. A later call creates what is missing. It replaces only certificates that it has issued itself,
+//! and the list of agents in `admin/env`.
 
 mod authority;
 mod directory;
+mod environment;
 mod machine;
 mod texts;
 
@@ -16,6 +18,7 @@ use clap::Args;
 use crate::cli::exit::Exit;
 use crate::cli::keygen;
 use crate::cli::output::{Failure, print_stderr, print_stdout};
+use crate::config::Endpoints;
 use crate::{clock, config};
 use authority::{Authority, Certificate};
 use directory::{
@@ -26,6 +29,8 @@ use machine::Machine;
 
 /// A certificate that ends within this time is renewed without `-renew`.
 const RENEW_WITHIN: TimeDelta = TimeDelta::days(90);
+/// The most contacts that a machine gets, because an agent keeps trying each one that does not answer.
+const CONTACTS_MAX: usize = 48;
 
 /// Flags of `config init`.
 #[derive(Debug, Args)]
@@ -58,6 +63,7 @@ fn parse_cluster_name(text: &str) -> Result<String, &'static str> {
 #[derive(Debug, Default)]
 struct Changes {
     is_new_cluster: bool,
+    has_new_environment: bool,
     added: Vec<Machine>,
     renewed: Vec<Machine>,
     warnings: Vec<String>,
@@ -97,15 +103,24 @@ fn prepare(args: &InitArgs, directory: &mut Directory, now: DateTime<Utc>) -> Re
     for id in &known {
         update_certificate(id, args, &authority, directory, now, &mut changes)?;
     }
-    for machine in args.machines.iter().filter(|machine| !known.contains(&machine.id)) {
+    let added: Vec<&Machine> = args.machines.iter().filter(|machine| !known.contains(&machine.id)).collect();
+    let seeds = Endpoints::read(&[&directory.require(ADMIN, CLUSTER_CONFIG)?], None).seeds;
+    let mut members = known.iter().map(|id| endpoints_of(id, directory)).collect::<Result<Vec<_>, _>>()?;
+    for machine in &added {
+        let own = texts::own_config(machine, args.witness.contains(&machine.id), &[]);
+        members.push(Endpoints::read(&[&own], None));
+    }
+    changes.has_new_environment = record_agents(args, &members, &seeds, directory)?;
+    for machine in added {
         check_new_address(machine, &known, &authority, directory)?;
         for shared in [CLUSTER_CONFIG, AUTHORITY_CERTIFICATE, GOSSIP_KEY, AT_REST_KEY] {
             directory.create(&machine.id, shared, directory.require(ADMIN, shared)?);
         }
         let certificate = issue_certificate(machine, &authority, directory, now)?;
         directory.create(&machine.id, API_CERTIFICATE, certificate);
+        let own = texts::own_config(machine, args.witness.contains(&machine.id), &contacts(machine, &members, &seeds));
         // This file comes last, because it marks the folder as complete.
-        directory.create(&machine.id, OWN_CONFIG, texts::own_config(machine, args.witness.contains(&machine.id)));
+        directory.create(&machine.id, OWN_CONFIG, own);
         changes.added.push(machine.clone());
     }
     if !changes.is_new_cluster && !changes.added.is_empty() {
@@ -125,13 +140,48 @@ fn create_cluster(args: &InitArgs, directory: &mut Directory, now: DateTime<Utc>
     for file in [GOSSIP_KEY, AT_REST_KEY] {
         directory.create(ADMIN, file, keygen::key().map_err(|failure| failure.to_string())? + "\n");
     }
-    let authority = args.out.join(ADMIN).join(AUTHORITY_CERTIFICATE);
-    let authority = std::path::absolute(authority).map_err(|error| error.to_string())?;
-    let agents: Vec<&Machine> = args.machines.iter().filter(|machine| !args.witness.contains(&machine.id)).collect();
-    directory.create(ADMIN, ENV, texts::environment(&agents, &authority));
     let name = args.name.as_deref().unwrap_or(config::CLUSTER_NAME);
     directory.create(ADMIN, CLUSTER_CONFIG, texts::cluster_config(name, &args.machines));
     Ok(())
+}
+
+/// The addresses of a machine of an earlier call, whose file the operator may have edited.
+fn endpoints_of(id: &str, directory: &Directory) -> Result<Endpoints, String> {
+    let host = certificate_of(id, directory)?.map(|certificate| certificate.host);
+    let shared = directory.read(id, CLUSTER_CONFIG)?.unwrap_or_default();
+    Ok(Endpoints::read(&[&shared, &directory.require(id, OWN_CONFIG)?], host.as_deref()))
+}
+
+/// The other machines that are not seeds. Founders have none, so they can bootstrap.
+fn contacts(machine: &Machine, members: &[Endpoints], seeds: &[String]) -> Vec<String> {
+    let own = machine.with_port(config::GOSSIP_PORT);
+    let all = members.iter().filter_map(|member| member.gossip.clone());
+    all.filter(|address| *address != own && !seeds.contains(address)).take(CONTACTS_MAX).collect()
+}
+
+/// Lists all agents in `admin/env`. Returns whether that changes the file.
+fn record_agents(
+    args: &InitArgs,
+    members: &[Endpoints],
+    seeds: &[String],
+    directory: &mut Directory,
+) -> Result<bool, String> {
+    let agents = members.iter().filter(|member| !member.is_witness).filter_map(|member| member.api.as_ref());
+    let agents: Vec<String> = agents.map(|address| format!("https://{address}")).collect();
+    let old = directory.read(ADMIN, ENV)?;
+    let new = if let Some(old) = &old {
+        let hosts = seeds.iter().filter_map(|seed| seed.rsplit_once(':'));
+        let founders: Vec<String> = hosts.map(|(host, _)| format!("https://{host}:{}", config::HTTP_PORT)).collect();
+        environment::update(old, &agents, &founders)
+    } else {
+        let authority = std::path::absolute(args.out.join(ADMIN).join(AUTHORITY_CERTIFICATE));
+        environment::create(&agents, &authority.map_err(|error| error.to_string())?)
+    };
+    let has_changed = old.as_ref() != Some(&new);
+    if has_changed {
+        directory.replace(ADMIN, ENV, new);
+    }
+    Ok(has_changed)
 }
 
 /// Gives a machine of an earlier call a new certificate, if its own is missing, ends soon or has another address.
@@ -172,7 +222,8 @@ fn check_matches_config(machine: &Machine, is_witness: bool, directory: &Directo
     let Machine { id, host } = machine;
     let config = directory.require(id, OWN_CONFIG)?;
     let has_moved = certificate_of(id, directory)?.is_some_and(|certificate| certificate.host != *host);
-    let mut words = config.split('"');
+    let mut words =
+        config.lines().filter(|line| !line.trim_start().starts_with("contacts")).flat_map(|line| line.split('"'));
     let missing = if has_moved && !words.any(|word| word == host || word == machine.with_port(config::GOSSIP_PORT)) {
         format!("the address {host}")
     } else if is_witness && !config.contains("\"witness\"") {

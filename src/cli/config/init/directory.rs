@@ -75,7 +75,7 @@ impl Directory {
         }
         match text_file::read(&path, FILE_BYTES_MAX) {
             Ok(text) => Ok(Some(text)),
-            Err(error) if error.is_not_found() => Ok(None),
+            Err(error) if error.is_not_found() || matches!(error, text_file::ReadError::NotExpanded) => Ok(None),
             Err(error) => Err(format!("{folder}/{file}: {error}")),
         }
     }
@@ -115,7 +115,9 @@ fn write_whole(path: &Path, text: &str) -> io::Result<()> {
         fs::DirBuilder::new().recursive(true).mode(0o750).create(folder)?;
     }
     let is_key = path.extension().is_some_and(|ending| ending == "key" || ending == "keys");
-    let mode = if is_key { 0o600 } else { 0o644 };
+    // The operator may have added a token to a file and made it private.
+    let allowed = fs::metadata(path).map_or(0o777, |old| old.permissions().mode());
+    let mode = allowed & if is_key { 0o600 } else { 0o644 };
     let unfinished = path.with_added_extension("unfinished");
     let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(&unfinished)?;
     file.write_all(text.as_bytes())?;

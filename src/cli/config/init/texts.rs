@@ -51,7 +51,7 @@ access {{
 }
 
 /// The part of the configuration that belongs to one machine. With a host name, it listens on all of its addresses.
-pub(super) fn own_config(machine: &Machine, is_witness: bool) -> String {
+pub(super) fn own_config(machine: &Machine, is_witness: bool, contacts: &[String]) -> String {
     let Machine { id, host } = machine;
     let role = if is_witness { "witness" } else { "agent" };
     let listen = if machine.ip().is_some() { machine.bracketed_host() } else { "0.0.0.0".to_owned() };
@@ -59,6 +59,13 @@ pub(super) fn own_config(machine: &Machine, is_witness: bool) -> String {
         String::new()
     } else {
         format!("  instance {{\n    address = \"{host}\"\n  }}\n\n")
+    };
+    let contacts = if contacts.is_empty() {
+        String::new()
+    } else {
+        format!(
+            "\n      # Further machines to join through, in case those in `join` are gone.\n      contacts = {contacts:?}\n"
+        )
     };
     format!(
         r#"# The settings of this machine. {CLUSTER_CONFIG} has those that all machines share.
@@ -73,24 +80,11 @@ high_availability {{
 {instance}  cluster {{
     gossip {{
       bind = "{listen}:{GOSSIP_PORT}"
-    }}
+{contacts}    }}
   }}
 }}
 "#
     )
-}
-
-/// Shell commands that point the command line at the first agent. The others are there as comments.
-pub(super) fn environment(agents: &[&Machine], authority: &Path) -> String {
-    let mut lines =
-        vec!["# Read this file with `.` in your shell. Any agent can answer; also set QUORATE_TOKEN.".to_owned()];
-    for (position, agent) in agents.iter().enumerate() {
-        let comment = if position == 0 { "" } else { "# " };
-        let address = format!("https://{}", agent.with_port(HTTP_PORT));
-        lines.push(format!("{comment}export QUORATE_HTTP_ADDR={}", quoted(&address)));
-    }
-    lines.push(format!("export QUORATE_CACERT={}\n", quoted(&authority.to_string_lossy())));
-    lines.join("\n")
 }
 
 /// What was written, and the commands that bring it into use. Only the commands are indented.
@@ -125,7 +119,7 @@ pub(super) fn remaining_steps(out: &Path, changes: &Changes) -> String {
             lines.push("     quorate status\n".to_owned());
         } else {
             lines.push(
-                "\nA new machine also needs the tasks, modules and settings that you added to the others.\n".to_owned(),
+                "\nA new machine also needs the files that you added to the others. It gets deployed tasks by itself.\n".to_owned(),
             );
         }
     }
@@ -135,6 +129,10 @@ pub(super) fn remaining_steps(out: &Path, changes: &Changes) -> String {
             let from = format!("{dir}/{}", quoted(&machine.id));
             lines.push(format!("     scp {from}/{API_CERTIFICATE} {from}/{API_KEY} {}", target(machine, "secrets/")));
         }
+    }
+    if changes.has_new_environment && !changes.is_new_cluster {
+        lines.push(format!("Updated the list of agents in {ADMIN}/{ENV}. Read it again:"));
+        lines.push(format!("     . {dir}/{ADMIN}/{ENV}"));
     }
     if lines.is_empty() {
         lines.push(format!(

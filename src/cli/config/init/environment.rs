@@ -1,0 +1,54 @@
+//! `admin/env`: the shell variables that point the CLI at the cluster.
+
+use std::path::Path;
+
+use crate::state::quoted;
+
+const ADDRESS: &str = "export QUORATE_HTTP_ADDR=";
+const ALL_ADDRESSES: &str = "export QUORATE_HTTP_ADDRS=";
+
+/// A new file. `agents` are the URLs of all agents.
+pub(super) fn create(agents: &[String], authority: &Path) -> String {
+    format!(
+        "# Read this file with `.` in your shell. Any agent can answer; also set QUORATE_TOKEN.\n\
+         {ADDRESS}{}\n{ALL_ADDRESSES}{}\nexport QUORATE_CACERT={}\n",
+        quoted(agents.first().map_or("", String::as_str)),
+        list(agents),
+        quoted(&authority.to_string_lossy())
+    )
+}
+
+/// Records the current agents, and keeps the operator's edits. `QUORATE_HTTP_ADDR` changes only if it is a former agent:
+/// one that the file lists, or one of the `founders` if the file has no list.
+pub(super) fn update(text: &str, agents: &[String], founders: &[String]) -> String {
+    let Some(first) = agents.first() else { return text.to_owned() };
+    let recorded = text.lines().find_map(|line| value(line, ALL_ADDRESSES));
+    let former: Vec<String> =
+        recorded.map_or_else(|| founders.to_vec(), |list| list.split(',').map(str::to_owned).collect());
+    let is_gone = |url: &str| former.iter().any(|it| it == url) && agents.iter().all(|it| it != url);
+    // Agents keep their place, so that a call without news changes nothing.
+    let mut ordered = agents.to_vec();
+    ordered.sort_by_key(|url| former.iter().position(|it| it == url).unwrap_or(usize::MAX));
+    let all = format!("{ALL_ADDRESSES}{}", list(&ordered));
+    let updated = |line: &str| {
+        if line.starts_with(ALL_ADDRESSES) {
+            all.clone()
+        } else if value(line, ADDRESS).is_some_and(is_gone) {
+            format!("{ADDRESS}{}", quoted(first))
+        } else {
+            line.to_owned()
+        }
+    };
+    let mut lines: Vec<String> = text.lines().map(updated).collect();
+    lines.extend(recorded.is_none().then_some(all));
+    lines.join("\n") + "\n"
+}
+
+fn list(urls: &[String]) -> String {
+    let list = urls.join(",");
+    if urls.iter().all(|url| quoted(url) == *url) { list } else { quoted(&list) }
+}
+
+fn value<'a>(line: &'a str, assignment: &str) -> Option<&'a str> {
+    Some(line.strip_prefix(assignment)?.trim_end().trim_matches(['\'', '"']))
+}
