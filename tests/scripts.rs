@@ -47,6 +47,14 @@ fn packages() {
 }
 
 #[test]
+fn readme() {
+    let dist = tempfile::tempdir().expect("a directory");
+    let dist = dist.path().display();
+    passes(&format!(r#"scripts/package --programs "${{QUORATE%/*}}" --out '{dist}' --only-deb"#));
+    passes(&format!("scripts/release/cluster-check '{dist}'/*.deb"));
+}
+
+#[test]
 fn compose() {
     passes("scripts/compose-test");
 }

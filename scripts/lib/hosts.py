@@ -1,0 +1,109 @@
+"""Hosts for an isolated test: overlays of this machine, each with its own network, mounts and processes.
+
+The test itself is the operator's workstation. Small scripts stand in for ssh, scp and systemctl.
+"""
+
+import shutil
+import subprocess
+from pathlib import Path
+
+from .isolated import check, run
+
+WORKSTATION = "10.0.0.254"
+SSH = """host=${1#root@}; shift
+exec nsenter --target "$(cat "$HOME/hosts/$host.pid")" --net --mount --pid --uts --root --wd \\
+    env -i -C /root HOME=/root PATH=/usr/local/bin:/usr/sbin:/usr/bin sh -c "$*" </dev/null
+"""
+SCP = """to=${*: -1}; host=${to%%:*}; path=${to#*:}
+[[ $path = /* ]] || path=/root/$path
+exec cp "${@:1:$#-1}" "/proc/$(cat "$HOME/hosts/${host#root@}.pid")/root$path"
+"""
+# Starts or restarts the unit's command as the unit's user, and returns when the agent listens.
+SYSTEMCTL = """setting() { sed -n "s/^$1=//p" /usr/lib/systemd/system/quorate.service; }
+starts() { grep -c 'the HTTP API listens' /agent.log; }
+if [ "$1" = restart ]; then kill "$(cat /agent.pid)" && tail -s 0.1 --pid "$(cat /agent.pid)" -f /dev/null; fi
+for name in $(setting RuntimeDirectory); do
+    export RUNTIME_DIRECTORY=/run/$name
+    install -d -o "$(setting User)" -g "$(setting Group)" "$RUNTIME_DIRECTORY"
+done
+before=$(starts)
+cd "$(setting WorkingDirectory)" && umask "$(setting UMask)"
+setpriv --reuid "$(setting User)" --regid "$(setting Group)" --init-groups \\
+    env $(setting Environment) sh -c "exec $(setting ExecStart)" >>/agent.log 2>&1 &
+echo $! >/agent.pid
+while [ "$(starts)" = "$before" ]; do kill -0 $! || exit 1; sleep 0.1; done
+"""
+# Process 1 of a host. Its arguments are pairs: a file of the workstation, and its path on the host.
+BOOT = """read -r outer_pid _ </proc/self/stat
+mount -t tmpfs tmpfs disk && cd disk && mkdir root upper work
+mount -t overlay overlay -o lowerdir=/,upperdir=upper,workdir=work root
+mount --rbind /dev root/dev
+mount -t proc proc root/proc
+for folder in root run usr/local/bin; do mount -t tmpfs -o mode=755 tmpfs root/$folder; done
+while [ $# -gt 0 ]; do touch "root$2"; mount --bind "$1" "root$2"; shift 2; done
+exec chroot root bash -c "echo $outer_pid; sleep infinity & wait"
+"""
+
+
+def create_network() -> None:
+    """Connects the workstation to a switch, and gives it ssh, scp and the names of the hosts."""
+    home = Path.home()
+    (home / "hosts/disk").mkdir(parents=True)
+    for path, text in {"found/ssh": SSH, "found/scp": SCP, "hosts/systemctl": SYSTEMCTL}.items():
+        (home / path).write_text("#!/bin/bash\n" + text)
+        (home / path).chmod(0o755)
+    (home / "hosts/names").write_text("127.0.0.1 localhost\n")
+    run("mount", "--bind", home / "hosts/names", "/etc/hosts")
+    run(
+        "sh",
+        "-c",
+        f"ip link add site address 02:00:00:00:00:01 up type bridge && ip addr add {WORKSTATION}/24 dev site",
+    )
+
+
+class Host:
+    """A running host at 10.0.0.NUMBER, also known as host-NUMBER.test, with these programs of the workstation."""
+
+    def __init__(self, number: int, programs: list[str]) -> None:
+        self.address = f"10.0.0.{number}"
+        self.name = f"host-{number}.test"
+        self.port = f"to{number}"
+        folder = Path.home() / "hosts"
+        # The log outlasts the host, to be shown after a failure.
+        self.log = Path.home() / f"host-{number}.log"
+        self.log.touch()
+        files = [str(self.log), "/agent.log", "/etc/hosts", "/etc/hosts"]
+        for program in [*programs, str(folder / "systemctl")]:
+            files += [str(shutil.which(program)), f"/usr/local/bin/{Path(program).name}"]
+        unshare = ["unshare", "--net", "--mount", "--uts", "--pid", "--kill-child"]
+        self.boot = subprocess.Popen(
+            [*unshare, "bash", "-ec", BOOT, "boot", *files], cwd=folder, stdout=subprocess.PIPE, text=True
+        )
+        self.pid = self.boot.stdout.readline().strip() if self.boot.stdout else ""
+        check(self.pid.isdigit(), f"{self.address} has booted")
+        for name in (self.address, self.name):
+            (folder / f"{name}.pid").write_text(self.pid)
+        with (folder / "names").open("a") as names:
+            names.write(f"{self.address} {self.name}\n")
+        run("ip", "link", "add", self.port, "type", "veth", "peer", "eth0", "netns", self.pid)
+        run("ip", "link", "set", self.port, "master", "site", "up")
+        self.run(f"ip link set lo up && ip addr add {self.address}/24 dev eth0 && ip link set eth0 up")
+        # Otherwise dpkg updates the index of all manual pages.
+        self.run("rm -f /var/lib/man-db/auto-update")
+
+    def run(self, command: str) -> str:
+        """The output of a command that must succeed, run as root."""
+        return run("ssh", self.address, command)
+
+    def start(self, command: str) -> str:
+        """Starts a server, and returns its process ID on this host."""
+        return self.run(f"(exec {command}\n) >>/agent.log 2>&1 & echo $!").strip()
+
+    def stop(self, pid: str) -> None:
+        self.run(f"kill {pid} && tail -s 0.1 --pid {pid} -f /dev/null")
+
+    def power_off(self) -> None:
+        """No packet tells the other hosts."""
+        run("ip", "link", "set", self.port, "down")
+        self.boot.kill()
+        self.boot.wait()
