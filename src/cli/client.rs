@@ -258,7 +258,7 @@ impl Client {
                 ClientError::Refused(_) | ClientError::Unconnected(..) | ClientError::Unreachable(..)
                     if moves_left > 0 =>
                 {
-                    moves_left -= 1
+                    moves_left -= 1;
                 }
                 ClientError::Refusal { ref message, .. } if is_between_leaders && self.leader_wait.retries(message) => {
                     self.try_another_agent();
