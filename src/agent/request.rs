@@ -24,6 +24,7 @@ pub type ReplyTo<T> = oneshot::Sender<Result<T, ChangeError>>;
 
 /// A message to the loop of the agent.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "most messages are requests, so a box would save nothing")]
 pub enum Message {
     /// A request for the coordinator. The loop serves the other messages by itself.
     Request(Request, ReplyTo<Answer>),

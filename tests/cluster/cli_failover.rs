@@ -50,7 +50,7 @@ impl Pipeline {
     /// The shell is on a fourth host.
     fn on_hosts(first: usize) -> Self {
         let mut site = Site::on_hosts_and(3, 1, "lan", "3200ms", Vec::new());
-        site.shape.more = "insecure = true\n".to_owned();
+        "insecure = true\n".clone_into(&mut site.shape.more);
         for number in 0..3 {
             site.configure(number);
             let mut command = site[number].start_command();

@@ -58,8 +58,10 @@ impl Fleet {
 
     fn provision(&mut self, id: &str) -> usize {
         let world = &mut self.world;
-        let is_free = |host: &usize| !world.hosts[*host].is_provisioned && world.hosts[*host].process.is_none();
-        let host = (1..=HOSTS).map(|step| (self.last_host + step) % HOSTS).find(is_free).expect("a free host");
+        let next = (1..=HOSTS).map(|step| (self.last_host + step) % HOSTS);
+        let free = next.filter(|host| !world.hosts[*host].is_provisioned);
+        // A machine that is still stopping is taken only if there is no other.
+        let host = free.min_by_key(|host| world.hosts[*host].process.is_some()).expect("a free host");
         world.power_off(host);
         world.replace_disk(host);
         world.scenario.witnesses = world.scenario.witnesses & !(1 << host) | u8::from(id.ends_with('w')) << host;

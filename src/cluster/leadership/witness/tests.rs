@@ -9,7 +9,7 @@ use super::super::fixtures::{at, deliver_messages, id, leaders, machine, machine
 use super::*;
 use crate::durable::Durable;
 use crate::leadership::election::Role;
-use crate::leadership::voters::target_size;
+use crate::leadership::voters::selection::target_size;
 use crate::leadership::{Leadership, Peer, Rules, Settings};
 use crate::member::MemberState::{Alive, Down};
 use crate::output::Event;
