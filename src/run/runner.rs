@@ -100,10 +100,11 @@ pub(crate) struct Runner {
 impl Runner {
     /// Executes an attempt. The leader stores its end.
     pub(crate) async fn carry_out(&self, start: &Start) -> RunOutcome {
+        let attempt = Attempt::new(self, start);
         if let Some(success) = success_of(start, Rules::default()) {
-            self.processes.prepare_success(success);
+            self.processes.prepare_success(success).await;
         }
-        Attempt::new(self, start).carry_out().await
+        attempt.carry_out().await
     }
 
     /// Sends the traces of the runs that are over, and forgets these runs.

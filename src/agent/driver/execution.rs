@@ -147,9 +147,11 @@ impl Execution {
     pub(super) fn prepare_successes(&self, runs: impl Iterator<Item = (Success, Vec<Datagram>)>) {
         let of = |(success, datagrams): (Success, _)| {
             let file = successes::file_of(&self.data_dir, success).into_os_string().into_vec();
-            OnSuccess { run: success.run.into_bytes(), datagrams, file }
+            (success.run, OnSuccess { run: success.run.into_bytes(), datagrams, file })
         };
-        self.runner.processes.guardian.on_success(runs.map(of).collect());
+        let (ids, instructions) = runs.map(of).unzip();
+        self.runner.processes.guardian.on_success(instructions);
+        self.runner.processes.prepared.send_replace(ids);
     }
 
     /// The work for which a hand-over or the end of the agent waits.

@@ -1,6 +1,6 @@
 //! The processes of runs: the guardian starts each one under the lease, and this module waits for its end.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -19,6 +19,8 @@ use crate::task::RunId;
 
 /// The part of a failed program's output that its event contains, in bytes.
 const ERROR_TAIL: usize = 2 * 1024;
+/// How long a scheduled command waits for its guardian's instructions. It is better repeated than never started.
+const PREPARE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Gets the output of a process as it comes, each time with the number of lost bytes before it.
 pub(super) type Told<'a> = &'a mut (dyn FnMut(Stream, &[u8], u64) + Send);
@@ -89,6 +91,8 @@ pub(crate) struct Processes {
     pub(crate) interruptions: Interruptions,
     /// The scheduled commands here whose end is not stored. The guardian may have to tell that they have succeeded.
     pub(crate) unstored: watch::Sender<Vec<Success>>,
+    /// The runs of `unstored` for which the guardian has instructions.
+    pub(crate) prepared: watch::Sender<BTreeSet<RunId>>,
     /// The receivers of the guardian's notices.
     waiting: Mutex<BTreeMap<RunKey, mpsc::UnboundedSender<GuardianEvent>>>,
 }
@@ -99,14 +103,18 @@ impl Processes {
             guardian,
             interruptions: Interruptions::default(),
             unstored: watch::Sender::default(),
+            prepared: watch::Sender::default(),
             waiting: Mutex::default(),
         }
     }
 
-    /// Replaces that of an earlier attempt.
-    pub(super) fn prepare_success(&self, success: Success) {
+    /// Replaces the success of an earlier attempt, and waits until the guardian could report it. Otherwise a command
+    /// whose agent is killed right after its start would be repeated.
+    pub(super) async fn prepare_success(&self, success: Success) {
         self.withdraw_success(success.run);
         self.unstored.send_modify(|all| all.push(success));
+        let mut prepared = self.prepared.subscribe();
+        drop(tokio::time::timeout(PREPARE_TIMEOUT, prepared.wait_for(|runs| runs.contains(&success.run))).await);
     }
 
     /// A leader has the end of this run, none needs it, or it cannot be a success any more.
