@@ -4,7 +4,7 @@
 
 mod connection;
 mod failover;
-mod local;
+pub(super) mod local;
 mod origin;
 
 use std::mem::ManuallyDrop;
@@ -74,6 +74,11 @@ impl Client {
     /// A client for commands that repeat a short request until a deadline of their own.
     pub(super) fn for_polling(address: &Address) -> Result<Self, ClientError> {
         Self::with(address, Some(Duration::from_secs(10)))
+    }
+
+    /// A client whose requests give up after `timeout`.
+    pub(super) fn with_timeout(self, timeout: Duration) -> Self {
+        Self { request_timeout: Some(timeout), ..self }
     }
 
     fn with(address: &Address, request_timeout: Option<Duration>) -> Result<Self, ClientError> {

@@ -16,6 +16,10 @@ use crate::definition::duration;
 /// Interval of the requests while waiting.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
+/// The timeout of each request while waiting, so that a powered-off host extends `-wait` by little. It leaves room for
+/// a DNS lookup that has to try a second server.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(7);
+
 /// Flags of `ready`.
 #[derive(Debug, Args)]
 pub(super) struct ReadyArgs {
@@ -49,20 +53,21 @@ fn span(text: &str) -> Result<Duration, String> {
 
 pub(super) fn run(args: &ReadyArgs) -> Result<(), Failure> {
     let client = Client::without_leader_wait(&args.address.pinned())?;
+    let client = if args.wait.is_some() { client.with_timeout(ATTEMPT_TIMEOUT) } else { client };
     let until = args.wait.map(|wait| clock::now().mono + wait);
     loop {
-        let is_last = until.is_none_or(|until| clock::now().mono >= until);
+        let is_last = || until.is_none_or(|until| clock::now().mono >= until);
         if args.json {
             match client.get_whether(GET_READY) {
                 Ok((true, body)) => return print_stdout(&pretty(&body)),
-                Ok((false, body)) if is_last => return print_stdout(&pretty(&body)).and(Err(Failure::new(""))),
-                Err(error) if is_last => return Err(error.into()),
+                Ok((false, body)) if is_last() => return print_stdout(&pretty(&body)).and(Err(Failure::new(""))),
+                Err(error) if is_last() => return Err(error.into()),
                 Ok(_) | Err(_) => {}
             }
         } else {
             match ask(&client, args.live) {
                 Ok(said) => return print_stdout(said),
-                Err(failure) if is_last => return Err(failure),
+                Err(failure) if is_last() => return Err(failure),
                 Err(_) => {}
             }
         }

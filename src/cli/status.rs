@@ -116,7 +116,7 @@ fn render(
     screen.text.push('\n');
     screen.text.push_str(&section(Section::Notes));
     let Some(tasks) = tasks else { return screen.text };
-    if let Some(age) = stale::age(tasks, now) {
+    if let Some(age) = stale::age(tasks, cluster.leader.as_deref(), now) {
         screen.line("Tasks", Style::Warn, &age);
     }
     if !tasks.deleted.is_empty() {

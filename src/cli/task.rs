@@ -207,7 +207,7 @@ fn one_as_json(task: Option<Value>, tasks: &ClusterTasksBody) -> Value {
 /// The age of the data and the pause; empty if a leader has answered and there is none.
 fn stale_head(tasks: &ClusterTasksBody, now: DateTime<FixedOffset>) -> String {
     let pause = tasks.pause.as_ref().map(|pause| format!("The cluster is paused {}", super::pause::text(pause, now)));
-    let lines = stale::age(tasks, now).map(|age| format!("Tasks {age}")).into_iter().chain(pause);
+    let lines = stale::age(tasks, None, now).map(|age| format!("Tasks {age}")).into_iter().chain(pause);
     lines.map(|line| clean(&line) + "\n\n").collect()
 }
 

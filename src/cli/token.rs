@@ -58,7 +58,7 @@ pub(super) struct BootstrapArgs {
     /// File or directory with the agent's configuration, to find its data_dir; repeatable
     #[arg(long = "config-file", visible_alias = "config-dir", value_name = "PATH")]
     config: Vec<PathBuf>,
-    /// The agent's data directory with its admin.sock [default: quorate-data]
+    /// The agent's data directory with its admin.sock [default: quorate-data, or else that of this host's service]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
     /// Print JSON
@@ -160,7 +160,15 @@ fn socket(args: &BootstrapArgs) -> Result<PathBuf, Failure> {
     let world = Environment::read();
     let dir = match &args.data_dir {
         Some(dir) => dir.clone(),
-        None if args.config.is_empty() => PathBuf::from(config::DATA_DIR),
+        None if args.config.is_empty() => {
+            let default = PathBuf::from(config::DATA_DIR);
+            if !default.join(config::ADMIN_SOCKET).exists()
+                && let Ok(Some(socket)) | Err(socket) = super::client::local::find_socket()
+            {
+                return Ok(socket);
+            }
+            default
+        }
         None => {
             let overrides = Overrides::default();
             let settings = config::load(&args.config, &overrides, &world.env, &world.hostname, &world.cwd);

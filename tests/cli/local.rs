@@ -88,6 +88,7 @@ fn root_and_the_service_user_need_no_flags_and_a_token_keeps_its_role() {
         assert!(host.succeeds(user, "status").contains("edge-1"));
         host.succeeds(user, "reload");
     }
+    assert!(host.succeeds(ROOT, "token bootstrap").starts_with("qrt_"));
     host.fails(ROOT, "leave -auto-approve", "409");
     host.fails(OTHER_USER, "status", "with sudo");
     host.fails(ROOT, "status -http-addr localhost:8558", "connection refused");

@@ -1,9 +1,8 @@
 //! Finds the admin socket of this host's agent, for a command that has no address and cannot use the default one.
 
 use std::io::ErrorKind;
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-
-use tokio::net::UnixStream;
 
 use super::connection::Connection;
 use crate::api::USE_TOKEN_HEADER;
@@ -26,7 +25,7 @@ pub(super) async fn connect(
     token: Option<&Token>,
     cause: ClientError,
 ) -> Result<Connection, ClientError> {
-    let problem = match find_socket().await {
+    let problem = match find_socket() {
         Ok(None) => return Err(cause),
         Err(path) => format!("only root and the agent's user may use {}: run this command with sudo", path.display()),
         Ok(Some(_)) if token.is_none() && address.trust()?.identity.is_some() => {
@@ -50,13 +49,13 @@ pub(super) async fn connect(
 }
 
 /// The socket on which an agent listens. Fails with a path that this user may not use.
-async fn find_socket() -> Result<Option<PathBuf>, PathBuf> {
+pub(in crate::cli) fn find_socket() -> Result<Option<PathBuf>, PathBuf> {
     // The usual places come first, so that an error in the configuration files does not hide a running agent.
     let usual = [PathBuf::from(SERVICE_DIR), Path::new(SERVICE_DIR).join(DATA_DIR)];
     let mut denied = None;
     for directory in usual.into_iter().chain(std::iter::once_with(configured_data_dir).flatten()) {
         let path = directory.join(ADMIN_SOCKET);
-        match UnixStream::connect(&path).await {
+        match UnixStream::connect(&path) {
             Ok(_) => return Ok(Some(path)),
             Err(error) if error.kind() == ErrorKind::PermissionDenied => denied = denied.or(Some(path)),
             Err(_) => {}
