@@ -46,7 +46,7 @@ pub(crate) fn view(epoch: u64, members: &[(&str, MemberState)]) -> View {
         restored: Epoch(0),
         strands_learners: false,
         former_voters: [].into(),
-        awaits_vote: None,
+        readiness_obstacle: None,
         replication_faults: Vec::new(),
         lower_ids: None,
         needed: members.len() / 2 + 1,

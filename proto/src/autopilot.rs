@@ -1,8 +1,7 @@
 //! Autopilot messages (version 8): probes of the network paths that replication uses, and the reports that members
 //! exchange with the leader. No safety rule depends on them.
 
-use bincode::{Decode, Encode};
-
+use crate::bincode_derive::{Decode, Encode};
 use crate::{Epoch, MemberId};
 
 /// The content of [`crate::message::Body::Autopilot`].
@@ -45,11 +44,13 @@ pub struct MemberReport {
     /// For how many more milliseconds its data directory counts as new. Zero for an old one.
     pub new_for_ms: u32,
     /// The member waits for the leader's permission to become ready.
-    pub awaits_readiness: bool,
+    pub asks_readiness: bool,
     /// The member cannot store writes.
     pub disk_full: bool,
     /// The voters that do not answer its probes.
     pub unreachable: Vec<(MemberId, Protocol)>,
+    /// The member has reached every live voter that is not at fault itself, so it could take a vote.
+    pub reaches_voters: bool,
 }
 
 /// What only the leader knows about the cluster.

@@ -215,9 +215,10 @@ fn bodies() -> Vec<(String, Body)> {
         Body::Autopilot(AutopilotMessage::Echo { protocol: Protocol::Udp, padding: vec![0; 3] }),
         Body::Autopilot(AutopilotMessage::Member(MemberReport {
             new_for_ms: 600_000,
-            awaits_readiness: true,
+            asks_readiness: true,
             disk_full: false,
             unreachable: vec![(voter("b").id, Protocol::Tcp)],
+            reaches_voters: false,
         })),
         Body::Autopilot(AutopilotMessage::Leader(LeaderReport {
             epoch: Epoch(7),

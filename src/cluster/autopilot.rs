@@ -1,6 +1,6 @@
 //! Autopilot: finds out which members are new and which can really replicate, and gates the readiness of a new agent.
 //!
-//! Voters probe each other, and the leader also probes the learners that are next in line ([`probes`]). Every member reports
+//! Voters and the learners that are next in line for a vote probe all voters ([`probes`]). Every member reports
 //! to the leader, which collects the reports ([`census`]) and replies with what it knows. The leader's [`Assessment`]
 //! steers its choice of voters. Like gossip, all of this is advice: no safety rule depends on it (I12).
 //!
@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use quorate_proto::autopilot::{AutopilotMessage, Cause, Fault, LeaderReport, MemberReport};
+use quorate_proto::autopilot::{AutopilotMessage, Cause, Fault, LeaderReport, MemberReport, Protocol};
 use quorate_proto::message::{Header, Voter};
 use quorate_proto::{Epoch, MemberId, codec};
 
@@ -69,8 +69,8 @@ impl<'a> Context<'a> {
     }
 
     /// The members that this agent must be able to replicate with.
-    fn partners(self) -> Vec<(&'a MemberId, &'a Peer)> {
-        if self.settings.mode == LeadershipMode::Alive || !self.is_enabled() || !self.votes() {
+    fn partners(self, is_next_in_line: bool) -> Vec<(&'a MemberId, &'a Peer)> {
+        if self.settings.mode == LeadershipMode::Alive || !self.is_enabled() || !is_next_in_line && !self.votes() {
             return Vec::new();
         }
         let voter = |voter: &Voter| self.present(&voter.id).filter(|(_, peer)| peer.instance == voter.instance);
@@ -103,11 +103,14 @@ pub(crate) struct Autopilot {
     new_until: Duration,
     gate: Gate,
     probes: Probes,
-    /// The leadership to which `census`, `last_report` and `reply` belong.
+    /// Until when this agent counts as next in line for a vote, because the leader probes it.
+    next_in_line_until: Duration,
+    /// The leadership to which `census` and `last_report` belong.
     term: Option<(MemberId, Epoch)>,
     census: Census,
-    last_report: Option<Duration>,
-    /// The leader's last reply, and when it expires.
+    /// When this agent last reported, and whether it reached the voters then.
+    last_report: Option<(Duration, bool)>,
+    /// The last reply of a leader, and when it expires. Its faults outlast that leader, so that the election knows them.
     reply: Option<(LeaderReport, Duration)>,
     faults: Vec<Fault>,
     lower_ids: Option<String>,
@@ -126,6 +129,7 @@ impl Autopilot {
             new_until: now.mono.saturating_add(new_for),
             gate: if leadership.is_formed() { first_gate(context, !new_for.is_zero()) } else { Gate::Joining },
             probes: Probes::new(interval),
+            next_in_line_until: Duration::ZERO,
             term: None,
             census: Census::default(),
             last_report: None,
@@ -172,23 +176,30 @@ impl Autopilot {
         match message {
             AutopilotMessage::Probe { protocol, confirmed, padding } => {
                 self.outbox.push((peer.addr, AutopilotMessage::Echo { protocol, padding }));
-                if confirmed && *from < context.me().id {
+                if context.leadership.leader() == Some(from) {
+                    self.next_in_line_until = now + self.interval * probes::ATTEMPTS * 2;
+                }
+                // The leader never skips a learner, which learns its place in line from these probes.
+                if confirmed
+                    && context.leadership.voters().iter().any(|voter| voter.id == *from)
+                    && *from < context.me().id
+                {
                     self.probes.skip_next(from, protocol, now);
                 }
             }
             AutopilotMessage::Echo { protocol, .. } => self.probes.handle_echo(from, protocol, now),
             AutopilotMessage::Member(report) if context.leads() => {
                 let member = Voter { id: from.clone(), instance: peer.instance };
-                let reply = self.reply_to(context, &member, report.awaits_readiness);
+                let reply = self.reply_to(context, &member, report.asks_readiness);
                 self.outbox.push((peer.addr, AutopilotMessage::Leader(reply)));
-                let ttl = self.report_period(context, &member) * REPORT_PERIODS;
+                let ttl = self.report_period(context, true) * REPORT_PERIODS;
                 self.census.handle_report(&member, &context.me().id, report, ttl, now);
             }
             AutopilotMessage::Leader(mut reply) if self.term == Some((from.clone(), reply.epoch)) => {
                 if let Some(verdict) = reply.readiness.take() {
                     self.handle_verdict(context, verdict);
                 }
-                self.reply = Some((reply, now + self.report_period(context, &context.me()) * REPORT_PERIODS));
+                self.reply = Some((reply, now + self.report_period(context, context.votes()) * REPORT_PERIODS));
                 self.next_step = now;
             }
             AutopilotMessage::Member(_) | AutopilotMessage::Leader(_) => {}
@@ -205,13 +216,13 @@ impl Autopilot {
         let term = leadership.leader().zip(leadership.durable().promised.as_ref().map(|promise| promise.epoch));
         if term != self.term.as_ref().map(|(leader, epoch)| (leader, *epoch)) {
             self.term = term.map(|(leader, epoch)| (leader.clone(), epoch));
-            (self.census, self.last_report, self.reply) = (Census::default(), None, None);
+            (self.census, self.last_report) = (Census::default(), None);
         } else if now.mono < self.next_step {
             return None;
         }
         self.next_step = now.mono + self.interval / 4;
         self.reply.take_if(|(_, until)| now.mono >= *until);
-        let partners = context.partners();
+        let partners = context.partners(self.is_next_in_line(context));
         self.outbox.extend(self.probes.advance(&partners, now.mono));
         let lagging = partners.iter().filter_map(|(id, peer)| {
             Some((*id, leadership.lags_at(&Voter { id: (*id).clone(), instance: peer.instance }, now)?))
@@ -219,46 +230,66 @@ impl Autopilot {
         self.census.advance(lagging, now.mono);
         self.report(context);
         self.faults = self.find_faults(context);
-        let of_leader = self.reply.as_ref().and_then(|(reply, _)| reply.lower_id.clone());
+        let of_leader = self.current_reply().and_then(|reply| reply.lower_id.clone());
         self.lower_ids = leadership.explain_lower_ids(now).map(|own| of_leader.unwrap_or(own));
-        Some(if context.leads() { self.assess(context) } else { Assessment::default() })
+        Some(self.assess(context, &partners))
+    }
+
+    fn is_next_in_line(&self, context: Context<'_>) -> bool {
+        context.now.mono < self.next_in_line_until
+    }
+
+    fn current_reply(&self) -> Option<&LeaderReport> {
+        let ((reply, _), (_, epoch)) = self.reply.as_ref().zip(self.term.as_ref())?;
+        (reply.epoch == *epoch).then_some(reply)
+    }
+
+    /// A voter that has never answered this agent's probes, although no fault is attributed to it.
+    fn unreached_voter(&self, context: Context<'_>) -> Option<(&MemberId, Protocol)> {
+        let voters = context.leadership.voters();
+        let is_blamed = |id: &MemberId| self.faults.iter().any(|it| it.member == *id && it.peer != context.me().id);
+        self.probes.unverified().find(|(id, _)| voters.iter().any(|voter| voter.id == **id) && !is_blamed(id))
     }
 
     /// Sends this agent's report when it is due. A leader answers its own question.
     fn report(&mut self, context: Context<'_>) {
         let Context { leadership, now, .. } = context;
-        let awaits_readiness = matches!(self.gate, Gate::Leader(_)) && leadership.has_caught_up();
-        if awaits_readiness && context.leads() {
+        let asks_readiness = matches!(self.gate, Gate::Leader(_)) && leadership.has_caught_up();
+        if asks_readiness && context.leads() {
             return self.handle_verdict(context, leadership.check_readiness(&context.me(), now));
         }
         let Some(leader) = leadership.leader().and_then(|id| context.peers.get(id)) else { return };
         if !leader.has_autopilot() || !context.is_enabled() {
             return self.handle_verdict(context, Ok(()));
         }
-        let is_urgent = awaits_readiness || self.reply.is_none();
-        let period = if is_urgent { self.interval / 2 } else { self.report_period(context, &context.me()) };
-        if self.last_report.is_some_and(|last| now.mono < last + period) {
+        let is_urgent = asks_readiness || self.current_reply().is_none();
+        let is_probing = self.is_next_in_line(context) || context.votes();
+        let reaches_voters = is_probing && self.unreached_voter(context).is_none();
+        let period = if is_urgent { self.interval / 2 } else { self.report_period(context, is_probing) };
+        if self.last_report.is_some_and(|(last, reached)| now.mono < last + period && reached == reaches_voters) {
             return;
         }
-        self.last_report = Some(now.mono);
+        self.last_report = Some((now.mono, reaches_voters));
         let report = MemberReport {
             new_for_ms: u32::try_from(self.new_until.saturating_sub(now.mono).as_millis()).unwrap_or(u32::MAX),
-            awaits_readiness,
+            asks_readiness,
+            reaches_voters,
             disk_full: leadership.disk_full().is_some(),
             unreachable: self.probes.failed().map(|(id, protocol)| (id.clone(), protocol)).collect(),
         };
         self.outbox.push((leader.addr, AutopilotMessage::Member(report)));
     }
 
-    fn report_period(&self, context: Context<'_>, member: &Voter) -> Duration {
-        let crowd = if context.leadership.voters().contains(member) { 0 } else { context.peers.len() };
+    /// Only members that probe can find faults. The others may report rarely.
+    fn report_period(&self, context: Context<'_>, is_probing: bool) -> Duration {
+        let crowd = if is_probing { 0 } else { context.peers.len() };
         (self.interval * 2).max(REPORT_SPACING * u32::try_from(crowd).unwrap_or(u32::MAX))
     }
 
-    fn reply_to(&self, context: Context<'_>, member: &Voter, awaits_readiness: bool) -> LeaderReport {
+    fn reply_to(&self, context: Context<'_>, member: &Voter, asks_readiness: bool) -> LeaderReport {
         let mut reply = LeaderReport {
             epoch: self.term.as_ref().map_or(Epoch(0), |(_, epoch)| *epoch),
-            readiness: awaits_readiness.then(|| context.leadership.check_readiness(member, context.now)),
+            readiness: asks_readiness.then(|| context.leadership.check_readiness(member, context.now)),
             lower_id: self.lower_ids.clone(),
             faults: self.faults.clone(),
         };
@@ -268,18 +299,17 @@ impl Autopilot {
         reply
     }
 
-    /// Takes the leader's decision on readiness. A new voter must also have reached each of the other voters.
+    /// Takes the leader's decision on readiness. An agent that probes must also have reached each voter.
     fn handle_verdict(&mut self, context: Context<'_>, verdict: Result<(), String>) {
         if !matches!(self.gate, Gate::Leader(_)) {
             return;
         }
-        self.outbox.extend(self.probes.advance(&context.partners(), context.now.mono));
-        let voters = context.leadership.voters();
-        let unverified = self.probes.unverified().find(|(id, _)| voters.iter().any(|voter| voter.id == **id));
-        let unverified = unverified.map(|(id, protocol)| {
-            format!("this agent has not reached the voter {id} over {} yet", faults::name(protocol))
+        self.outbox.extend(self.probes.advance(&context.partners(self.is_next_in_line(context)), context.now.mono));
+        let unreached = self.unreached_voter(context).and_then(|(id, protocol)| {
+            let (addr, protocol) = (context.peers.get(id)?.addr, faults::name(protocol));
+            Some(format!("this agent has not reached the voter {id} ({addr}) over {protocol} yet"))
         });
-        self.gate = verdict.err().or(unverified).map_or(Gate::Vacancy, Gate::Leader);
+        self.gate = unreached.or(verdict.err()).map_or(Gate::Vacancy, Gate::Leader);
     }
 
     /// The members that answer the leader but have stored nothing for twice the time in which a probe finds a fault.
@@ -301,14 +331,22 @@ impl Autopilot {
         faults::attribute(all, is_voter, context.leadership.leader())
     }
 
-    fn assess(&self, context: Context<'_>) -> Assessment {
-        let me = context.me().id;
-        let instance = |id: &MemberId| context.peers.get(id).map(|peer| peer.instance);
-        let cut_off = self.faults.iter().filter(|it| it.involves(&me)).flat_map(|it| [&it.member, &it.peer]);
+    fn assess(&self, context: Context<'_>, partners: &[(&MemberId, &Peer)]) -> Assessment {
+        let (me, voters) = (context.me().id, context.leadership.voters());
+        let ids = voters.iter().map(|voter| &voter.id);
+        let live: Vec<_> = ids.filter(|id| **id == me || context.present(id).is_some()).collect();
+        let isolated = faults::isolated(&self.faults, &live, voters.len() / 2 + 1);
+        if !context.leads() {
+            return Assessment { isolated, ..Assessment::default() };
+        }
+        let learners = partners.iter().filter(|(id, peer)| peer.has_autopilot() && !live.contains(id));
+        let failing = self.faults.iter().map(|fault| if fault.member == me { &fault.peer } else { &fault.member });
+        let failing = failing.chain(self.stalled(context.now)).filter_map(|id| context.peers.get(id));
         Assessment {
             new: self.census.new_members(),
-            unverified: self.probes.unverified().filter_map(|(id, _)| instance(id)).collect(),
-            failing: cut_off.chain(self.stalled(context.now)).filter_map(instance).collect(),
+            unverified: learners.map(|(_, peer)| peer.instance).filter(|it| !self.census.reaches_voters(*it)).collect(),
+            failing: failing.map(|peer| peer.instance).collect(),
+            isolated,
         }
     }
 }

@@ -322,11 +322,11 @@ impl Cluster {
             } else {
                 self.leadership.former_voters().into()
             },
-            awaits_vote: None,
+            readiness_obstacle: None,
             replication_faults: self.autopilot.faults().to_vec(),
             lower_ids: self.autopilot.lower_ids().cloned(),
         };
-        fresh.awaits_vote = self.autopilot.check_gate(&fresh, &self.leadership);
+        fresh.readiness_obstacle = self.autopilot.check_gate(&fresh, &self.leadership);
         self.report_faults(&fresh);
         // The lists are compared apart, because `==` would read all members also if they are one list.
         let (before, members) = (std::mem::take(&mut self.view.members), std::mem::take(&mut fresh.members));

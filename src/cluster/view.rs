@@ -178,7 +178,7 @@ pub struct View {
     /// The voters that were removed last. Only a leader's list is current.
     pub former_voters: Arc<[MemberId]>,
     /// The voter change that this process waits for before it first becomes ready.
-    pub awaits_vote: Option<String>,
+    pub readiness_obstacle: Option<String>,
     /// The pairs of live members that cannot replicate with each other.
     pub replication_faults: Vec<Fault>,
     /// Why live members with a lower ID than the leader's do not lead. `None`: there are none.
@@ -213,7 +213,7 @@ impl View {
             tiebreaker: None,
             version: ClusterVersion::default(),
             former_voters: [].into(),
-            awaits_vote: None,
+            readiness_obstacle: None,
             replication_faults: Vec::new(),
             lower_ids: None,
         }

@@ -88,6 +88,16 @@ fn the_lowest_id_that_joins_later_interrupts_no_run_and_status_says_why_it_waits
 }
 
 #[test]
+fn a_step_down_does_not_delay_another_lower_id() {
+    let mut site = cluster(Task::once("web"));
+    output_of(&site, 0, &["step-down"]);
+    wait_status(&site, 1, "a1 has a lower ID, but was asked to step down");
+    let lowest = join(&mut site, "a0");
+    site.wait_leader(lowest, &[0, 1, 2]);
+    site.end();
+}
+
+#[test]
 fn status_gives_the_commands_that_restore_fault_tolerance_after_an_overlap() {
     let mut site = cluster(Task::once("web"));
     join(&mut site, "b1");

@@ -52,7 +52,7 @@ pub(super) fn follower() -> ClusterSnapshot {
         restored: Epoch(0),
         strands_learners: false,
         former_voters: [].into(),
-        awaits_vote: None,
+        readiness_obstacle: None,
         replication_faults: Vec::new(),
         lower_ids: None,
         needed: 2,

@@ -21,16 +21,16 @@ pub(super) fn health(view: &View, tenure: &Tenure, shows_tasks: bool, disk_full:
     let no_vote = if is_stranded {
         Some(format!("this agent {NEVER_A_VOTE}"))
     } else {
-        view.awaits_vote.as_ref().map(|why| format!("{why}; wait before you stop another agent"))
+        view.readiness_obstacle.as_ref().map(|why| format!("{why}; wait before you stop another agent"))
     };
+    let no_data = cut_off(view).or_else(|| behind(view, tenure, shows_tasks).map(str::to_owned));
     let checks = vec![
         majority(view, founding.clone()),
         check("leader", no_leader(view, tenure), leader(view)),
-        check("caught-up", behind(view, tenure, shows_tasks).map(str::to_owned), "this agent has the leader's data"),
+        check("caught-up", no_data, "this agent has the leader's data"),
         check("vote", no_vote, "this agent has its vote, or needs none"),
         check("disk", disk_full.map(str::to_owned), "the disk is writable"),
         check("stopping", ending.map(str::to_owned), "not stopping"),
-        check("replication", cut_off(view), "this agent can replicate with the leader"),
     ];
     Health {
         not_ready: stopping.or(disk_full).or(tenure.unreadable()).map(str::to_owned).or(founding),
@@ -80,6 +80,8 @@ fn leader(view: &View) -> String {
 
 fn majority(view: &View, founding: Option<String>) -> Check {
     let count = format!("{} of {} voters alive, {} needed", view.voters_alive, view.voters, view.needed);
-    let few = view.mode == LeadershipMode::Quorum && view.voters_alive < view.needed;
+    // Only the leader of a pair knows that it has the vote of the Consul witness.
+    let has_witness_vote = view.tiebreaker.is_some() && view.leader.as_ref().is_some_and(|it| *it != view.observer);
+    let few = view.mode == LeadershipMode::Quorum && view.voters_alive < view.needed && !has_witness_vote;
     check("majority", founding.or_else(|| few.then(|| format!("no majority: {count}"))), count)
 }

@@ -12,6 +12,8 @@ use quorate_proto::{Instance, MemberId, Seq};
 pub(super) struct Census {
     /// Until when each data directory is new.
     new_until: BTreeMap<Instance, Duration>,
+    /// The members whose last report says that they reach the voters.
+    verified: BTreeSet<Instance>,
     /// The faults that each member has reported, and when that report expires.
     reported: BTreeMap<MemberId, (Vec<Fault>, Duration)>,
     /// The members that are missing committed writes: their last batch, and since when they have been there.
@@ -28,6 +30,11 @@ impl Census {
         now: Duration,
     ) {
         self.new_until.insert(from.instance, now + Duration::from_millis(report.new_for_ms.into()));
+        if report.reaches_voters {
+            self.verified.insert(from.instance);
+        } else {
+            self.verified.remove(&from.instance);
+        }
         let network = report.unreachable.into_iter().map(|(peer, protocol)| (peer, Cause::Network(protocol)));
         let all = network.chain(report.disk_full.then(|| (leader.clone(), Cause::Storage)));
         let faults = all.map(|(peer, cause)| Fault { member: from.id.clone(), peer, cause }).collect();
@@ -47,6 +54,10 @@ impl Census {
 
     pub(super) fn new_members(&self) -> BTreeSet<Instance> {
         self.new_until.keys().copied().collect()
+    }
+
+    pub(super) fn reaches_voters(&self, member: Instance) -> bool {
+        self.verified.contains(&member)
     }
 
     pub(super) fn reported_faults(&self) -> impl Iterator<Item = Fault> {

@@ -1,5 +1,7 @@
 //! Attributes replication faults to members, and describes them for operators.
 
+use std::collections::BTreeSet;
+
 use quorate_proto::MemberId;
 use quorate_proto::autopilot::{Cause, Fault, Protocol};
 
@@ -28,9 +30,19 @@ pub(super) fn attribute(
             std::mem::swap(&mut fault.member, &mut fault.peer);
         }
     }
+    // A learner is not at fault for a voter that other voters cannot reach either.
+    let blamed: Vec<MemberId> = faults.iter().map(|fault| fault.member.clone()).collect();
+    faults.retain(|fault| is_voter(&fault.member) || !blamed.contains(&fault.peer));
     faults.sort();
     faults.dedup();
     faults
+}
+
+/// The `live` voters that faults keep from replicating with `needed` voters, themselves included.
+pub(super) fn isolated(faults: &[Fault], live: &[&MemberId], needed: usize) -> BTreeSet<MemberId> {
+    let is_broken = |one, other| one != other && faults.iter().any(|it| it.involves(one) && it.involves(other));
+    let reached = |id| live.iter().filter(|other| !is_broken(id, **other)).count();
+    live.iter().filter(|id| reached(**id) < needed.min(live.len())).map(|id| (*id).clone()).collect()
 }
 
 /// One sentence for each member and cause: the members, their addresses, the protocol, and what to check.
@@ -87,5 +99,6 @@ mod tests {
         assert_eq!(attributed("ba ca"), "ab ac");
         assert_eq!(attributed("ab"), "ba", "the leader works with the third voter");
         assert_eq!(attributed("ab ax ay"), "ba xa ya", "learners do not count against a voter");
+        assert_eq!(attributed("ab xb"), "ba");
     }
 }

@@ -34,6 +34,9 @@ use crate::lease::Lease;
 use crate::output::{Event, WriteId};
 use crate::settings::LeadershipMode;
 
+/// After so many leases, the probe results from before a leader became active have expired.
+const ISOLATION_AFTER_GRANTS: u32 = 12;
+
 /// The leadership must end at once, for this reason.
 #[derive(Debug)]
 pub(crate) struct Lost(pub(crate) String);
@@ -54,6 +57,8 @@ struct Raise {
 #[derive(Debug, Clone, Hash)]
 pub(crate) struct Leading {
     since: Duration,
+    /// When the recovery ended.
+    active_since: Option<Duration>,
     followers: Followers,
     renewals: Renewals,
     writes: Writes,
@@ -62,6 +67,8 @@ pub(crate) struct Leading {
     hand_over: Option<HandOver>,
     /// Why a lower ID has to wait for the leadership ([`Self::postpone_hand_over`]).
     postponement: Option<Postponement>,
+    /// The successor of the transfer that was postponed.
+    postponed_successor: Option<MemberId>,
     /// Its last raise of the cluster version after the recovery.
     raise: Option<Raise>,
     /// The mark of a recovery of several batches, which is sent when they are committed (R23).
@@ -80,6 +87,7 @@ impl Leading {
         }
         Self {
             since: now.mono,
+            active_since: None,
             followers,
             renewals: Renewals::new(lease, rounds, now),
             writes: Writes::new(claim.epoch, now),
@@ -87,6 +95,7 @@ impl Leading {
             forgetting: Forgetting::default(),
             hand_over: None,
             postponement: None,
+            postponed_successor: None,
             raise: None,
             unsent_mark: None,
         }
@@ -173,6 +182,7 @@ impl Leading {
         self.watch_window(now)?;
         self.watch_restore(node, now)?;
         self.watch_writes(node, succession, now)?;
+        self.watch_isolation(node, succession, now)?;
         if self.renewals.send_due(node, &mut self.followers, &self.writes, now) {
             self.extend_window(node, now);
         }
@@ -259,6 +269,7 @@ impl Leading {
 
     fn activate(&mut self, node: &mut Node, now: Now) {
         self.writes.end_recovery();
+        self.active_since = Some(now.mono);
         node.note_leadership(self.epoch(), now);
         node.outputs.event(Event::LeaseGained(self.renewals.lease));
         if self.is_suspended() {
@@ -402,6 +413,20 @@ impl Leading {
         )
     }
 
+    /// A leader that cannot replicate with a majority resigns if another voter can, because an orderly transfer would wait
+    /// for writes. The recovery of a large store can delay probes, so their results count only some time after it.
+    fn watch_isolation(&self, node: &Node, succession: &mut Succession, now: Now) -> Result<(), Lost> {
+        let isolated = &node.assessment.isolated;
+        if !isolated.contains(&node.me.id)
+            || self.active_since.is_none_or(|since| now.mono < since + node.timing.grant * ISOLATION_AFTER_GRANTS)
+            || succession.candidates(node).iter().all(|id| isolated.contains(*id))
+        {
+            return Ok(());
+        }
+        succession.step_back(node, now);
+        lost("it cannot replicate with a majority of the voters, and another voter can")
+    }
+
     /// V1: the leader raises the version as soon as all support a higher one.
     fn raise_version(&mut self, node: &mut Node, now: Now) -> Result<(), Lost> {
         let may = self.is_active() && self.raising().is_none();
@@ -517,7 +542,7 @@ impl Leading {
 
     /// Hands the leadership to a lower id that has been alive for long enough and has caught up, unless runs are active.
     fn settle(&mut self, node: &mut Node, succession: &Succession, now: Now) -> Result<(), Lost> {
-        if !self.is_settled() || self.postponement.is_some() {
+        if !self.is_settled() || self.postponement == Some(Postponement::ActiveRuns) {
             return Ok(());
         }
         let Some(id) = hand_over::settled_successor(node, succession, self, now) else { return Ok(()) };
@@ -548,6 +573,13 @@ impl Leading {
     /// Gives up a leadership transfer to a lower ID until the postponement is cleared.
     pub(crate) fn postpone_hand_over(&mut self, postponement: Option<Postponement>) {
         self.postponement = postponement;
-        self.hand_over.take_if(|hand_over| postponement.is_some() && hand_over.after_runs);
+        let given_up = self.hand_over.take_if(|hand_over| postponement.is_some() && hand_over.after_runs);
+        self.postponed_successor = given_up.and_then(|hand_over| hand_over.successor);
+    }
+
+    /// Active runs delay every successor. The other reasons concern one member.
+    fn postponement_of(&self, id: &MemberId) -> Option<Postponement> {
+        self.postponement
+            .filter(|why| *why == Postponement::ActiveRuns || self.postponed_successor.as_ref() == Some(id))
     }
 }

@@ -37,7 +37,7 @@ fn reason(node: &Node, election: &Election, id: &MemberId, peer: Option<&Peer>, 
     } else if version::is_too_old(node, id) {
         "is too old for the cluster version"
     } else if !node.voters().contains(&member) {
-        return why_no_vote(node, election, &member);
+        return why_no_vote(node, election, &member, now);
     } else if let Some((leading, peer)) = election.leading().zip(peer) {
         match hand_over::delay(node, &election.succession, leading, (id, peer), now) {
             Some(Delay::Postponed(Postponement::ActiveRuns)) => "waits for the leader's active runs to finish",
@@ -46,7 +46,9 @@ fn reason(node: &Node, election: &Election, id: &MemberId, peer: Option<&Peer>, 
             Some(Delay::Withdrawn) => "has given up the leadership",
             Some(Delay::ClockDiffers) => "its clock runs at another rate than the leader's",
             Some(Delay::CannotReplicate) => CANNOT_REPLICATE,
-            Some(Delay::Settling) => "`settle` has not passed since it started or the leader changed",
+            Some(Delay::Settling) => {
+                return format!("must first follow this leader for {}", settle_text(node, id, now));
+            }
             Some(Delay::CatchingUp) | None => "is catching up for the leadership transfer",
         }
     } else if is_unable(node, id) {
@@ -57,7 +59,7 @@ fn reason(node: &Node, election: &Election, id: &MemberId, peer: Option<&Peer>, 
     text.to_owned()
 }
 
-fn why_no_vote(node: &Node, election: &Election, learner: &Voter) -> String {
+fn why_no_vote(node: &Node, election: &Election, learner: &Voter, now: Now) -> String {
     let is_older = |id: &MemberId| node.peers.get(id).is_some_and(|peer| !peer.has_autopilot());
     if node.assessment.failing.contains(&learner.instance) {
         CANNOT_REPLICATE.to_owned()
@@ -72,6 +74,13 @@ fn why_no_vote(node: &Node, election: &Election, learner: &Voter) -> String {
     } else if swap::pending(node).is_some() {
         "has no vote until the current voter change is complete".to_owned()
     } else {
-        "has no vote until it has caught up and has been alive for `settle`".to_owned()
+        format!("has no vote until it has caught up and has been alive for {}", settle_text(node, &learner.id, now))
     }
+}
+
+/// How long this member must be alive, and why that is longer than usual.
+pub(super) fn settle_text(node: &Node, id: &MemberId, now: Now) -> String {
+    let time = node.peers.settle_time(id, node.timing.settle, now.mono);
+    let extended = if time > node.timing.settle { ", extended after repeated failures" } else { "" };
+    format!("{time:?} (`settle`{extended})")
 }

@@ -140,7 +140,7 @@ fn sources() -> (Sources, (watch::Sender<Arc<TasksSnapshot>>, watch::Sender<Heal
         assert!(own.contains(&format!("check(\"{name}\"")), "{name} is no check of /readyz any more");
         Check { name, passed: true, text: String::new() }
     };
-    let checks = ["majority", "leader", "caught-up", "vote", "disk", "stopping", "replication"].map(check).into();
+    let checks = ["majority", "leader", "caught-up", "vote", "disk", "stopping"].map(check).into();
     let all =
         [Dependency::Consul, Dependency::Inventory, Dependency::Vault, Dependency::Terraform, Dependency::WorkingDir]
             .map(|of| (of, Finding::Passed))

@@ -214,3 +214,38 @@ fn a_replacement_without_tcp_to_any_one_voter_is_not_ready() -> Checked {
     }
     Ok(())
 }
+
+#[test]
+fn a_lowest_id_that_reaches_only_the_leader_gets_no_vote() -> Checked {
+    let mut fleet = cluster("b c d");
+    let leaderships = fleet.world.led.len();
+    fleet.world.block(Protocol::Tcp, |from, to| from == 3 && to != 0);
+    fleet.create("a");
+    fleet.pass(15 * SECOND)?;
+    all_explain(&mut fleet, "a has a lower ID, but cannot replicate")?;
+    assert_eq!((fleet.voters().as_str(), fleet.world.led.len()), ("b c d", leaderships));
+    assert!(fleet.tolerates(1) && !fleet.is_ready("a"));
+    fleet.world.blocked.clear();
+    voters_become(&mut fleet, "a c d")
+}
+
+#[test]
+fn a_leader_that_cannot_replicate_resigns_until_it_is_repaired() -> Checked {
+    let mut fleet = cluster("a b c");
+    fleet.world.block(Protocol::Tcp, |_, to| to == 0);
+    fleet.until("the next voter leads", 18 * SECOND, |fleet| fleet.leader() == Some("b"))?;
+    let leaderships = fleet.world.led.len();
+    fleet.pass(30 * SECOND)?;
+    assert_eq!(fleet.world.led.len(), leaderships);
+    fleet.world.blocked.clear();
+    fleet.until("the lowest ID leads again", 20 * SECOND, |fleet| fleet.leader() == Some("a"))
+}
+
+#[test]
+fn a_failover_passes_over_a_voter_that_cannot_replicate() -> Checked {
+    let mut fleet = cluster("a b c d e");
+    fleet.world.block(Protocol::Tcp, |from, to| from == 1 || to == 1);
+    fleet.pass(20 * SECOND)?;
+    fleet.destroy("a", false);
+    fleet.until("a healthy voter leads", SECOND, |fleet| fleet.leader() == Some("c"))
+}

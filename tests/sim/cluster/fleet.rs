@@ -115,7 +115,8 @@ impl Fleet {
         if holds {
             return Ok(());
         }
-        let state = |view: &View| format!("{} follows {:?}, awaits {:?}", view.observer, view.leader, view.awaits_vote);
+        let state =
+            |view: &View| format!("{} follows {:?}, awaits {:?}", view.observer, view.leader, view.readiness_obstacle);
         let states: Vec<String> = self.views().map(state).collect();
         let text = format!("expected that {what}; voters: {}; {}", self.voters(), states.join("; "));
         Err(Violation { invariant: "maintenance", text, at: self.world.real() })
@@ -135,7 +136,7 @@ impl Fleet {
 
     pub(super) fn is_ready(&self, id: &str) -> bool {
         let view = self.view(id);
-        view.leader.is_some() && view.caught_up && view.awaits_vote.is_none()
+        view.leader.is_some() && view.caught_up && view.readiness_obstacle.is_none()
     }
 
     pub(super) fn leader(&self) -> Option<&str> {

@@ -61,8 +61,11 @@ impl World {
             if view.leader.as_ref() != Some(id) {
                 return Some(format!("{} believes that {:?} leads, not {id}", host.id, view.leader));
             }
-            if lowest && (view.awaits_vote.is_some() || !view.replication_faults.is_empty()) {
-                return Some(format!("{} is not ready: {:?} {:?}", host.id, view.awaits_vote, view.replication_faults));
+            if lowest && (view.readiness_obstacle.is_some() || !view.replication_faults.is_empty()) {
+                return Some(format!(
+                    "{} is not ready: {:?} {:?}",
+                    host.id, view.readiness_obstacle, view.replication_faults
+                ));
             }
             let alive =
                 view.members.iter().filter(|m| m.state == quorate_core::cluster::member::MemberState::Alive).count();

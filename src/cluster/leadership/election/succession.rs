@@ -116,7 +116,7 @@ impl Succession {
 
     /// Voters that may lead now, lowest id first (the Omega rule), without witnesses and agents that are too old. Those
     /// that recently gave the leadership up count only when there is no other candidate. Those that cannot do the work
-    /// come last.
+    /// or cannot replicate with a majority come last.
     pub(crate) fn candidates<'a>(&self, node: &'a Node) -> Vec<&'a MemberId> {
         let willing = candidates_but(node, |id| self.withdrawn.contains_key(id));
         if !willing.is_empty() {
@@ -303,7 +303,7 @@ fn candidates_but(node: &Node, excluded: impl Fn(&MemberId) -> bool) -> Vec<&Mem
     };
     let mut ids = node.voter_ids();
     ids.retain(|id| may(id));
-    ids.sort_by_cached_key(|id| (is_unable(node, id), *id));
+    ids.sort_by_cached_key(|id| (node.assessment.isolated.contains(*id), is_unable(node, id), *id));
     ids
 }
 

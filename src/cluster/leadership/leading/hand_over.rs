@@ -68,7 +68,7 @@ pub(crate) fn delay(
         Some(Delay::Withdrawn)
     } else if leading.followers.get(id).is_some_and(|follower| follower.clock_differs) {
         Some(Delay::ClockDiffers)
-    } else if let Some(postponement) = leading.postponement {
+    } else if let Some(postponement) = leading.postponement_of(id) {
         Some(Delay::Postponed(postponement))
     } else if now.mono < peer.alive_since.max(leading.since) + settle {
         Some(Delay::Settling)

@@ -47,15 +47,17 @@ impl Peer {
     }
 }
 
-/// What a leader's autopilot knows about the data directories of other members. No safety rule depends on it.
+/// What autopilot knows about the members, by data directory. No safety rule depends on it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct Assessment {
     /// Members that first joined the cluster recently.
     pub new: BTreeSet<Instance>,
-    /// Members that have not answered their first probes yet.
+    /// Learners that are next in line, and have not shown yet that they reach all voters.
     pub unverified: BTreeSet<Instance>,
-    /// Members that are alive, but cannot replicate with the leader.
+    /// Members that are alive, but cannot replicate with the leader or with a healthy voter.
     pub failing: BTreeSet<Instance>,
+    /// Voters that cannot replicate with a majority, so they could not lead. Followers know only these.
+    pub isolated: BTreeSet<MemberId>,
 }
 
 /// The other members as membership knows them now, and what was noted when that changed.

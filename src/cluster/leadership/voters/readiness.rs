@@ -10,7 +10,7 @@ use crate::leadership::election::{Election, tiebreaker};
 use crate::leadership::leading::Leading;
 use crate::leadership::leading::hand_over::{self, Delay};
 use crate::leadership::node::Node;
-use crate::leadership::witness;
+use crate::leadership::{lower_ids, witness};
 
 const CHANGING: &str = "the leader is changing the voters";
 
@@ -21,8 +21,7 @@ pub(crate) fn check(node: &Node, election: &Election, agent: &Voter, now: Now) -
     let selection = leading.selection(node, &election.succession);
     let is_learner = !voters.0.contains(agent);
     if is_learner && !selection.is_stable(&agent.id, now) {
-        let settle = node.peers.settle_time(&agent.id, node.timing.settle, now.mono);
-        return Err(format!("this agent has not been alive for `settle` ({settle:?}) yet"));
+        return Err(format!("this agent must first be alive for {}", lower_ids::settle_text(node, &agent.id, now)));
     }
     if is_learner && voters.0.iter().any(|voter| voter.id == agent.id) {
         return Err(format!(
@@ -32,7 +31,7 @@ pub(crate) fn check(node: &Node, election: &Election, agent: &Voter, now: Now) -
     }
     let is_suspect = is_learner && selection.learners(voters).all(|(learner, _)| learner != *agent);
     if is_suspect || node.assessment.unverified.contains(&agent.instance) {
-        return Err("the leader cannot replicate to this agent yet".to_owned());
+        return Err("this agent has not shown yet that it can replicate with all voters".to_owned());
     }
     // A change is due even if its learner is a few writes behind at this moment.
     let answers = |learner: &Voter| learner == agent || leading.followers().hears(learner, node.timing.grant, now);

@@ -283,12 +283,12 @@ impl Selection<'_> {
     }
 
     fn learners_ready(&self, old: &Voters, now: Now) -> Vec<Voter> {
-        let is_verified = |learner: &Voter| !self.node.assessment.unverified.contains(&learner.instance);
-        self.learners_settled(old, now).filter(|learner| is_verified(learner) && self.is_ready(learner, now)).collect()
+        self.learners_settled(old, now).filter(|learner| self.is_ready(learner, now)).collect()
     }
 
     pub(crate) fn is_ready(&self, voter: &Voter, now: Now) -> bool {
         self.followers.has(&voter.id, voter.instance, self.committed, self.node.timing.grant, now)
+            && !self.node.assessment.unverified.contains(&voter.instance)
     }
 
     /// Whether the data directory of this voter is lost, because another one answers under its id. At its address this

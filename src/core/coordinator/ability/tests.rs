@@ -210,7 +210,7 @@ impl Leader {
             restored: Epoch(0),
             strands_learners: false,
             former_voters: [].into(),
-            awaits_vote: None,
+            readiness_obstacle: None,
             replication_faults: Vec::new(),
             lower_ids: None,
             cluster: None,
