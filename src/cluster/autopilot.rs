@@ -103,7 +103,7 @@ pub(crate) struct Autopilot {
     new_until: Duration,
     gate: Gate,
     probes: Probes,
-    /// Until when this agent counts as next in line for a vote, because the leader probes it.
+    /// Until when this agent counts as next in line for a vote, because it is being probed.
     next_in_line_until: Duration,
     /// The leadership to which `census` and `last_report` belong.
     term: Option<(MemberId, Epoch)>,
@@ -176,9 +176,7 @@ impl Autopilot {
         match message {
             AutopilotMessage::Probe { protocol, confirmed, padding } => {
                 self.outbox.push((peer.addr, AutopilotMessage::Echo { protocol, padding }));
-                if context.leadership.leader() == Some(from) {
-                    self.next_in_line_until = now + self.interval * probes::ATTEMPTS * 2;
-                }
+                self.next_in_line_until = now + self.interval * probes::ATTEMPTS * 2;
                 // The leader never skips a learner, which learns its place in line from these probes.
                 if confirmed
                     && context.leadership.voters().iter().any(|voter| voter.id == *from)

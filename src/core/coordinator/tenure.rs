@@ -302,7 +302,9 @@ impl Tenure {
         let me = &state.settings.me;
         let view = &state.view;
         let others = || view.members.iter().filter(|it| it.id != *me && it.voter && it.state == MemberState::Alive);
-        let next = others().filter(|it| it.role == AgentRole::Agent).min_by_key(|it| state.abilities.is_marked(&it.id));
+        let next = others()
+            .filter(|it| it.role == AgentRole::Agent)
+            .min_by_key(|it| (!view.can_replicate(&it.id), state.abilities.is_marked(&it.id)));
         let refusal = match (&mut self.leading, next) {
             (None, _) => match &view.leader {
                 Some(leader) => format!("{me} does not lead, {leader} does: ask there"),

@@ -79,7 +79,9 @@ fn the_lowest_id_takes_the_vote_of_a_down_voter_or_of_the_lowest_agent() -> Chec
             fleet.destroy(down, false);
         }
         join(&mut fleet, joins)?;
-        fleet.pass(4 * SETTLE)?;
+        // The transfer waits for a moment without active runs.
+        fleet.until("the lowest ID leads", TEN_MINUTES, |fleet| fleet.leader() == Some(leader))?;
+        fleet.pass(2 * SETTLE)?;
         assert_eq!((fleet.voters().as_str(), fleet.leader()), (voters, Some(leader)), "{joins} joins {first}");
     }
     Ok(())

@@ -41,25 +41,29 @@ fn replace_all(fleet: &mut Fleet, old: &[String], new: &[String], gate: Gate, rn
     fleet.world.trace(|| format!("{order:?}: {old:?} to {new:?}"));
     fleet.bootstrap()?;
     fleet.pass(if rng.percent(50) { TEN_MINUTES } else { 0 })?;
+    let began = fleet.world.real();
     for (at, id) in new.iter().enumerate() {
         if order == Order::StopFirst {
             fleet.destroy(&old[at], rng.percent(50));
         }
         fleet.pass([0, 0, 400 * MS, SETTLE, 3 * SETTLE][rng.index(5)])?;
         fleet.create(id);
-        fleet.until(&format!("{id} becomes ready ({order:?})"), 6 * SETTLE, |fleet| gate(fleet, id))?;
+        // A new witness cannot replace an agent. If a lower ID has turned an old voter into a spare, it waits for that spare.
+        let limit = 6 * SETTLE + if id.ends_with('w') && order != Order::StopFirst { TEN_MINUTES } else { 0 };
+        fleet.until(&format!("{id} becomes ready ({order:?})"), limit, |fleet| gate(fleet, id))?;
         match order {
             Order::StartFirst => fleet.destroy(&old[at], rng.percent(50)),
             Order::Overlap if at > 0 => fleet.destroy(&old[at - 1], rng.percent(50)),
             Order::StopFirst | Order::Overlap => {}
         }
     }
-    let mut limit = 6 * SETTLE;
     if order == Order::Overlap {
         fleet.pass(3 * SETTLE)?;
         fleet.destroy(&old[old.len() - 1], rng.percent(50));
-        limit += TEN_MINUTES;
     }
+    // After a long rollout, the last learner may have become a spare.
+    let may_wait = order == Order::Overlap || fleet.world.real() + 3 * SETTLE > began + TEN_MINUTES;
+    let limit = 6 * SETTLE + if may_wait { TEN_MINUTES } else { 0 };
     let mut sorted = new.to_vec();
     sorted.sort();
     let lowest = sorted.iter().find(|id| !id.ends_with('w')).map(String::as_str);
