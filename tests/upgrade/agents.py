@@ -314,5 +314,7 @@ def has_command(program: Path, *words: str) -> bool:
 
 def cluster_version(program: Path) -> int:
     """The newest cluster version of a program, known by a command that came with it."""
+    if b"-encrypt-file" in subprocess.run([program, "start", "-h"], capture_output=True, check=False).stdout:
+        return 8
     commands = {"inventory": 7, "snapshot": 6, "ready": 5}
     return next((version for name, version in commands.items() if has_command(program, name)), 1)
