@@ -38,9 +38,11 @@ pub(super) fn attribute(
     faults
 }
 
-/// The `live` voters that faults keep from replicating with `needed` voters, themselves included.
+/// The `live` voters that network faults keep from reaching `needed` voters, themselves included. Another leader would
+/// not help a voter that stores nothing.
 pub(super) fn isolated(faults: &[Fault], live: &[&MemberId], needed: usize) -> BTreeSet<MemberId> {
-    let is_broken = |one, other| one != other && faults.iter().any(|it| it.involves(one) && it.involves(other));
+    let broken = || faults.iter().filter(|fault| fault.cause != Cause::Storage);
+    let is_broken = |one, other| one != other && broken().any(|it| it.involves(one) && it.involves(other));
     let reached = |id| live.iter().filter(|other| !is_broken(id, **other)).count();
     live.iter().filter(|id| reached(**id) < needed.min(live.len())).map(|id| (*id).clone()).collect()
 }
@@ -91,6 +93,17 @@ mod tests {
             |ends: &str| Fault { member: id(&ends[..1]), peer: id(&ends[1..]), cause: Cause::Network(Protocol::Tcp) };
         let faults = attribute(paths.split(' ').map(fault).collect(), |it| it.as_str() <= "c", Some(&id("a")));
         faults.iter().map(|it| format!("{}{}", it.member, it.peer)).collect::<Vec<_>>().join(" ")
+    }
+
+    #[test]
+    fn only_the_network_isolates_a_leader() {
+        let [a, b, c] = ["a", "b", "c"].map(id);
+        let isolated_by = |cause| {
+            let faults = [&b, &c].map(|member| Fault { member: member.clone(), peer: a.clone(), cause });
+            isolated(&faults, &[&a, &b, &c], 2)
+        };
+        assert_eq!(isolated_by(Cause::Network(Protocol::Tcp)), BTreeSet::from([a.clone()]));
+        assert_eq!(isolated_by(Cause::Storage), BTreeSet::new());
     }
 
     #[test]
