@@ -63,6 +63,8 @@ const OLD_SEEDS: &[(&str, u64)] = &[
     // A voter that had promised an epoch to the losing claimant refused the winner for ever (healing).
     ("three", 47),
     ("three", 59),
+    // An uncommitted removal of a voter leaves a new key on one follower (R23).
+    ("lying", 10_971),
     // A renewal granted a longer time than a restarted voter waits for (I6).
     ("mixed", 2762),
     ("mixed", 2782),

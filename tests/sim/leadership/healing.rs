@@ -4,7 +4,9 @@
 use std::time::Duration;
 
 use quorate_core::cluster::leadership::Leadership;
+use quorate_core::cluster::leadership::registers::{FORMER_VOTERS_KEY, SWAP_KEY};
 
+use quorate_proto::Stamp;
 use quorate_proto::identity::AgentRole;
 use quorate_proto::message::{VOTERS_KEY, Value, Voter, decode_voters};
 
@@ -120,7 +122,7 @@ impl World {
         if voters.len() < odd {
             return Some(format!("{} voters of {odd} that could be", voters.len()));
         }
-        if let Some(behind) = self.machines().find(|m| m.durable().registers != machine.durable().registers) {
+        if let Some(behind) = self.machines().find(|m| !has_same_registers(m, machine)) {
             return Some(format!("{} has not all that {} has", behind.process().id, machine.process().id));
         }
         let lacks = |h: &&super::node::Host| h.disk.lacks_contents();
@@ -154,4 +156,14 @@ impl World {
         let mut candidates = voters.0.iter().filter(leads);
         lost * 2 >= voters.0.len() || candidates.all(|v| self.lost.contains_key(v))
     }
+}
+
+/// A follower may also keep the new key of an uncommitted batch from an earlier epoch, which the next recovery deletes (R23).
+fn has_same_registers(follower: &Leadership, leader: &Leadership) -> bool {
+    let (own, agreed) = (&follower.durable().registers, &leader.durable().registers);
+    // The clients write all of their keys again, so only those of a voter change can be left over.
+    let is_leftover = |key: &str, stamp: Stamp| {
+        [SWAP_KEY, FORMER_VOTERS_KEY].contains(&key) && !agreed.contains_key(key) && stamp.epoch < leader.epoch()
+    };
+    own.iter().filter(|(key, (stamp, _))| !is_leftover(key, *stamp)).eq(agreed)
 }
