@@ -83,6 +83,8 @@ pub enum GuardianEvent {
         swept: u32,
         /// The kernel killed a process of it, because the run needed more memory than its bounds allow.
         out_of_memory: bool,
+        /// When the last process exited. An agent that was frozen gets this event much later.
+        at: Now,
     },
     /// The guardian is gone. Step down, then call [`Guardian::sweep_orphans`]. This is the last notice. It does not
     /// come after [`Guardian::bye`].
@@ -578,7 +580,7 @@ impl Listener {
                 }
                 return self.output(run, stream, bytes, lost);
             }
-            FromGuardian::Exited { run, exit, by, swept, out_of_memory } => {
+            FromGuardian::Exited { run, exit, by, swept, out_of_memory, at: Ends { boot, mono } } => {
                 self.shared.state().runs.remove(&run);
                 self.shared.state().lossless.remove(&run);
                 self.shared.record();
@@ -588,7 +590,7 @@ impl Listener {
                         drop(self.notices.send(last).await);
                     }
                 }
-                GuardianEvent::Exited { run, exit, by, swept, out_of_memory }
+                GuardianEvent::Exited { run, exit, by, swept, out_of_memory, at: Now { mono, boot } }
             }
         };
         // This fails when the receiver was dropped. The handle may still be used to stop runs.

@@ -51,6 +51,11 @@ impl Ends {
         self.boot.saturating_sub(now.boot).min(self.mono.saturating_sub(now.mono))
     }
 
+    /// How long ago the authority ended, by the clock that has advanced further. `None`: it has not ended.
+    pub(super) fn overdue(self, now: Now) -> Option<Duration> {
+        now.boot.checked_sub(self.boot).max(now.mono.checked_sub(self.mono))
+    }
+
     /// The later end on each clock.
     pub(super) fn max(self, other: Self) -> Self {
         Self { boot: self.boot.max(other.boot), mono: self.mono.max(other.mono) }
@@ -68,6 +73,7 @@ pub(super) struct EncodedSpawn {
     pub(super) stdin: Vec<u8>,
     pub(super) launch: Launch,
     pub(super) grace: Duration,
+    pub(super) has_successor: bool,
     pub(super) keep: u32,
     pub(super) lossless: bool,
     pub(super) epoch: Epoch,
@@ -207,7 +213,7 @@ pub(super) enum FromGuardian {
     /// Some output. `lost` bytes before it were dropped because the agent did not read.
     Output { run: RunKey, stream: Stream, bytes: Vec<u8>, lost: u64 },
     /// Nothing of the run is left.
-    Exited { run: RunKey, exit: Exit, by: Cause, swept: u32, out_of_memory: bool },
+    Exited { run: RunKey, exit: Exit, by: Cause, swept: u32, out_of_memory: bool, at: Ends },
 }
 
 /// Where output came from.

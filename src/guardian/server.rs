@@ -158,6 +158,8 @@ impl Server {
             while let Some(message) = self.agent.poll_message() {
                 self.handle_message(message, clock::now());
             }
+            // After a pause of the machine, these runs are already executing again.
+            self.runs.values_mut().for_each(|run| run.kill_if_overdue(clock::now()));
             self.runs.values_mut().for_each(Run::pump);
             self.report_starts();
             self.handle_time(clock::now());
@@ -370,8 +372,8 @@ impl Server {
         if self.agent.has_capacity() {
             for (run, ended) in std::mem::take(&mut self.finished) {
                 if ended.outputs.iter().all(output::Output::is_empty) || !self.agent.is_open() {
-                    let Finished { exit, by, swept, out_of_memory, .. } = ended;
-                    self.agent.send(&FromGuardian::Exited { run, exit, by, swept, out_of_memory });
+                    let Finished { exit, by, swept, out_of_memory, at, .. } = ended;
+                    self.agent.send(&FromGuardian::Exited { run, exit, by, swept, out_of_memory, at });
                 } else {
                     self.finished.insert(run, ended);
                 }

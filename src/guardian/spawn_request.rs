@@ -31,6 +31,9 @@ pub struct Spawn {
     pub launch: Launch,
     /// Between SIGINT and SIGKILL.
     pub grace: Duration,
+    /// Whether another agent may repeat the run. That agent counts the grace period from the end of the lease, so the
+    /// guardian must too, even if the machine was paused then.
+    pub has_successor: bool,
     /// How many bytes of each output stream the guardian keeps while the agent does not read; the newest stay.
     pub keep: u32,
     /// Nothing of its standard output is dropped: the process waits while `keep` bytes are unread.
@@ -48,6 +51,7 @@ impl Spawn {
             stdin: Vec::new(),
             launch: Launch::default(),
             grace: Duration::from_secs(30),
+            has_successor: false,
             keep: 64 * 1024,
             lossless: false,
         }
@@ -63,6 +67,7 @@ impl Spawn {
             stdin: self.stdin,
             launch: self.launch,
             grace: self.grace,
+            has_successor: self.has_successor,
             keep: self.keep,
             lossless: self.lossless,
             epoch,

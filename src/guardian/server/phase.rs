@@ -64,6 +64,17 @@ impl Phase {
         }
     }
 
+    /// Skips the remaining steps before SIGKILL, because the lease ended too long ago. Returns whether there were any.
+    pub(super) fn kill(&mut self, now: Now) -> bool {
+        let cause = match self {
+            Self::Running => Cause::Deadline,
+            Self::Interrupted { .. } | Self::Leftovers { .. } => self.cause(),
+            Self::Killing { .. } => return false,
+        };
+        *self = Self::Killing { cause, since: now };
+        true
+    }
+
     /// Whether all processes must be checked now, and not only the main one and the time.
     pub(super) fn needs_scan(&self, main: bool, now: Now) -> bool {
         match self {

@@ -34,6 +34,7 @@ pub(super) struct Run {
     /// The start of its program.
     pub(super) startup: Startup,
     grace: Duration,
+    has_successor: bool,
     streams: Streams,
     swept: BTreeSet<(i32, u64)>,
 }
@@ -64,6 +65,8 @@ pub(super) struct Finished {
     pub(super) swept: u32,
     /// The kernel killed something of it because it needed more memory than it may have.
     pub(super) out_of_memory: bool,
+    /// When the guardian found that no process was left.
+    pub(super) at: Ends,
 }
 
 impl Run {
@@ -91,6 +94,7 @@ impl Run {
             cgroups: RunCgroups { tracking: cgroup, limits: bounded },
             startup,
             grace: order.grace,
+            has_successor: order.has_successor,
             streams: Streams {
                 stdin: Some((stdin, order.stdin, 0)),
                 outputs: vec![
@@ -118,10 +122,25 @@ impl Run {
 
     /// Begins to stop it. The first call sends SIGINT to the group.
     pub(super) fn stop(&mut self, cause: Cause, grace: Option<Duration>, now: Now) {
-        if self.phase.stop(cause, grace.unwrap_or(self.grace), now) && self.has_main() {
+        self.kill_if_overdue(now);
+        let grace = grace.unwrap_or(self.grace).min(self.grace_left(now).unwrap_or(Duration::MAX));
+        if self.phase.stop(cause, grace, now) && self.has_main() {
             signals::send_group(self.pid, Signal::INT);
             // A stopped process (SIGSTOP) would not react to SIGINT.
             signals::send_group(self.pid, Signal::CONT);
+        }
+    }
+
+    /// The rest of the grace period, as a successor counts it. `None`: there is no successor, or the lease has not ended.
+    fn grace_left(&self, now: Now) -> Option<Duration> {
+        self.ends.overdue(now).filter(|_| self.has_successor).map(|overdue| self.grace.saturating_sub(overdue))
+    }
+
+    /// Kills a run whose grace period has expired, for example while the machine was paused. No SIGINT is sent, because
+    /// Terraform responds to that by writing its state, which would replace the successor's.
+    pub(super) fn kill_if_overdue(&mut self, now: Now) {
+        if self.grace_left(now) == Some(Duration::ZERO) && self.has_main() && self.phase.kill(now) {
+            signals::send_group(self.pid, Signal::KILL);
         }
     }
 
@@ -181,13 +200,14 @@ impl Run {
     }
 
     /// Removes its cgroups and returns its result. Call it when no process is left.
-    pub(super) fn finish(mut self) -> Finished {
+    pub(super) fn finish(mut self, now: Now) -> Finished {
         self.streams.outputs.iter_mut().for_each(Output::finish);
         // This must be read before the cgroup is removed.
         let out_of_memory = self.cgroups.limits.as_ref().is_some_and(LimitCgroups::ran_out_of_memory);
         self.cgroups.remove();
         Finished {
             out_of_memory,
+            at: Ends { boot: now.boot, mono: now.mono },
             outputs: self.streams.outputs,
             // It is finished only after its main process was waited for.
             exit: self.exit.unwrap_or(Exit::Signal(0)),

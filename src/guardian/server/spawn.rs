@@ -93,7 +93,7 @@ impl Server {
         if run.exit == Some(Exit::Code(0)) && failure.is_none() {
             self.notices.note_success(key.id().into_bytes(), run.ends);
         }
-        let finished = run.finish();
+        let finished = run.finish(clock::now());
         match failure {
             Some(why) => self.agent.send(&FromGuardian::Refused { run: key, why: Refusal::System(why) }),
             None => drop(self.finished.insert(key, finished)),

@@ -5,11 +5,13 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use quorate_proto::identity::AgentRole;
 use quorate_proto::{BootNonce, MemberId, codec};
 use tokio::sync::Notify;
 
 use super::Transport;
 use crate::clock;
+use crate::cluster::member::MemberState;
 use crate::cluster::{Feature, Lease};
 use crate::coordinator::Plan;
 use crate::delegation::calls::{Call, ExecutorProcess, Reply};
@@ -78,6 +80,13 @@ impl DelegatedLeases {
     /// Whether this run is executed for a leader that has delegated it.
     pub(crate) fn holds(&self, run: RunId) -> bool {
         lock(&self.runs).contains_key(&run)
+    }
+
+    /// Whether the cluster has another member that could run a task, even if that member is down now.
+    pub(crate) fn has_other_agents(&self) -> bool {
+        let view = self.transport.views.borrow();
+        let mut others = view.members.iter().filter(|member| member.id != view.observer);
+        others.any(|member| member.role == AgentRole::Agent && (member.voter || member.state != MemberState::Left))
     }
 
     /// The runs that are executed here for leaders.

@@ -107,6 +107,7 @@ impl RunContext<'_> {
         let mut spawn = Spawn::new(RunKey::new(self.start.task.as_str(), self.start.run.uuid()), argv, dir);
         spawn.launch = self.secrets.launch();
         spawn.grace = self.start.spec.grace;
+        spawn.has_successor = self.authority.delegated.has_other_agents();
         spawn
     }
 
