@@ -50,6 +50,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long messages of the core may stay unacknowledged. TCP doubles its pauses during a partition, so the old connection
 /// would stay silent for many seconds after it. A new leader could not read the data of the voters in that time.
 const STALL_TIMEOUT: Duration = Duration::from_secs(2);
+/// If a peer has not answered for this long, further requests get a new connection, for the same reason. The old one stays
+/// open for the requests that it has carried.
+const SILENCE_MAX: Duration = Duration::from_millis(500);
 /// A connection without traffic is closed after this time, unless somebody waits for an answer over it.
 const IDLE_TIMEOUT: Duration = Duration::from_mins(2);
 /// Limit of simultaneous connections that have proved that they have the key.
@@ -90,6 +93,14 @@ struct Link {
     waiting: Waiting,
     /// Whether the peer knows [`Frame::Forward`]; empty until it was asked.
     knows_callers: Arc<OnceCell<bool>>,
+    /// When the first [`Control::ask`] since the last answer was sent, by `Now::mono`.
+    silent_since: Arc<std::sync::Mutex<Option<Duration>>>,
+}
+
+impl Link {
+    fn is_usable(&self) -> bool {
+        !self.frames.is_closed() && lock(&self.silent_since).is_none_or(|since| clock::now().mono < since + SILENCE_MAX)
+    }
 }
 
 /// The control plane of one agent. Cheap to clone.
@@ -199,6 +210,7 @@ impl Control {
     /// Sends a request to a peer. `None`: there was no answer in time, so the outcome is unknown.
     pub async fn ask(&self, to: SocketAddr, request: ApiRequest, limit: Duration) -> Option<ApiResponse> {
         let link = self.link(to, Traffic::Requests).await;
+        lock(&link.silent_since).get_or_insert(clock::now().mono);
         self.exchange(&link, |number| Frame::Request(number, Unsigned::new(request)), limit).await
     }
 
@@ -235,6 +247,7 @@ impl Control {
             Ok(()) => timeout(limit, answer).await.ok().and_then(Result::ok),
             Err(_) => None,
         };
+        lock(&link.silent_since).take_if(|_| answer.is_some());
         link.waiting.lock().await.remove(&number);
         answer
     }
@@ -247,13 +260,14 @@ impl Control {
 
     async fn link(&self, to: SocketAddr, traffic: Traffic) -> Link {
         let mut links = self.shared.outbound.links.lock().await;
-        if let Some(link) = links.get(&(to, traffic)).filter(|link| !link.frames.is_closed()) {
+        if let Some(link) = links.get(&(to, traffic)).filter(|link| link.is_usable()) {
             return link.clone();
         }
         // Members can change their addresses, so links that have ended are removed here.
         links.retain(|_, link| !link.frames.is_closed());
         let (frames, queue) = mpsc::channel(QUEUE);
-        let link = Link { frames, waiting: Waiting::default(), knows_callers: Arc::default() };
+        let link =
+            Link { frames, waiting: Waiting::default(), knows_callers: Arc::default(), silent_since: Arc::default() };
         links.insert((to, traffic), link.clone());
         let (this, waiting) = (self.clone(), link.waiting.clone());
         tokio::spawn(async move {
