@@ -51,7 +51,9 @@ pub(super) fn log(event: &Event) {
             let successor = successor.as_ref().map_or("nobody", |id| id.as_str());
             info!(successor, reason = why, why, "handing leadership over");
         }
-        Event::Released { epoch, by } => debug!(%epoch, member = %by, %by, "the runs of that epoch have ended there"),
+        Event::Released { epoch, by, .. } => {
+            debug!(%epoch, member = %by, %by, "the runs of that epoch have ended there");
+        }
         Event::DecidesAlone => {
             warn!("the other agent is lost: this one continues without it, with the vote of the witness in Consul");
         }

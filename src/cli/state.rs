@@ -18,7 +18,7 @@ use crate::api::bodies::{States, TaskState};
 use crate::api::endpoints::{DISMISS_STATE, GET_STATE, GET_STATE_HISTORY, GET_STATES, PUSH_STATE, RESTORE_STATE};
 use crate::clock;
 use crate::state::holds::size_warning;
-use crate::state::{CONTENT_MAX, Summary, VersionSummary};
+use crate::state::{CONTENT_MAX, SetAsideSummary, Summary, VersionSummary};
 use crate::text_file::ReadError;
 
 /// Lines of the note about a state that was not saved. It contains a command, which must not be cut.
@@ -239,6 +239,9 @@ fn render_list(states: &[Summary], now: DateTime<FixedOffset>, color: Color) -> 
         }
         for errored in &state.errored {
             table.note(Style::Bad, &errored.text, ERRORED_LINES);
+            for line in orphan_lines(errored) {
+                table.note(Style::Warn, &line, ERRORED_LINES);
+            }
         }
     }
     table.render(color)
@@ -267,8 +270,22 @@ fn render_history(state: &Summary, now: DateTime<FixedOffset>, color: Color) -> 
     for errored in &state.errored {
         text.push_str(&color.apply(Style::Bad, &clean(&errored.text)));
         text.push('\n');
+        text.extend(orphan_lines(errored).iter().map(|line| clean(line) + "\n"));
     }
     text
+}
+
+/// One line for each resource that only this unsaved state has.
+fn orphan_lines(errored: &SetAsideSummary) -> Vec<String> {
+    let Some(orphans) = &errored.orphaned.0 else { return Vec::new() };
+    if orphans.count == 0 {
+        return vec!["nothing is orphaned: the stored state has every resource of that file".to_owned()];
+    }
+    let mut lines: Vec<String> =
+        orphans.addresses.iter().map(|address| format!("may be orphaned: {address}")).collect();
+    let unlisted = orphans.count.saturating_sub(lines.len() as u64);
+    lines.extend((unlisted > 0).then(|| format!("may be orphaned: {unlisted} not shown here")));
+    lines
 }
 
 fn by(version: &VersionSummary) -> String {
@@ -296,7 +313,7 @@ pub(super) fn size(bytes: u64) -> String {
 mod tests {
     use super::super::status::samples::sample;
     use super::*;
-    use crate::state::{LockSummary, SetAsideSummary};
+    use crate::state::LockSummary;
 
     const NO_COLOUR: Color = Color { enabled: false };
 
@@ -326,6 +343,7 @@ mod tests {
             agent: "cts-02".to_owned(),
             path,
             found_ms: 0,
+            orphaned: crate::state::Unencoded(None),
             text: "task fw: a run of cts-02 could not save its state".to_owned(),
             command,
         };

@@ -182,6 +182,8 @@ pub enum Event {
         epoch: Epoch,
         /// The agent that released it.
         by: MemberId,
+        /// Whether the agent is exiting or dead, and so will report nothing else about these runs.
+        is_final: bool,
     },
     /// This agent leads: its state is recovered on a majority, it may act.
     LeaseGained(Lease),

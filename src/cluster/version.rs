@@ -82,6 +82,10 @@ pub enum Feature {
     DelegatedInspection,
     /// Members probe each other, report to the leader and finish voter swaps. This depends on the version of each member.
     Autopilot,
+    /// An agent reports the exits of runs that lost their leader. This depends on the version of the leader.
+    ExitReports,
+    /// The index of a state lists the resources that only an unsaved state has.
+    OrphanLists,
 }
 
 impl Feature {
@@ -108,7 +112,7 @@ impl Feature {
             | Self::WholeRevisions
             | Self::Inventory
             | Self::Rollout => 7,
-            Self::Autopilot => 8,
+            Self::Autopilot | Self::ExitReports | Self::OrphanLists => 8,
         }
     }
 
@@ -138,6 +142,8 @@ impl Feature {
             Self::RecoveryMark => "marking the end of a recovery",
             Self::DelegatedInspection => "an inspection on another member",
             Self::Autopilot => "autopilot",
+            Self::ExitReports => "exit reports",
+            Self::OrphanLists => "listing orphaned resources",
             Self::Relays => "relays between learners",
             Self::RetryLater => "`retry_later` with `executors = \"members\"`",
         }

@@ -18,6 +18,7 @@
 //! | [`removals`] | requests to remove a member that is down |
 //! | [`runs`] | the journal entries and the event of each run |
 //! | [`successes`] | which scheduled commands have succeeded although their agent could not store that |
+//! | [`detached_runs`] | what follows when a run that lost its leader is heard of again |
 //! | [`turns`] | when a deployment gets a task that is busy |
 //! | [`revisions`] | the revision of each run |
 //! | [`definitions`] | what follows when files count, or a task gets another revision |
@@ -45,6 +46,7 @@ mod definitions;
 mod delegator;
 mod deployments;
 mod desired;
+mod detached_runs;
 mod events;
 mod first_init;
 mod leader_state;
@@ -191,11 +193,17 @@ impl Coordinator {
                 self.tenure.hand_over(successor.as_ref(), *after_runs, &self.runs, state);
             }
             Event::MemberChanged(change) => state.tell_member(change),
-            Event::Released { epoch, by } => self.recovery.handle_released(*epoch, by, state),
+            Event::Released { epoch, by, is_final } => {
+                self.recovery.handle_released(*epoch, by, state);
+                if *is_final {
+                    detached_runs::handle_death_notice(by, |run| run.boot.is_none() && run.epoch == *epoch, state);
+                }
+            }
             Event::RunsEnded { id, boot } => {
                 let process = ExecutorProcess { id: id.clone(), boot: *boot };
                 self.delegator.handle_process_ended(&process, &mut self.runs, state);
                 self.recovery.handle_process_ended(&process, state);
+                detached_runs::handle_death_notice(id, |run| run.boot == Some(*boot), state);
             }
             Event::RunSucceeded(success) => {
                 state.successes.note(*success, false, time.wall);
@@ -334,6 +342,13 @@ impl Coordinator {
                 state
                     .recorder
                     .hold(Held::Reply(id, Reply::Revision(counted.and_then(|it| serde_json::to_vec(&it).ok()), None)));
+            }
+            Some(_) if let Call::Detached { agent, runs } = &call => {
+                if self.tenure.takes_changes(state) {
+                    detached_runs::handle_report(id, agent, runs, &mut self.recovery, state);
+                } else {
+                    state.emit(Output::Reply(id, Reply::NotLeading));
+                }
             }
             // The lease of a local run is checked before each process starts. Its plan must not be lost to a suspension.
             _ if self.runs.is_local(&call) => self.runs.handle_call(id, call, state),

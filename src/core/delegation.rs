@@ -26,6 +26,7 @@
 
 pub mod calls;
 mod executor;
+pub mod exits;
 mod inherited;
 mod leader;
 mod rules;

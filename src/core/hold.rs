@@ -117,6 +117,16 @@ impl Hold {
         Self { blocks: false, ..Self::new(task, Reason::LostApply, text).of_run(run, &agent) }
     }
 
+    /// The warning for an apply whose unsaved state arrived too late for the next one.
+    pub fn superseded_apply(task: &str, run: RunId, agent: &impl std::fmt::Display) -> Self {
+        let text = format!(
+            "the apply of run {run} on {agent} could not save its state, and a later apply succeeded without it. Resources \
+             that it created may be orphaned. Find them with `quorate state list`, or in errored*.tfstate in the task \
+             directory on {agent}, and import or delete them. Do not push that file"
+        );
+        Self { text, ..Self::lost_apply(task, run, agent) }
+    }
+
     /// The text with the command, in one line.
     pub fn line(&self) -> String {
         format!("{}. Then run: {}", self.text, self.command)

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::cluster::leadership::Released;
 use crate::extensible::{self, UnknownFields, is_default};
 use crate::records::{self, Undecodable, Values};
-use crate::task::{Outcome, RunId, TaskName};
+use crate::task::{Outcome, RunId, TaskName, Trigger};
 
 /// Clock bound ρ, as in `cluster::leadership`.
 const RATE_BOUND: f64 = 0.01;
@@ -97,6 +97,11 @@ impl JournalEntry {
     /// See [`Self::disown`].
     pub fn is_of_deleted_task(&self) -> bool {
         self.begun.as_ref().is_some_and(|begun| begun.trigger == OF_DELETED_TASK)
+    }
+
+    /// Whether the run applies or destroys.
+    pub fn changes_resources(&self) -> bool {
+        self.begun.as_ref().is_none_or(|it| !it.only_looks || Trigger::parse(&it.trigger) == Some(Trigger::Destroy))
     }
 
     /// Whether it only checks or plans.

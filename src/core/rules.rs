@@ -37,6 +37,14 @@ pub enum Rule {
     LateSuccess,
     /// O17: no plan is applied under another review, or to a state that a person has replaced since.
     PlanKeepsBasis,
+    /// X1: an exit report ends the wait for an interrupted run.
+    ExitEndsWait,
+    /// X2: a run that was written off is killed when its agent reports it.
+    StaleRunIsKilled,
+    /// X3: a task runs again if a written-off run outlived the start of a later apply.
+    StaleRunIsRepaired,
+    /// X4: an unsaved state is a lost apply once a later apply has succeeded.
+    LaterApplyEndsHold,
     /// W1: a run knows where the last run has kept the state.
     StateLocation,
     /// W2: after a restore, the holds about unsaved states and lost applies stay.

@@ -27,6 +27,7 @@ mod document;
 pub mod file;
 pub mod holds;
 mod list;
+mod orphans;
 pub mod rename;
 mod service;
 mod token;
@@ -40,6 +41,7 @@ pub use self::document::{
 };
 pub use self::file::{StateFile, StateVersion};
 pub use self::list::{LockSummary, SetAsideSummary, Summary, VersionSummary, summary};
+pub use self::orphans::{Orphans, Unencoded};
 pub use self::service::{Answering, StateService};
 pub use self::token::Token;
 pub use crate::parts;

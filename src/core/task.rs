@@ -55,6 +55,7 @@ mod skip;
 mod slot;
 mod slots;
 mod sources;
+pub(crate) mod stale_runs;
 pub mod sync;
 mod tasks;
 #[cfg(test)]

@@ -5,6 +5,7 @@
 //! so requests and answers can get lost. The leader's side is in [`crate::coordinator`]; every agent has both.
 
 mod executor;
+mod exit_reports;
 mod leases;
 mod start;
 mod transport;
@@ -15,14 +16,15 @@ use quorate_proto::codec;
 use tokio::sync::mpsc;
 
 pub(crate) use self::executor::Executor;
+pub(crate) use self::exit_reports::{ExitReports, PendingDelivery};
 pub(crate) use self::leases::DelegatedLeases;
 pub(crate) use self::transport::{LeaderCall, Transport};
 use crate::delegation::calls::{Call, Reply};
 use crate::peer::api_request::Forwarded;
 use crate::run::revisions::Copies;
 
-/// Starts answering the messages between members about runs. If only the leader executes runs, only those about files are
-/// answered.
+/// Starts answering the messages between members about runs. If only the leader executes runs, only those about files and
+/// detached runs are answered.
 pub(crate) fn start(
     is_shared: bool,
     executor: &Arc<Executor>,
@@ -30,6 +32,8 @@ pub(crate) fn start(
     mut queue: mpsc::Receiver<Forwarded>,
 ) {
     let executor = executor.clone();
+    let processes = &executor.runner.processes;
+    tokio::spawn(processes.exits.clone().run(executor.leases.transport.clone(), processes.guardian.clone()));
     if is_shared {
         tokio::spawn(executor.clone().run());
     }
@@ -44,7 +48,9 @@ pub(crate) fn start(
                         let answer = tokio::task::spawn_blocking(move || copies.answer(&call, &view)).await;
                         answer.unwrap_or_else(|error| Reply::Refused(error.to_string()))
                     }
-                    Ok(call @ Call::Files { .. }) => executor.leases.transport.call_here(call).await,
+                    Ok(call @ (Call::Files { .. } | Call::Detached { .. })) => {
+                        executor.leases.transport.call_here(call).await
+                    }
                     _ if !is_shared => {
                         Reply::Refused("its leader alone executes runs (executors = \"leader\")".to_owned())
                     }

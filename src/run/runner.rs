@@ -101,6 +101,7 @@ impl Runner {
     /// Executes an attempt. The leader stores its end.
     pub(crate) async fn carry_out(&self, start: &Start) -> RunOutcome {
         let attempt = Attempt::new(self, start);
+        self.processes.exits.update(|exits| exits.begin(&start.task, start.run, start.attempt, start.epoch));
         if let Some(success) = success_of(start, Rules::default()) {
             self.processes.prepare_success(success).await;
         }

@@ -458,7 +458,13 @@ mod tests {
         fn leading(&self) -> Option<Leadership> {
             let mut looks = self.looks.lock().unwrap();
             *looks = looks.checked_sub(1)?;
-            Some(Leadership { leader: agent("a9"), epoch: Epoch(9), cluster: ClusterId([7; 16]), restored: Epoch(0) })
+            Some(Leadership {
+                leader: agent("a9"),
+                epoch: Epoch(9),
+                cluster: ClusterId([7; 16]),
+                lists_orphans: true,
+                restored: Epoch(0),
+            })
         }
     }
 

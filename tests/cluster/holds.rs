@@ -101,6 +101,7 @@ fn a_stopped_agent_saves_its_state_and_files_that_fit_are_pushed_and_others_hold
     assert_eq!(site[1].send("POST", "/v1/cluster/step-down", None).unwrap().status, 200);
     site.wait_leader(0, &[0, 1, 2]);
     wait_hold(&site, 2, "unsaved-state", true);
+    assert!(!site.command(2, &["task", "wait", "-timeout", "1s", "net"]).status.success());
     let refused = site[2].send("POST", "/v1/tasks/net/run", None).unwrap();
     assert!(refused.status == 409 && refused.body.contains("quorate state dismiss net"), "{}", refused.body);
     for words in [&["status"][..], &["task", "show", "net"]] {
@@ -185,6 +186,31 @@ fn a_cut_off_agent_pushes_its_state_when_it_is_back_and_that_releases_the_task()
     site.net.as_ref().unwrap().heal();
     wait_success(&site, 1);
     assert_eq!((read(&site, "made").as_str(), &task(&site, 1)["holds"]), ("made\n", &Value::Null));
+    site.end();
+}
+
+#[test]
+fn a_leader_that_returns_after_a_later_apply_leaves_a_warning_and_lists_its_orphans() {
+    let site = applying(Site::on_hosts(3, "lan", "1h", Vec::new()), "grace = \"8s\"");
+    for other in [1, 2] {
+        site.net.as_ref().unwrap().drop_incoming(0, other);
+        site.net.as_ref().unwrap().drop_incoming(other, 0);
+    }
+    site[0].wait_log("a run could not write its state");
+    open_gate(&site);
+    wait_success(&site, 1);
+    site.net.as_ref().unwrap().heal();
+
+    let orphan = "may be orphaned: module.net.terraform_data.it";
+    eventually("the file is listed", || said(&site, 2, &["state", "list"]).contains(orphan));
+    let holds = task(&site, 2)["holds"].clone();
+    assert!(holds[0]["reason"] == "lost-apply" && holds[0]["held"] == false && holds[1].is_null(), "{holds}");
+    let status = String::from_utf8(site.command(2, &["status"]).stdout).unwrap();
+    assert!(status.contains("state dismiss net") && !status.contains("state push"), "{status}");
+    said(&site, 2, &["task", "run", "net"]);
+    said(&site, 2, &["task", "wait", "net"]);
+    said(&site, 2, &["state", "dismiss", "net"]);
+    assert!(!said(&site, 2, &["state", "list"]).contains(orphan));
     site.end();
 }
 

@@ -35,6 +35,7 @@ mod leftovers;
 mod manual;
 mod module;
 mod notify;
+mod outages;
 mod overwritten;
 mod partition;
 mod pause;

@@ -10,13 +10,15 @@
 //! `files` gives each run its revision, `revisions` changes and checks those, and `stories` rolls files out step by step.
 //! `events` and `sync` check what the leaders tell, and `advice` whether their commands work. The environment is that of `cluster`.
 //! `devices` has tasks with an order, a target and a window. `deployments` compares what is applied with the plan that was shown.
+//! `blips` has network outages and paused machines, and time bounds for the recovery.
 //!
 //! # Not here
 //!
-//! Encryption, logs of runs, tokens, and machines that freeze.
+//! Encryption, logs of runs, and tokens.
 
 mod advice;
 mod backends;
+mod blips;
 mod checks;
 mod clients;
 mod deployments;
@@ -24,6 +26,7 @@ mod devices;
 mod editions;
 mod events;
 mod executor;
+mod exit_reports;
 mod faults;
 mod files;
 mod guards;
@@ -61,8 +64,8 @@ fn a_band_of_seeds_keeps_every_promise_of_the_agent() {
     let from = number("SIM_SEED").or_else(|| number("SIM_FROM")).unwrap_or_else(fresh_seed);
     let (trace, keep_going) = (number("SIM_SEED").is_some(), number("SIM_KEEP_GOING").is_some());
     for scenario in Scenario::ALL.iter().filter(|scenario| wanted().is_none_or(|name| name == scenario.name)) {
-        // A run with outages is five times as long as the others.
-        let usual = if scenario.has_outages() { 4 } else { 12 };
+        // A run with outages is several times as long as the others.
+        let usual = if scenario.has_outages() || scenario.has_blips() { 4 } else { 12 };
         let seeds = if trace { 1 } else { number("SIM_SEEDS").unwrap_or(usual) };
         let run = |seed| run(scenario, Rules::default(), seed, trace);
         let band = run_band(scenario.name, from..from + seeds, run, |_| !keep_going);
@@ -72,7 +75,9 @@ fn a_band_of_seeds_keeps_every_promise_of_the_agent() {
         }
         assert!(band.failures.is_empty(), "{}: {} of {} runs failed", scenario.name, band.failures.len(), band.runs);
         // A band in which nothing happened proves nothing.
-        let due = ["processes", "ticks", "first runs", "changes acknowledged", "reads", "states stored"];
+        let of_clients = ["ticks", "first runs", "changes acknowledged", "reads"];
+        let mut due = vec!["processes", "states stored"];
+        due.extend(of_clients.iter().filter(|_| !scenario.has_blips()));
         assert!(trace || due.iter().all(|what| band.stats.get(what) > 0), "{}: {}", scenario.name, band.stats);
         // A few seeds can miss a rare event by chance, so more of them look for it.
         let happens = |what: &str| (from + seeds..from + seeds + 300).any(|seed| run(seed).stats.get(what) > 0);
@@ -211,6 +216,12 @@ fn removing_any_rule_of_the_agent_breaks_a_promise() {
         (Rule::RestoreKeepsHolds, &Scenario::RESTORES_SINGLE, &["restored holds"]),
         (Rule::RestoreServesTicks, &Scenario::RESTORES_SINGLE, &["tick"]),
         (Rule::RestoreEndsSkips, &Scenario::RESTORES_SINGLE, &["restored skip"]),
+        (Rule::ExitEndsWait, &Scenario::BLIPS, &["start bound"]),
+        (Rule::StaleRunIsKilled, &Scenario::BLIPS, &["stale run"]),
+        (Rule::StaleRunIsKilled, &Scenario::BLIPS_DELEGATED, &["stale run"]),
+        (Rule::StaleRunIsRepaired, &Scenario::BLIPS, &["wrong device"]),
+        (Rule::StaleRunIsRepaired, &Scenario::BLIPS_DELEGATED, &["wrong device"]),
+        (Rule::LaterApplyEndsHold, &Scenario::BLIPS, &["no operator"]),
         (Rule::DrainOutlivesLeader, &Scenario::DELEGATED, &["drain"]),
     ];
     let mut unnoticed = Vec::new();

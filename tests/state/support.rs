@@ -94,8 +94,13 @@ impl Cluster {
     }
 
     pub(crate) fn lead(&self, leader: &str, epoch: u64) {
-        let leadership =
-            Leadership { leader: id(leader), epoch: Epoch(epoch), cluster: ClusterId([7; 16]), restored: Epoch(0) };
+        let leadership = Leadership {
+            leader: id(leader),
+            epoch: Epoch(epoch),
+            cluster: ClusterId([7; 16]),
+            lists_orphans: true,
+            restored: Epoch(0),
+        };
         self.fake.0.lock().unwrap().leadership = Some(leadership);
     }
 

@@ -157,7 +157,8 @@ impl Execution {
     /// The work for which a hand-over or the end of the agent waits.
     pub(super) fn load(&self) -> Load {
         let writes_logs = !self.runner.logs.are_written();
-        Load { writes_logs, executes_for_others: !self.executor.leases.is_idle() }
+        let delivers_states = self.runner.processes.exits.is_delivering(|_| true);
+        Load { writes_logs, executes_for_others: !self.executor.leases.is_idle(), delivers_states }
     }
 
     /// Why no run of this task may start here: a former leader has delegated one to this agent.
@@ -181,6 +182,7 @@ impl Execution {
             Output::Cancel { task, run, by, grace } => runner.cancel(&task, run, &by, grace),
             Output::StopRuns { epoch, why } => {
                 runner.processes.guardian.stop_all_but(self.executor.leases.keys(), epoch, &why, None);
+                runner.processes.exits.update(|exits| exits.detach(|run| !self.executor.leases.holds(run)));
             }
             Output::StopExecuting(why) => self.executor.stop(&why),
             Output::Delegated { task, run, is_adopted } => {
@@ -215,6 +217,9 @@ impl Execution {
         match self.storing.remove(&run) {
             Some(span) => span.end(None),
             None => runner.progress.show(&report.task, None),
+        }
+        if let Some(receipt) = report.receipt {
+            runner.processes.exits.update(|exits| exits.end(run, report.attempt, receipt));
         }
         runner.report_end(&report.task, run, report.begun, &report.outcome);
         match report.log {

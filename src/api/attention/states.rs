@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 
 use crate::api::bodies::{ClusterTasksBody, ProblemBody, Subject};
-use crate::state::Summary;
+use crate::hold::Reason;
+use crate::state::{SetAsideSummary, Summary};
 
 pub(super) fn problems(states: &[Summary], tasks: Option<&ClusterTasksBody>) -> Vec<ProblemBody> {
     let mut found = Vec::new();
     for state in states {
-        for unsaved in &state.errored {
+        for unsaved in state.errored.iter().filter(|it| !is_lost_apply(&state.task, it, tasks)) {
             let text = unsaved.text.strip_suffix(&unsaved.command).unwrap_or(&unsaved.text).trim_end();
             let problem = ProblemBody::critical("state-not-saved", Subject::state(&state.task), text);
             found.push(problem.with_command(&unsaved.command));
@@ -23,6 +24,13 @@ pub(super) fn problems(states: &[Summary], tasks: Option<&ClusterTasksBody>) -> 
         found.push(problem.with_command(format!("quorate state move {name} TASK")));
     }
     found
+}
+
+/// Whether the task lists this file's run only as a lost apply. That warning has its own problem, with other advice.
+fn is_lost_apply(task: &str, unsaved: &SetAsideSummary, tasks: Option<&ClusterTasksBody>) -> bool {
+    let holds = tasks.iter().flat_map(|all| &all.tasks).filter(|it| it.name == task).flat_map(|it| &it.holds);
+    let of_run = holds.filter(|hold| hold.run.as_ref().is_some_and(|run| run.replace('-', "") == unsaved.run));
+    of_run.map(|hold| hold.reason.as_str()).eq([Reason::LostApply.as_str()])
 }
 
 /// The names of the states that belong to no task. Empty without a leader, because the tasks may then be incomplete.

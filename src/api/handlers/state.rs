@@ -103,10 +103,24 @@ pub(crate) async fn answer(
     roles: &ScopedRoles,
 ) -> ApiResult {
     let mut answer = service.handle(asked).await;
-    if let StateAnswer::Listed(states) = &mut answer {
-        states.retain(|state| roles.allow_task(Role::Read, &state.task));
+    match &mut answer {
+        StateAnswer::Listed(states) => {
+            states.retain(|state| roles.allow_task(Role::Read, &state.task));
+            for state in states {
+                hide_addresses(state, roles);
+            }
+        }
+        StateAnswer::Shown(state) => hide_addresses(state, roles),
+        _ => {}
     }
     write(call, answer)
+}
+
+/// Removes the addresses of orphaned resources, unless the caller may see resource addresses.
+fn hide_addresses(state: &mut crate::state::Summary, roles: &ScopedRoles) {
+    if !roles.allow_task(Role::Operate, &state.task) {
+        state.errored.iter_mut().filter_map(|it| it.orphaned.0.as_mut()).for_each(|it| it.addresses.clear());
+    }
 }
 
 /// The warning about a state for a task that does not exist. A state may be there before its task, but the name may

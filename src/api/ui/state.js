@@ -174,6 +174,11 @@ export function statePage(task, context) {
     button: "Restore it", method: "POST", path: `${path}/restore?version=${version}`, done: `Version ${version} of ${task} is restored`,
   }).then((answer) => { if (answer) context.again(); });
 
+  function orphaned(found) {
+    if (!found) return "";
+    return `. May be orphaned: ${found.count}${found.addresses.length ? ` (${found.addresses.join(", ")})` : ""}`;
+  }
+
   function form() {
     const numbers = state.versions.map((version) => version.version);
     if (numbers.length < 2) return hint("There is one version: nothing to compare it with.");
@@ -201,6 +206,7 @@ export function statePage(task, context) {
         ["Task", hasTask ? to(task, "tasks", task) : "none"],
         ["Current version", state.current === null ? "none" : String(state.current)],
         ["Lock", state.lock ? [`held since ${moment(state.lock.since_ms)} by run `, to(brief(state.lock.run), "runs", uuid(state.lock.run)), ` on ${state.lock.agent}`] : "free"],
+        ...state.errored.map((file) => ["Unsaved state", `${file.path} on ${file.agent}${orphaned(file.orphaned)}`]),
       ]),
       current.view(),
       h("h2", {}, "Versions"), because(why), table(`Versions of the state of ${task}`, heads, rows, "No version is stored."),

@@ -379,6 +379,9 @@ impl Delegator {
             if runs.get(run).is_some_and(|attempt| attempt.kind.applies()) {
                 state.note_lost_apply(&task, run, &executor);
             }
+            if let Some(attempt) = runs.get(run) {
+                super::detached_runs::write_off(&task, &attempt.entry, state);
+            }
             runs.end_unseen(run, format!("{executor} is silent"), state);
         }
         let is_gone = |it: &&Assignment| self.members.get(&it.executor).is_none_or(|member| member.boot != it.boot);

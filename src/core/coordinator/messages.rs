@@ -18,6 +18,7 @@ use crate::definition::spec::Executor;
 use crate::definition::{Query, TaskSpec};
 use crate::delegation::DelegationTiming;
 use crate::delegation::calls::Reply;
+use crate::delegation::exits::Receipt;
 use crate::hold;
 use crate::records::Pause;
 use crate::records::plans::PlanView;
@@ -85,13 +86,15 @@ pub enum Mode {
     Inspect(BTreeSet<TaskName>),
 }
 
-/// The work of the driver for which a hand-over or the end of the agent waits.
+/// The work of the driver for which a leadership transfer, a release or a shutdown waits.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Load {
     /// Logs of runs are on their way to a majority.
     pub writes_logs: bool,
     /// This agent executes runs for another leader.
     pub executes_for_others: bool,
+    /// A state that a run could not save has not reached a leader yet.
+    pub delivers_states: bool,
 }
 
 /// Connects a request or call with its answer. The driver chooses it.
@@ -448,12 +451,16 @@ pub struct RunReport {
     pub task: TaskName,
     /// The run.
     pub run: RunId,
+    /// 0, or the number of the retry.
+    pub attempt: u32,
     /// Its outcome. It is an interruption if a majority may not know the real one.
     pub outcome: Outcome,
     /// When it began, by `Now::mono`. `None`: it does not count, because it was not needed or only looked for a caller.
     pub begun: Option<Duration>,
     /// What happens to its log.
     pub log: LogEnd,
+    /// Whether the journal has the end. `None`: the attempt was delegated, so its executor follows that up.
+    pub receipt: Option<Receipt>,
 }
 
 /// What happens to the log of a run when an attempt ends.

@@ -304,6 +304,19 @@ impl Recovery {
         self.end_wait(by, state, |run| run.placed.is_none() && run.epoch == epoch);
     }
 
+    /// Closes a former leader's own run, whose exit that agent reports. The agent has already reported a lost apply, if any.
+    pub(super) fn handle_exit(&mut self, task: &TaskName, run: RunId, by: &MemberId, state: &mut State) {
+        let is_it = |it: &FormerRun| it.run.run == run && it.run.agent == *by && it.run.placed.is_none();
+        if self.former.get(task).is_some_and(is_it)
+            && let Some(it) = self.former.remove(task)
+        {
+            log_reported_end(task, &it.run);
+            close(task, &it.run, state);
+            state.recorder.end_decision();
+            state.tasks.take_over().end_wait_for_former_run(task);
+        }
+    }
+
     /// Ends the wait for a former leader's inspection whose executor reports its end. Other runs are adopted first.
     pub(super) fn handle_unknown_end(&mut self, run: RunId, by: &MemberId, state: &mut State) {
         self.end_wait(by, state, |entered| entered.run == run && is_inspection(entered));
@@ -326,10 +339,10 @@ impl Recovery {
                 it.until = now.mono;
                 let epoch = it.run.epoch;
                 let took = now.mono.saturating_sub(self.since) + self.leaderships.over_for(epoch, self.since);
-                if changes_resources(&it.run) && journal::has_used_up(Duration::from_millis(it.run.grace_ms), took) {
+                if it.run.changes_resources() && journal::has_used_up(Duration::from_millis(it.run.grace_ms), took) {
                     state.note_lost_apply(task, it.run.run, by);
                 }
-                info!(task = task.as_str(), %epoch, member = %by, agent = %by, "the interrupted run has ended, as its agent reports");
+                log_reported_end(task, &it.run);
                 state.tasks.take_over().end_wait_for_former_run(task);
             }
         }
@@ -350,7 +363,7 @@ impl Recovery {
         let now = state.time.now.mono;
         let over: Vec<(TaskName, FormerRun)> = self.former.extract_if(.., |_, it| it.until <= now).collect();
         for (task, it) in &over {
-            self.note_lost_apply(task, &it.run, state);
+            self.write_off_unless_reported(task, &it.run, state);
             close(task, &it.run, state);
             state.recorder.end_decision();
         }
@@ -360,19 +373,23 @@ impl Recovery {
     /// Closes the former run of a task that starts again. That run is over, or the task would still wait.
     pub(super) fn close_before_start(&mut self, task: &TaskName, state: &mut State) {
         if let Some(it) = self.former.remove(task) {
-            self.note_lost_apply(task, &it.run, state);
+            self.write_off_unless_reported(task, &it.run, state);
             close(task, &it.run, state);
         }
     }
 
-    /// Marks the task of a run that changes resources, if neither the journal nor a guardian has reported its end.
-    fn note_lost_apply(&self, task: &TaskName, run: &JournalEntry, state: &mut State) {
+    /// Writes a run off if neither the journal nor a guardian has reported its end. An apply then counts as lost.
+    fn write_off_unless_reported(&self, task: &TaskName, run: &JournalEntry, state: &mut State) {
         let JournalEntry { epoch, agent, finished, .. } = run;
         let was_ended = match &run.placed {
             Some(placed) => self.ended.contains(&(agent.clone(), placed.boot)),
             None => self.released.contains(&(*epoch, agent.clone())),
         };
-        if !finished && !was_ended && changes_resources(run) {
+        if *finished || was_ended {
+            return;
+        }
+        super::detached_runs::write_off(task, run, state);
+        if run.changes_resources() {
             state.note_lost_apply(task, run.run, agent);
         }
     }
@@ -382,10 +399,8 @@ impl Recovery {
     }
 }
 
-/// Whether a run applies or destroys.
-fn changes_resources(run: &JournalEntry) -> bool {
-    !run.only_looks()
-        || run.begun.as_ref().is_some_and(|begun| Trigger::parse(&begun.trigger) == Some(Trigger::Destroy))
+fn log_reported_end(task: &TaskName, JournalEntry { epoch, agent: by, .. }: &JournalEntry) {
+    info!(task = task.as_str(), %epoch, member = %by, agent = %by, "the interrupted run has ended, as its agent reports");
 }
 
 /// Whether a run is for a tick or a request from before its task was created again, enabled or given another schedule.

@@ -16,6 +16,7 @@ use super::{CallId, LogEnd, Output, Plan, RunReport, TrialResult, plans, revisio
 use crate::cluster::Success;
 use crate::commit::ProposeError;
 use crate::delegation::calls::{Call, ExecutorProcess, Reply, RunEnd, WireOutcome};
+use crate::delegation::exits::Receipt;
 use crate::journal::{self, Begun, JournalEntry, Placed, RunInputs};
 use crate::records::plans::Basis;
 use crate::records::{self, Owner, PLAN};
@@ -169,6 +170,7 @@ impl Attempt {
             }
             if self.has_its_task(state) {
                 super::applied::record_success(&self.task, state);
+                super::detached_runs::handle_success(&self.task, state);
             }
         }
     }
@@ -418,7 +420,10 @@ impl Runs {
         let success = if has_succeeded { attempt.success } else { None };
         self.ending.push(Ending { run, is_here: attempt.executor.is_none(), success });
         let log = attempt.log_end(&outcome, state);
-        let report = RunReport { task: attempt.task, run, outcome, begun: end.counts.then_some(attempt.since), log };
+        let receipt = if is_ours { Receipt::Stored } else { missing_receipt(run, state) };
+        let receipt = attempt.executor.is_none().then_some(receipt);
+        let begun = end.counts.then_some(attempt.since);
+        let report = RunReport { task: attempt.task, run, attempt: attempt.number, outcome, begun, log, receipt };
         if is_ours { state.recorder.hold(Held::Ended(report)) } else { self.report(report, true, state) }
     }
 
@@ -431,9 +436,14 @@ impl Runs {
                 state.successes.note(success, true, state.time.wall);
             }
             report.outcome = journal::outcome(report.outcome, Err(ProposeError::Unknown));
+            report.receipt = report.receipt.map(|_| missing_receipt(report.run, state));
         }
         state.emit(Output::RunEnded(Box::new(report)));
     }
+}
+
+fn missing_receipt(run: RunId, state: &State) -> Receipt {
+    Receipt::Missing(state.successes.of(run).map(|heard| heard.success))
 }
 
 fn millis(duration: Duration) -> u64 {

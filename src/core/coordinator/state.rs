@@ -328,6 +328,11 @@ impl State {
     /// Changes the holds of a task, and writes them.
     pub(super) fn change_holds(&mut self, task: &TaskName, change: &Change) {
         let mut change = change.clone();
+        if let Change::Place(hold) = &mut change
+            && let Some(lost) = super::detached_runs::as_lost_apply(task, hold, self)
+        {
+            *hold = lost;
+        }
         if let Change::Place(hold @ Hold { reason: Reason::LostApply, .. }) = &mut change {
             hold.blocks |= self.roster.task(task).is_some_and(|spec| spec.run.holds_lost_apply);
         }

@@ -398,7 +398,8 @@ impl Tenure {
 
     /// Takes the next steps that nothing prevents any more.
     pub(super) fn advance(&mut self, load: impl FnOnce() -> Load, runs: &Runs, state: &mut State) {
-        let load = if self.is_handing_over() || self.is_stopping() { load() } else { Load::default() };
+        let load =
+            if self.is_handing_over() || self.is_stopping() || self.lost.is_some() { load() } else { Load::default() };
         if let Some(leading) = &mut self.leading {
             leading.advance(load, runs, state);
         }
@@ -410,6 +411,7 @@ impl Tenure {
         // The next leader need not wait for the runs of a lost epoch any longer. It then repeats those without a success.
         if let Some(epoch) = self.lost
             && runs.none_here()
+            && !load.delivers_states
             && state.successes.own_are_told()
         {
             self.lost = None;

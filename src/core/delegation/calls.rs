@@ -6,6 +6,7 @@ use quorate_proto::bincode_derive::{Decode, Encode};
 use quorate_proto::{BootNonce, Epoch, MemberId};
 
 use super::Attempt;
+use super::exits::DetachedRun;
 use crate::definition::Fingerprint;
 use crate::revision::RevisionId;
 use crate::task::resource_changes::ResourceChanges;
@@ -167,6 +168,8 @@ pub enum Call {
     Outputs { from: ExecutorProcess, run: RunId, outputs: Vec<u8> },
     /// Executor: the inspection has made this plan. Its end follows.
     Inspected { from: ExecutorProcess, run: RunId, changes_present: bool, text: String },
+    /// Any agent: these runs have lost their leader. The answer is [`Reply::Kill`].
+    Detached { agent: MemberId, runs: Vec<DetachedRun> },
 }
 
 /// An answer.
@@ -194,4 +197,6 @@ pub enum Reply {
     /// To [`Call::Revision`]: the task must wait, for this reason, so the run ends without having failed. An executor of
     /// release 0.3 cannot read this, and keeps asking.
     Postponed(String),
+    /// To [`Call::Detached`]: the exits are stored. These runs must be killed, because their tasks no longer wait for them.
+    Kill(Vec<RunId>),
 }

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::extensible::{UnknownFields, is_default};
 use crate::task::report::RunResult;
+use crate::task::stale_runs::StaleRuns;
 use crate::task::sync::{SyncState, Timestamp, Warning};
 use crate::task::{Desired, Difference, RevisionKey, RunId, SavedHistory};
 
@@ -33,6 +34,9 @@ pub struct SyncRecord {
     /// A person may have edited the state since the last success.
     #[serde(skip_serializing_if = "is_default")]
     is_state_edited: bool,
+    /// Earlier runs that may have outlived the last success.
+    #[serde(skip_serializing_if = "is_default")]
+    stale: StaleRuns,
     #[serde(skip_serializing_if = "is_default")]
     warning: Option<Warning>,
     #[serde(skip_serializing_if = "is_default")]
@@ -73,6 +77,7 @@ impl SyncRecord {
             obstructed: sync.obstructed,
             counts_from: sync.counts_from,
             is_state_edited: history.attempts.includes_manual_edit,
+            stale: history.attempts.stale.clone(),
             warning: sync.warning,
             forced: sync.forced,
             inspected: sync.inspected,
@@ -96,6 +101,7 @@ impl SyncRecord {
         });
         let difference = if self.needs_run { Difference::Unknown } else { Difference::Inputs };
         history.attempts.includes_manual_edit = self.is_state_edited;
+        history.attempts.stale = self.stale;
         history.sync = SyncState {
             difference: self.since.and(Some(difference)),
             differs_since: self.since,

@@ -98,6 +98,8 @@ pub struct Facts<'a> {
     pub queries: Vec<&'a Query>,
     /// It has applied all that its sources have, and owes no run.
     pub is_current: bool,
+    /// Whether a stale run or an unsaved state may have left the device different from the last success.
+    pub is_in_doubt: bool,
     /// It owes no run, but may lack instances of a `module_input`.
     pub lacks_trigger: bool,
     /// When its last success got its inputs. `None`: not under this leader.
@@ -309,7 +311,7 @@ impl Wait {
             Goal::Removed(_) => task.presence == Presence::Absent,
         };
         let open = if task.lacks_trigger { Stage::Untriggered } else { Stage::Applying };
-        Some(if is_done { Stage::Done } else { open })
+        Some(if is_done && !task.is_in_doubt { Stage::Done } else { open })
     }
 
     /// Whether a task has applied the answers that were the first fresh ones, or newer ones.
@@ -334,6 +336,6 @@ impl Wait {
         };
         let was_done = self.done.get(&task.spec.name).is_some_and(|at| *at >= due);
         let is_done = was_done || task.is_current || task.inputs_taken_at > Some(due);
-        Some(if is_done { Stage::Done } else { Stage::Applying })
+        Some(if is_done && !task.is_in_doubt { Stage::Done } else { Stage::Applying })
     }
 }

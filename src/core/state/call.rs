@@ -31,6 +31,8 @@ pub struct Leadership {
     pub cluster: ClusterId,
     /// Runs of lower epochs are from before the restore of a snapshot.
     pub restored: Epoch,
+    /// Whether the cluster version allows an index with [`Orphans`](super::Orphans).
+    pub lists_orphans: bool,
 }
 
 /// The caller.

@@ -14,6 +14,7 @@ use super::content::{Content, Kind, lineage_of, renamed};
 use super::document::{Document, Lock, SetAside, Version, slot_key};
 use super::file::StateFile;
 use super::list::summary;
+use super::orphans::Orphans;
 use super::parts::Manifest;
 use super::token::Token;
 use crate::ids::RunId;
@@ -306,6 +307,7 @@ impl RequestContext<'_> {
             return Ok(StateAnswer::Done.into());
         }
         self.document.set_aside.clear();
+        self.document.orphans.0.clear();
         self.keep()
     }
 
@@ -342,7 +344,14 @@ impl RequestContext<'_> {
                 return Err(StateAnswer::Locked { info: lock.info.clone() });
             }
         }
-        self.loses_nothing(aside, &content, &bytes, current)?;
+        let version = self.document.version(None);
+        let current = version.map(|it| verified(it.number, it.hash, current)).transpose()?.unwrap_or_default();
+        if let Err(answer) = self.loses_nothing(aside, &content, &bytes, &current) {
+            let orphans = self.leadership.lists_orphans.then(|| Orphans::find(&bytes, &current)).flatten();
+            let Some(orphans) = orphans else { return Err(answer) };
+            self.document.note_orphans(aside, orphans);
+            return Ok(Decision { answer, ..self.keep()? });
+        }
         self.document.set_aside.retain(|known| known.hash != aside.hash);
         // Runs of the epochs in between have not read this version.
         let token = (aside.token.epoch != Epoch(0)).then_some(Token { epoch: self.leadership.epoch, ..aside.token });
@@ -356,7 +365,7 @@ impl RequestContext<'_> {
         aside: &SetAside,
         content: &Content,
         bytes: &[u8],
-        current: Option<Vec<u8>>,
+        current: &[u8],
     ) -> Result<(), StateAnswer> {
         let conflict = |why: &str| Err(StateAnswer::Conflict(why.to_owned()));
         if aside.token.epoch != Epoch(0) && aside.token.epoch < self.leadership.restored {
@@ -366,9 +375,8 @@ impl RequestContext<'_> {
             let is_first = self.document.newest == 0 && self.document.fence.is_some();
             return if is_first { Ok(()) } else { conflict("the state of this task is not in the cluster") };
         };
-        let current = verified(version.number, version.hash, current)?;
         // An interrupted first apply writes a blank state, and then begins another lineage.
-        if version.number == 1 && version.token.is_some() && head(&current)?.kind == Kind::Blank {
+        if version.number == 1 && version.token.is_some() && head(current)?.kind == Kind::Blank {
             return Ok(());
         }
         self.fits(content)?;
@@ -382,7 +390,7 @@ impl RequestContext<'_> {
         } else if later.contains(&None) {
             // The person may have removed a resource so that no run destroys it.
             conflict("a person has changed the state, maybe after that run had read it")
-        } else if StateFile::read(bytes).covers(&StateFile::read(&current)) {
+        } else if StateFile::read(bytes).covers(&StateFile::read(current)) {
             Ok(())
         } else {
             conflict("a later version has resources that it lacks")

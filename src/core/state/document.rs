@@ -6,6 +6,7 @@ use quorate_proto::message::Entry;
 use quorate_proto::{Epoch, MemberId};
 
 use super::content::Content;
+use super::orphans::{Orphans, Unencoded};
 use super::token::Token;
 use super::{SET_ASIDE_MAX, VERSIONS};
 
@@ -15,6 +16,8 @@ pub const INDEX_PREFIX: &str = "state/";
 pub const CONTENT_PREFIX: &str = "state-content/";
 /// The format of the encoding below. An index with another format is not changed.
 const FORMAT: u8 = 1;
+/// The high bit says that [`Document::orphans`] follows. Only an index that has any sets it, from cluster version 8 on.
+const FORMAT_WITH_ORPHANS: u8 = FORMAT | 0x80;
 
 /// The register of a task's index.
 pub fn index_key(task: &str) -> String {
@@ -42,6 +45,8 @@ pub struct Document {
     pub lock: Option<Lock>,
     /// States that deposed runs could not write, oldest first, at most [`SET_ASIDE_MAX`].
     pub set_aside: Vec<SetAside>,
+    /// The resources that only an unsaved state has, by the hash of that state, oldest first.
+    pub orphans: Unencoded<Vec<([u8; 32], Orphans)>>,
 }
 
 /// One version.
@@ -120,18 +125,18 @@ impl SetAside {
 
     /// A text for people: what happened, and the command that saves the state.
     pub fn text(&self, task: &str) -> String {
+        format!("{}; look at it, then on {} run: {}", self.describe(task), self.agent, self.command(task))
+    }
+
+    /// Says which run left the file, without advice.
+    pub(super) fn describe(&self, task: &str) -> String {
         let lineage = if self.lineage.is_empty() { "none yet" } else { &self.lineage };
         let run = match self.token.epoch {
             // The directory did not say which run has left the file.
             Epoch(0) => format!("a run of {} that died with its agent", self.agent),
             epoch => format!("a run of {} (epoch {epoch})", self.agent),
         };
-        format!(
-            "task {task}: {run} could not save its state (lineage {lineage}, serial {}); look at it, then on {} run: {}",
-            self.serial,
-            self.agent,
-            self.command(task)
-        )
+        format!("task {task}: {run} could not save its state (lineage {lineage}, serial {})", self.serial)
     }
 
     /// The command that pushes it.
@@ -152,6 +157,9 @@ impl Document {
         let Some(value) = value else { return Ok(Self::default()) };
         match value.split_first() {
             Some((&FORMAT, rest)) => codec::decode_frame(rest),
+            Some((&FORMAT_WITH_ORPHANS, rest)) => {
+                codec::decode_frame(rest).map(|(document, orphans)| Self { orphans: Unencoded(orphans), ..document })
+            }
             Some((format, _)) => Err(CodecError::Decode(format!("format {format}, this version reads {FORMAT}"))),
             None => Err(CodecError::Decode("empty".to_owned())),
         }
@@ -159,8 +167,10 @@ impl Document {
 
     /// The register with this index.
     pub fn entry(&self, task: &str) -> Result<Entry, CodecError> {
-        let mut value = vec![FORMAT];
-        value.extend(codec::encode(self)?);
+        let value = match self.orphans.0.as_slice() {
+            [] => codec::encode(&(FORMAT, self))?,
+            orphans => codec::encode(&(FORMAT_WITH_ORPHANS, self, orphans))?,
+        };
         Ok(Entry { key: index_key(task), value: Some(value) })
     }
 
@@ -180,7 +190,20 @@ impl Document {
         self.current = Some(newest);
         // If this content was set aside, it is saved now.
         self.set_aside.retain(|aside| aside.hash != hash);
+        self.orphans.0.retain(|(of, _)| *of != hash);
         newest
+    }
+
+    /// The resources that only this unsaved state has, if it was compared with the stored one.
+    pub(super) fn orphans_of(&self, aside: &SetAside) -> Option<&Orphans> {
+        self.orphans.0.iter().find(|(of, _)| *of == aside.hash).map(|(_, orphans)| orphans)
+    }
+
+    pub(super) fn note_orphans(&mut self, aside: &SetAside, orphans: Orphans) {
+        let all = &mut self.orphans.0;
+        all.retain(|(of, _)| *of != aside.hash);
+        all.push((aside.hash, orphans));
+        all.drain(..all.len().saturating_sub(SET_ASIDE_MAX));
     }
 
     pub(crate) fn set_aside(&mut self, aside: SetAside) {

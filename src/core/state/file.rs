@@ -97,7 +97,7 @@ impl<'a> StateFile<'a> {
     }
 
     /// The address and the id of each managed instance.
-    fn objects(&self) -> Option<BTreeSet<(String, String)>> {
+    pub(super) fn objects(&self) -> Option<BTreeSet<(String, String)>> {
         let mut objects = BTreeSet::new();
         for resource in self.resources()?.iter().filter(|resource| resource.is_managed()) {
             for instance in &resource.instances {

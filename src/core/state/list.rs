@@ -4,6 +4,7 @@ use quorate_proto::bincode_derive::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
 use super::document::{Document, Lock, SetAside, Version};
+use super::orphans::{Orphans, Unencoded};
 use quorate_proto::hex;
 
 /// A task's state without its contents.
@@ -88,6 +89,9 @@ pub struct SetAsideSummary {
     pub text: String,
     /// The command that pushes it, on that agent.
     pub command: String,
+    /// Its resources that the stored state did not have when the two were compared; null: unknown.
+    #[serde(default)]
+    pub orphaned: Unencoded<Option<Orphans>>,
 }
 
 /// The summary of a document.
@@ -97,7 +101,7 @@ pub fn summary(task: &str, document: &Document) -> Summary {
         current: document.current,
         versions: document.versions.iter().rev().map(version).collect(),
         lock: document.lock.as_ref().map(lock),
-        errored: document.set_aside.iter().rev().map(|aside| set_aside(task, aside)).collect(),
+        errored: document.set_aside.iter().rev().map(|aside| set_aside(task, aside, document)).collect(),
     }
 }
 
@@ -126,7 +130,7 @@ fn lock(lock: &Lock) -> LockSummary {
     }
 }
 
-fn set_aside(task: &str, aside: &SetAside) -> SetAsideSummary {
+fn set_aside(task: &str, aside: &SetAside, document: &Document) -> SetAsideSummary {
     SetAsideSummary {
         lineage: aside.lineage.clone(),
         serial: aside.serial,
@@ -136,7 +140,20 @@ fn set_aside(task: &str, aside: &SetAside) -> SetAsideSummary {
         agent: aside.agent.to_string(),
         path: aside.path.clone(),
         found_ms: aside.at_ms,
-        text: aside.text(task),
+        text: if document.orphans_of(aside).is_some() { conflict_text(task, aside) } else { aside.text(task) },
         command: aside.command(task),
+        orphaned: Unencoded(document.orphans_of(aside).cloned()),
     }
+}
+
+/// The advice for an unsaved state that does not fit the stored one. Like [`SetAside::text`], it ends with the command.
+fn conflict_text(task: &str, aside: &SetAside) -> String {
+    format!(
+        "{}, and the stored state has changed since. Import or delete any orphaned resources, then run `{}`. Only to replace \
+         the stored state, on {} run: {}",
+        aside.describe(task),
+        crate::hold::dismiss_command(task),
+        aside.agent,
+        aside.command(task)
+    )
 }

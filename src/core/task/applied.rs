@@ -112,6 +112,8 @@ pub(super) struct Basis {
     pub(super) input_hashes: Option<Arc<InputHashes>>,
     /// The first change after its start, if there was one. Its success leaves the task behind since then.
     pub(super) outdated_since: Option<Timestamp>,
+    /// Whether the attempt started after every known stale run exited, so that its success repairs their changes.
+    pub(super) follows_stale_runs: bool,
 }
 
 /// The newest successful apply of a task. Each `None` means "unknown".

@@ -7,6 +7,7 @@ use chrono::{DateTime, Local};
 use super::applied::Answers;
 use super::input_changes::RunInputs;
 use super::report::{RunEvent, RunResult};
+use super::stale_runs::StaleRuns;
 use super::{InputChanges, InputHashes, Inputs, SeenByQuery, Trigger};
 use crate::definition::TaskSpec;
 
@@ -22,6 +23,8 @@ pub struct Attempts {
     /// A person may have edited the state. That does not put the task behind, but its next change or tick is not skipped. A
     /// take-over still is, because the person may not be done.
     pub(crate) includes_manual_edit: bool,
+    /// Earlier runs that may have outlived the last success.
+    pub(crate) stale: StaleRuns,
     /// The inputs of the newest attempt, which may be the success itself.
     pub(crate) newest: NewestInputs,
 }
@@ -48,7 +51,17 @@ impl Attempts {
 
     /// Whether a run has come after the last success, so that only another success puts the task in sync.
     pub(super) fn include_a_run(&self) -> bool {
-        self.needs_repeat || self.first().is_some()
+        self.have_unknown_effects() || self.first().is_some()
+    }
+
+    /// Whether a stale run may have undone the last success.
+    pub(super) fn include_a_stale_run(&self) -> bool {
+        self.stale.unrepaired.is_some()
+    }
+
+    /// Whether the device may have changes that no event shows, so that the next run must not be skipped.
+    pub(super) fn have_unknown_effects(&self) -> bool {
+        self.needs_repeat || self.include_a_stale_run()
     }
 
     /// The instances that each attempt got. `None` stands for unknown ones.
@@ -58,7 +71,7 @@ impl Attempts {
             Ended::Known { answers, .. } => answers.iter().map(Some).collect(),
             Ended::Unknown { .. } => vec![None],
         };
-        if self.needs_repeat {
+        if self.have_unknown_effects() {
             all.push(None);
         }
         all

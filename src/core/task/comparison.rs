@@ -56,7 +56,8 @@ impl Comparison<'_> {
         }
         let spec = &slot.definition.spec;
         let is_same = self.sources.inputs_for(spec).hash(spec) == adopted;
-        let is_served = is_same && slot.requests.tickets.is_empty() && !self.sources.order.is_owed(slot.name());
+        let is_owed = self.sources.order.is_owed(slot.name()) || slot.history.attempts().include_a_stale_run();
+        let is_served = is_same && slot.requests.tickets.is_empty() && !is_owed;
         if is_same {
             let basis = self.basis(slot, spec, at);
             match &mut slot.run {

@@ -8,6 +8,7 @@ use super::applied::{Basis, Desired, LastSuccess};
 use super::drift::DriftState;
 use super::output::Trigger;
 use super::report::{ERROR_MAX, EVENTS_MAX, EVENTS_SHOWN, RunEvent, RunResult, Status};
+use super::stale_runs::StaleRuns;
 use super::sync::SyncState;
 use super::{Attempts, RunId};
 use crate::definition::fingerprint::Fingerprint;
@@ -67,6 +68,7 @@ struct Reported {
     success: Option<RunId>,
     applied: Option<Desired>,
     includes_manual_edit: bool,
+    stale: StaleRuns,
 }
 
 impl Reported {
@@ -76,6 +78,7 @@ impl Reported {
             success: history.last_success.run,
             applied: history.last_success.desired,
             includes_manual_edit: history.attempts.includes_manual_edit,
+            stale: history.attempts.stale.clone(),
         }
     }
 }
@@ -159,6 +162,7 @@ impl History {
         }
         if is_applied(&event) {
             success.run = Some(event.id);
+            self.saved.attempts.stale.unrepaired.take_if(|_| basis.follows_stale_runs);
             // If the task takes no instances any more, an empty set replaces the stored one.
             success.instances.iter_mut().for_each(BTreeSet::clear);
             self.set_applied(basis);

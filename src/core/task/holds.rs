@@ -40,6 +40,11 @@ impl Holds {
         self.of(task).iter().rfind(|hold| hold.blocks)
     }
 
+    /// Whether a task is held because its stored state may not match the device.
+    pub(super) fn doubts_state(&self, task: &str) -> bool {
+        self.of(task).iter().any(|hold| hold.blocks && hold.reason.is_behind())
+    }
+
     /// Why a task may not apply, and the command that releases it, for people. `None`: it is not held.
     pub(crate) fn why_held(&self, task: &str) -> Option<String> {
         Some(format!("task '{task}' is held: {}", self.blocking(task)?.line()))

@@ -105,6 +105,8 @@ obstacles! {
     Cancelled = "cancelled", stops NONE, Waiver::None, Wait::Delay;
     /// The last run has failed with all its attempts.
     Failed = "failed", stops NONE, Waiver::None, Wait::Delay;
+    /// A run on a paused machine outlived a later run, and may have undone it.
+    StaleRun = "stale-run", stops NONE, Waiver::None, Wait::Delay;
     /// Another task of its chain must add or remove an instance first. Its runs make all other changes.
     Order = "order", stops NONE, Waiver::None, Wait::Behind;
     /// The task was created or enabled without a run.

@@ -27,7 +27,7 @@ pub(super) fn tick_needs_run(slot: &Slot, sources: &Sources) -> bool {
 pub(super) fn fingerprint(slot: &Slot, order: &Order, settings: Settings) -> Option<Fingerprint> {
     let run = slot.own_run()?;
     // A retry or a repeat follows an attempt that may have done half of its work.
-    let is_repeat = run.attempt.number > 0 || slot.history.attempts().needs_repeat;
+    let is_repeat = run.attempt.number > 0 || slot.history.attempts().have_unknown_effects();
     let is_demanded = !run.request.tickets.is_empty() || chain_needs_run(slot, order) || slot.must_correct_drift();
     let may_skip = match run.trigger {
         Trigger::DriftCheck => true,

@@ -581,6 +581,7 @@ impl Slot {
     pub(super) fn begin_attempt(&mut self, mut run: Run, mut basis: Basis, inputs: RunInputs, inputs_version: u64) {
         if run.kind.applies() {
             basis.input_hashes = Some(Arc::new(inputs.hashes()));
+            basis.follows_stale_runs = true;
             let changes = self.history.attempts_mut().newest.begin(inputs, inputs_version, run.attempt.number);
             run.changed = changes.map(Arc::new);
             self.history.sync_mut().inspected = None;

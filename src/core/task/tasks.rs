@@ -150,7 +150,7 @@ impl Tasks {
 
     /// Answers the callers that wait for tasks.
     pub(crate) fn waits(&mut self) -> WaitHandler<'_> {
-        WaitHandler { slots: &self.slots, sources: &mut self.sources }
+        WaitHandler { slots: &self.slots, holds: &self.holds, sources: &mut self.sources }
     }
 
     /// Answers what is in the way of a run.

@@ -13,6 +13,7 @@ use super::start::StartRecord;
 use crate::clock;
 use crate::definition::spec;
 use crate::delegation::calls::{Call, Reply, RunEnd, RunQuery, WireOutcome};
+use crate::delegation::exits::Receipt;
 use crate::delegation::{Answer, RunDecision, Taken};
 use crate::guardian::RunKey;
 use crate::roster::{module_directory, place_module, supply_variants};
@@ -153,7 +154,8 @@ impl Executor {
             }
         };
         self.runner.traces.close(|other| other != run);
-        self.report(&task, run, attempt, end).await;
+        let receipt = self.report(&task, run, attempt, end).await;
+        self.runner.processes.exits.update(|exits| exits.end(run, attempt, receipt));
         self.runner.processes.withdraw_success(run);
         self.runner.processes.interruptions.forget(run);
         self.runner.logs.release(run);
@@ -172,23 +174,27 @@ impl Executor {
     }
 
     /// Reports the end of a run until a leader accepts it, or until it is clear that no leader needs it.
-    async fn report(&self, task: &str, run: RunId, attempt: u32, end: RunEnd) {
+    async fn report(&self, task: &str, run: RunId, attempt: u32, end: RunEnd) -> Receipt {
         let call = Call::Ended { from: self.leases.from(), run, attempt, end };
         let mut unheard = None;
+        let is_stopped = || lock(&self.leases.delegated).is_stopped(run);
+        while self.runner.processes.exits.is_delivering(|other| other == run) && !is_stopped() {
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
         loop {
             self.send_log(run).await;
             let answer = self.leases.send_call(run, &call, END_REPORT_TIMEOUT).await;
-            let is_stopped = lock(&self.leases.delegated).is_stopped(run);
+            let is_stopped = is_stopped();
             let now = clock::now().mono;
             match answer {
-                Some(Reply::Done) => return,
+                Some(Reply::Done) => return Receipt::Stored,
                 // A run that has not begun is in no journal, and a stopped run is not taken over, so nobody waits for
                 // its end.
-                Some(Reply::Refused(_)) if is_stopped || !self.leases.has_begun(run) => return,
+                Some(Reply::Refused(_)) if is_stopped || !self.leases.has_begun(run) => return Receipt::Missing(None),
                 // A single message may have been lost, so this agent gives up only after a while.
                 _ if is_stopped && now.saturating_sub(*unheard.get_or_insert(now)) >= LEADER_SEARCH_TIMEOUT => {
                     debug!(task, %run, "no leader accepts the end of the run");
-                    return;
+                    return Receipt::Missing(None);
                 }
                 _ => tokio::time::sleep(RETRY_PAUSE).await,
             }
@@ -315,6 +321,7 @@ impl Executor {
                 RunDecision::Stop => {
                     warn!(task = it.task.as_str(), %run, %leader, "stopping the run: the leader does not confirm it");
                     self.runner.processes.guardian.stop(&key, "the leader does not confirm it", None);
+                    self.runner.processes.exits.update(|exits| exits.detach(|other| other == run));
                 }
             }
         }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::{mpsc, watch};
@@ -14,6 +14,7 @@ use super::stopped::Stopped;
 use crate::cluster::{Lease, Now, Success};
 use crate::definition::spec::Limits;
 use crate::guardian::{Cause, Exit, Guardian, GuardianError, GuardianEvent, Refusal, RunKey, Spawn, Stream};
+use crate::run::delegation::ExitReports;
 use crate::run::traces::Span;
 use crate::task::RunId;
 
@@ -89,6 +90,7 @@ impl ProcessResult {
 pub(crate) struct Processes {
     pub(crate) guardian: Guardian,
     pub(crate) interruptions: Interruptions,
+    pub(crate) exits: Arc<ExitReports>,
     /// The scheduled commands here whose end is not stored. The guardian may have to tell that they have succeeded.
     pub(crate) unstored: watch::Sender<Vec<Success>>,
     /// The runs of `unstored` for which the guardian has instructions.
@@ -102,6 +104,7 @@ impl Processes {
         Self {
             guardian,
             interruptions: Interruptions::default(),
+            exits: Arc::default(),
             unstored: watch::Sender::default(),
             prepared: watch::Sender::default(),
             waiting: Mutex::default(),
@@ -213,7 +216,8 @@ impl Process<'_> {
                         Stream::Stderr => stderr.push(&bytes, lost),
                     }
                 }
-                Some(GuardianEvent::Exited { exit, by, out_of_memory, .. }) => {
+                Some(GuardianEvent::Exited { exit, by, out_of_memory, at, .. }) => {
+                    self.all.exits.update(|exits| exits.note_exit(self.run.id().into(), at));
                     // Terraform dies of SIGINT only before it has begun its work. After a panic it exits with 11.
                     self.was_killed = matches!(exit, Exit::Signal(_) | Exit::Code(11)) && exit != Exit::Signal(2);
                     let is_cut = stdout.is_cut();

@@ -96,10 +96,12 @@ impl StateGuard<'_> {
         let call = StateCall { task: self.run.start.task.clone(), caller: Caller::Agent(self.run.me.clone()), request };
         if is_unanswered(&self.ask_with_authority(&call).await) {
             let service = self.service.clone();
+            let pending = self.run.processes.exits.begin_delivery(self.run.start.run);
             tokio::spawn(async move {
                 while is_unanswered(&service.handle_borrowed(&call).await) {
                     tokio::time::sleep(RETRY_PAUSE).await;
                 }
+                drop(pending);
             });
         }
     }
@@ -116,7 +118,7 @@ impl StateGuard<'_> {
                 delivery = state.deliver().await;
             }
             if matches!(delivery, Delivery::Postponed | Delivery::Unanswered) {
-                state.deliver_later();
+                state.deliver_later(Some(self.run.processes.exits.begin_delivery(self.run.start.run)));
             }
             deliveries.push(delivery);
         }
@@ -204,7 +206,7 @@ pub(super) async fn deliver_left_behind(
         dirs.extend(of_files.clone());
         for (dir, task) in dirs {
             let found = UnsavedState::find(service.clone(), me.clone(), task.into(), dir);
-            found.await.into_iter().for_each(UnsavedState::deliver_later);
+            found.await.into_iter().for_each(|state| state.deliver_later(None));
         }
     }
 }

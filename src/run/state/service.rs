@@ -12,7 +12,7 @@ use super::relay::RelaySettings;
 use super::{ChangeHolds, LocalRegisters, ReplaceState, RunCredentials, StateHandler, parts};
 use crate::clock;
 use crate::cluster::member::MemberState;
-use crate::cluster::{Lease, View};
+use crate::cluster::{Feature, Lease, View};
 use crate::peer::api_request::ApiResponse;
 use crate::peer::control::Control;
 use crate::peer::replica::Replica;
@@ -61,7 +61,13 @@ impl ClusterState {
             // The view is the first to show that a leadership is lost, with its writes of unknown outcome.
             let view = own_view.borrow();
             let cluster = view.cluster.filter(|_| view.leader.as_ref() == Some(&me))?;
-            Some(Leadership { leader: me.clone(), epoch: lease.epoch(), cluster, restored: view.restored })
+            Some(Leadership {
+                leader: me.clone(),
+                epoch: lease.epoch(),
+                cluster,
+                restored: view.restored,
+                lists_orphans: view.version.allows(Feature::OrphanLists),
+            })
         });
         let handler = StateHandler::new(LocalRegisters { replica, leading, holds, plans, views: views.clone() }, mode);
         Self { messages: Messages { handler, views, control } }

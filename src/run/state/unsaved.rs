@@ -10,6 +10,7 @@ use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 
 use super::now_ms;
+use crate::run::delegation::PendingDelivery;
 use crate::state::{CONTENT_MAX, Caller, Content, Request, SetAside, StateAnswer, StateCall, StateService, Token};
 use crate::task::{RunId, TaskName};
 use crate::terraform::backend_http::{self, Errored};
@@ -56,7 +57,10 @@ impl UnsavedState {
                 backend_http::pick_up_errored(&dir, &run, &note, |content| Content::of_file(content).is_ok());
             let unreadable =
                 |error: &std::io::Error| warn!(task = task.as_str(), %error, "an unsaved state cannot be read");
-            drop(picked_up.inspect_err(unreadable));
+            // A run leaves one file. A second one is of unknown age, so no apply is known to be later.
+            if picked_up.inspect_err(unreadable).unwrap_or_default() {
+                drop(backend_http::note_run(&dir, None));
+            }
             let files = backend_http::unreported(&dir).inspect_err(unreadable).unwrap_or_default();
             files.into_iter().filter_map(|file| Self::new(&service, &agent, &task, file, token)).collect()
         };
@@ -131,10 +135,11 @@ impl UnsavedState {
         delivery
     }
 
-    /// Goes on in the background until a leader has decided.
-    pub(crate) fn deliver_later(mut self) {
+    /// Goes on in the background until a leader has decided. `pending` ends with the first answer.
+    pub(crate) fn deliver_later(mut self, mut pending: Option<PendingDelivery>) {
         tokio::spawn(async move {
-            while matches!(self.deliver().await, Delivery::Postponed | Delivery::Unanswered) {
+            while let delivery @ (Delivery::Postponed | Delivery::Unanswered) = self.deliver().await {
+                pending.take_if(|_| delivery == Delivery::Postponed);
                 // Each attempt sends the whole state: a second more for each 4 MiB.
                 tokio::time::sleep(RETRY_PAUSE + Duration::from_secs(self.aside.size >> 22)).await;
             }

@@ -122,7 +122,12 @@ impl World {
     pub(super) fn check_spawn(&mut self, life: Life, start: &Start) {
         self.stats.count("processes");
         self.trace(|| format!("n{} spawns {} {}", life.host + 1, start.task, start.run));
-        if let Some(other) = self.children.values().find(|child| child.start.task == start.task) {
+        for other in self.children.values().filter(|child| child.start.task == start.task) {
+            if let Some(stale) = [other.start.run, start.run].into_iter().find(|it| self.blips.overslept.contains(it)) {
+                self.stats.count("stale runs");
+                self.blips.stale.insert(stale);
+                continue;
+            }
             let (run, host) = (other.start.run, other.life.host + 1);
             return self
                 .fail("overlap", format!("{} of {} begins while {run} lives on n{host}", start.run, start.task));

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use quorate_core::delegation::calls::{Call, Reply, RunEnd, RunQuery};
-use quorate_core::delegation::{Answer, DelegatedRuns, DelegationTiming, Rules, Taken};
+use quorate_core::delegation::exits::Receipt;
+use quorate_core::delegation::{Answer, DelegatedRuns, DelegationTiming, Rules, RunDecision, Taken};
 use quorate_core::task::{Outcome, RunId, Start};
 use quorate_proto::MemberId;
 
@@ -157,7 +158,10 @@ impl World {
             let (now, Some(answer)) = (world.time(life.host).now, authority(reply)) else { return };
             let runs = &mut world.process(life).unwrap().executor.runs;
             runs.handle_leader(answer.epoch);
-            runs.handle_answer(&answer, &about, asked, now);
+            let verdicts = runs.handle_answer(&answer, &about, asked, now);
+            for (stopped, _) in verdicts.into_iter().filter(|(_, verdict)| *verdict == RunDecision::Stop) {
+                world.update_exits(life, |exits| exits.detach(|run| run == stopped));
+            }
         };
         self.call_leader(life, leader, call, Box::new(then));
         self.later(life, 150 * MS, move |world| world.poll_leader(life));
@@ -165,6 +169,10 @@ impl World {
 
     /// Reports an end until a leader has it, or none needs it. `stopped_at`: since when nobody confirms the run.
     pub(super) fn report_end(&mut self, life: Life, run: RunId, attempt: u32, end: RunEnd, stopped_at: Option<Real>) {
+        let process = self.process(life).unwrap();
+        if process.exit_reports.exits.delivering().contains(&run) && !process.executor.runs.is_stopped(run) {
+            return self.later(life, 50 * MS, move |world| world.report_end(life, run, attempt, end, stopped_at));
+        }
         let call = Call::Ended { from: self.me(life), run, attempt, end: end.clone() };
         let then = move |world: &mut Self, reply| {
             let now = world.now;
@@ -178,6 +186,8 @@ impl World {
             if is_over {
                 executor.queries.remove(&run);
                 executor.runs.forget(run);
+                let receipt = if reply == Some(Reply::Done) { Receipt::Stored } else { Receipt::Missing(None) };
+                world.update_exits(life, |exits| exits.end(run, attempt, receipt));
             } else {
                 world.later(life, 50 * MS, move |world| world.report_end(life, run, attempt, end, stopped_at));
             }

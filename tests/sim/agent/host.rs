@@ -27,6 +27,7 @@ use quorate_proto::{BlobHash, BootNonce, Epoch, Generation, Identity, Instance, 
 
 use super::events::Told;
 use super::executor::Executor;
+use super::exit_reports::ExitReports;
 use super::revisions::SiteFiles;
 use super::runs::{Attempt, Guardian};
 use super::scenario::{self, MS, SECOND};
@@ -75,6 +76,7 @@ pub(super) struct Process {
     pub(super) guardian: Guardian,
     pub(super) attempts: BTreeMap<RunId, Attempt>,
     pub(super) executor: Executor,
+    pub(super) exit_reports: ExitReports,
     pub(super) saved_plans: SavedPlans,
     /// The tasks with a request about their state, and the number of that request.
     pub(super) state_locks: BTreeMap<String, u64>,
@@ -138,13 +140,14 @@ impl World {
         self.life_of(self.hosts.iter().position(|host| host.id == *id)?)
     }
 
-    /// The process that has a live lease.
+    /// The process that has a live lease. A machine whose clocks stood still may have an older one.
     pub(super) fn leader(&self) -> Option<Life> {
-        let leads = |host: &&Host| {
-            let lease = host.process.as_ref().and_then(|process| process.lease);
-            lease.is_some_and(|lease| lease.is_live(Duration::ZERO, host.clock.now(self.now)))
-        };
-        Some(self.hosts.iter().find(leads)?.process.as_ref()?.life)
+        let leaders = self.hosts.iter().filter_map(|host| {
+            let process = host.process.as_ref().filter(|process| self.blips.paused != Some(process.life.host))?;
+            let lease = process.lease.filter(|lease| lease.is_live(Duration::ZERO, host.clock.now(self.now)))?;
+            Some((lease.epoch(), process.life))
+        });
+        leaders.max_by_key(|(epoch, _)| *epoch).map(|(_, life)| life)
     }
 
     pub(super) fn start(&mut self, host: usize) {
@@ -221,6 +224,7 @@ impl World {
             guardian: Guardian::default(),
             attempts: BTreeMap::new(),
             executor: Executor::new(delegation),
+            exit_reports: ExitReports::default(),
             saved_plans: SavedPlans::default(),
             state_locks: BTreeMap::new(),
             watches: false,
@@ -553,7 +557,11 @@ impl World {
         let Some(process) = self.process(life) else { return };
         call(&mut process.coordinator, time);
         while let Some(process) = self.process(life) {
-            let load = || Load { writes_logs: false, executes_for_others: !process.executor.runs.is_empty() };
+            let load = || Load {
+                writes_logs: false,
+                executes_for_others: !process.executor.runs.is_empty(),
+                delivers_states: !process.exit_reports.exits.delivering().is_empty(),
+            };
             let Some(output) = process.coordinator.poll_output(load) else {
                 let timeout = process.coordinator.poll_timeout();
                 self.check_told(life);
@@ -657,10 +665,12 @@ impl World {
             Output::CancelAt { member, run, by, .. } => self.cancel_at(life, &member, run, by),
             Output::StopRuns { epoch, .. } => {
                 process.guardian.stopped_until = process.guardian.stopped_until.max(epoch);
+                let delegated: Vec<RunId> = process.executor.runs.runs().collect();
+                self.update_exits(life, |exits| exits.detach(|run| !delegated.contains(&run)));
             }
             Output::AskForRemoval(leader) => self.remove_voter(life, host_of(leader)),
             Output::StopExecuting(_) => process.executor.stop(),
-            Output::RunEnded(report) => self.checks.note_report(&report),
+            Output::RunEnded(report) => self.handle_run_report(life, &report),
             Output::Delegated { run, is_adopted: true, .. } => {
                 self.stats.count("adoptions");
                 self.check_adoption(life, run);

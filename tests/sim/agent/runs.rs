@@ -73,13 +73,13 @@ pub(super) struct Child {
     pub(super) life: Life,
     pub(super) start: Start,
     /// When it is done, unless it is a Terraform.
-    ends_at: Real,
+    pub(super) ends_at: Real,
     /// When it is stopped for the timeout of its task.
     deadline: Option<Real>,
     /// It finishes its work after SIGINT, if its grace allows.
     is_stubborn: bool,
     /// When SIGKILL follows the SIGINT that it got.
-    kill_at: Option<Real>,
+    pub(super) kill_at: Option<Real>,
     pub(super) apply: Option<Apply>,
 }
 
@@ -125,6 +125,7 @@ impl World {
     /// Takes an attempt. Returns the call that enters it in the journal, unless it is not needed.
     pub(super) fn prepare(&mut self, life: Life, start: &Start, is_delegated: bool) -> Option<Call> {
         let (run, attempt) = (start.run, start.attempt);
+        self.update_exits(life, |exits| exits.begin(&start.task, run, attempt, start.epoch));
         self.process(life)?
             .attempts
             .insert(run, Attempt { start: start.clone(), is_delegated, pinned: None, cancelled: None, found: None });
@@ -202,7 +203,7 @@ impl World {
         self.resources.begin(&start);
         self.touch_device(&start);
         self.prepare_success(life, &start);
-        let length = if self.rng.percent(25) && !self.is_calm() {
+        let length = if self.rng.percent(25) && (!self.is_calm() || self.scenario.has_blips()) {
             self.rng.range(SECOND, 3 * SECOND)
         } else {
             self.rng.around(120 * MS)
@@ -238,6 +239,14 @@ impl World {
         left.unwrap_or_default()
     }
 
+    /// How much of its grace period a run on a paused machine has used up, because that counts from the end of the lease.
+    fn overdue(&self, life: Life, run: RunId) -> Duration {
+        let host = &self.hosts[life.host];
+        let process = host.process.as_ref().filter(|it| it.life == life && self.blips.overslept.contains(&run));
+        let lease = process.and_then(|it| it.executor.runs.lease(run).or(it.guardian.lease));
+        lease.map_or(Duration::ZERO, |lease| host.clock.now(self.now).since(lease.keeps_until()))
+    }
+
     /// Whether the guardian lets the process of an attempt live.
     pub(super) fn has_authority(&self, life: Life, run: RunId) -> bool {
         let process = self.hosts[life.host].process.as_ref().filter(|process| process.life == life);
@@ -254,13 +263,16 @@ impl World {
     fn look_at(&mut self, number: u64) {
         let now = self.now;
         let Some(child) = self.children.get(&number) else { return };
+        if self.blips.paused == Some(child.life.host) {
+            return self.after(LOOK, move |world| world.look_at(number));
+        }
+        let grace = child.start.spec.grace.saturating_sub(self.overdue(child.life, child.start.run));
         let must_end = !self.has_authority(child.life, child.start.run) || child.deadline.is_some_and(|at| now >= at);
         let child = self.children.get_mut(&number).unwrap();
         if must_end {
             // The first reason counts.
             child.deadline.take_if(|at| now < *at);
-            let grace =
-                if child.is_stubborn || child.apply.is_some() { child.start.spec.grace } else { Duration::ZERO };
+            let grace = if child.is_stubborn || child.apply.is_some() { grace } else { Duration::ZERO };
             child.kill_at.get_or_insert(now + Real::try_from(grace.as_micros()).unwrap());
         }
         let is_done = child.apply.as_ref().map_or((now >= child.ends_at).then_some(true), Apply::result);
@@ -295,6 +307,8 @@ impl World {
         if done == Outcome::Success {
             self.resources.finish(&start);
         }
+        let exited = self.time(life.host).now;
+        self.update_exits(life, |exits| exits.note_exit(start.run, exited));
         let is_late = kill_at.is_some() && deadline.is_some();
         self.stats.add("timeouts", is_late.into());
         self.note_exit(start.run, status == Some(0) && !is_late, self.authority_left(life, start.run));

@@ -183,7 +183,12 @@ impl Scenario {
     pub(super) const BACKENDS: Self = Self { name: "agent-backends", ..Self::MIXED };
     pub(super) const DEVICES: Self = Self { name: "agent-devices", ..Self::MIXED };
     pub(super) const DEVICES_DELEGATED: Self = Self { name: "agent-devices-delegated", ..Self::DELEGATED };
+    /// `blips` has its tasks and its faults.
+    pub(super) const BLIPS: Self = Self { name: "agent-blips", faults: &[], ..Self::MIXED };
+    pub(super) const BLIPS_DELEGATED: Self = Self { name: "agent-blips-delegated", delegates: true, ..Self::BLIPS };
     pub(super) const ALL: &[Self] = &[
+        Self::BLIPS,
+        Self::BLIPS_DELEGATED,
         Self::BACKENDS,
         Self::DEVICES,
         Self::DEVICES_DELEGATED,
@@ -253,7 +258,11 @@ impl Scenario {
 
     /// Whether applies are slow, and give up a write of their state.
     pub(super) fn loses_states(&self) -> bool {
-        [Self::UNSAVED.name, Self::UNSAVED_DELEGATED.name].contains(&self.name)
+        [Self::UNSAVED.name, Self::UNSAVED_DELEGATED.name].contains(&self.name) || self.has_blips()
+    }
+
+    pub(super) fn has_blips(&self) -> bool {
+        self.name.starts_with(Self::BLIPS.name)
     }
 
     /// Whether this task is in the files from the start to the end.
@@ -291,6 +300,8 @@ impl Scenario {
             &["states moved"]
         } else if self.has_devices() {
             &["ordered removals", "waits done"]
+        } else if self.has_blips() {
+            &["stale runs", "states rescued", "states set aside"]
         } else if self.loses_states() {
             &["states rescued"]
         } else if self.restores() {
@@ -386,6 +397,9 @@ pub(super) fn files(scenario: &Scenario, module_name: &str, host: &Host) -> Vec<
         let mut files = super::advice::tasks(host.site.edition);
         files.iter_mut().for_each(scenario.weaken);
         return files;
+    }
+    if scenario.has_blips() {
+        return super::blips::tasks();
     }
     let has_extra = host.has_extra_task;
     let mut files = vec![

@@ -48,7 +48,13 @@ impl World {
         let process = self.process(life)?;
         let (lease, view) = (process.lease.filter(|lease| lease.is_live(Duration::ZERO, now))?, process.cluster.view());
         let leader = view.leader.clone().filter(|leader| *leader == view.observer)?;
-        Some(Leadership { leader, epoch: lease.epoch(), cluster: view.cluster?, restored: view.restored })
+        Some(Leadership {
+            leader,
+            epoch: lease.epoch(),
+            cluster: view.cluster?,
+            restored: view.restored,
+            lists_orphans: true,
+        })
     }
 
     fn is_served(&mut self, served: &Served) -> bool {

@@ -21,6 +21,10 @@ pub(super) struct Resources {
 }
 
 impl Resources {
+    pub(super) fn value(&self, task: &str) -> Option<u64> {
+        self.values.get(task).copied().flatten()
+    }
+
     /// A process begins.
     pub(super) fn begin(&mut self, start: &Start) {
         if start.kind == RunKind::Destroy {
@@ -48,7 +52,9 @@ impl World {
     pub(super) fn check_published(&mut self, life: Life) {
         let shown = self.process(life).and_then(|process| process.shown.clone()).unwrap_or_default();
         let is_in_sync = shown.tasks.iter().any(|task| task.name == MODULE && task.behind.is_none());
-        if is_in_sync && self.leader() == Some(life) && !self.resources.values.contains_key(MODULE) {
+        // After a pause, a leader cannot know at once what another machine has done.
+        let must_know = self.leader() == Some(life) && self.blips.overslept.is_empty();
+        if is_in_sync && must_know && !self.resources.values.contains_key(MODULE) {
             self.fail("in sync", format!("{MODULE} is called in sync, and a change is half applied"));
         }
     }
@@ -64,7 +70,7 @@ impl World {
                     // `reviews` knows the resources of its task better.
                     let follows = task.name != REVIEWED
                         && shown.specs.iter().any(|it| it.name == task.name && it.condition == on_consul());
-                    let real = self.resources.values.get(&task.name).copied().flatten();
+                    let real = self.resources.value(&task.name);
                     if task.behind.is_none() && (!follows || real == Some(self.consul)) {
                         done.insert(task.name.clone());
                     } else if !done.contains(&task.name) {

@@ -73,7 +73,12 @@ impl World {
         let is_due = |apply: &&Apply| apply.ask_at <= now;
         let Some(step) = self.children[&number].apply.as_ref().filter(is_due).map(|apply| apply.step) else { return };
         // Only a first attempt fails by itself, so that each trigger leads to a success.
-        let may_fail = self.scenario.loses_states() && self.children[&number].start.attempt == 0 && !self.is_calm();
+        let child = &self.children[&number];
+        let may_fail = if self.scenario.has_blips() {
+            child.kill_at.is_some()
+        } else {
+            self.scenario.loses_states() && child.start.attempt == 0 && !self.is_calm()
+        };
         if step == Step::Put && may_fail && self.rng.percent(30) {
             return self.leave_state(number);
         }
@@ -111,7 +116,9 @@ impl World {
     fn handle_state_answer(&mut self, number: u64, step: Step, answer: StateAnswer) {
         self.trace(|| format!("terraform {number}: {step:?}: {answer:?}"));
         let (resource, loses_states) = (self.number(), self.scenario.loses_states());
-        let Some(child) = self.children.get_mut(&number) else { return };
+        let Some(child) = self.children.get_mut(&number).filter(|it| self.blips.paused != Some(it.life.host)) else {
+            return;
+        };
         let Some(apply) = child.apply.as_mut().filter(|apply| apply.step == step) else { return };
         apply.ask_at = 0;
         apply.step = match (step, answer) {

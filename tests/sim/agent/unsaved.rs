@@ -95,7 +95,7 @@ impl World {
         for delay in [0, 3 * SECOND, 6 * SECOND] {
             self.later(life, delay, move |world| {
                 for file in world.unsaved.find(life.host) {
-                    world.deliver_later(life, file);
+                    world.deliver_later(life, file, None);
                 }
             });
         }
@@ -107,12 +107,13 @@ impl World {
         let next = move |world: &mut Self, delivery| {
             if delivery == Delivery::Unanswered && !world.has_authority(life, token.run) {
                 for file in files {
-                    world.deliver_later(life, file);
+                    world.update_exits(life, |exits| exits.begin_delivery(token.run));
+                    world.deliver_later(life, file, Some(token.run));
                 }
                 return then(world, StateAnswer::Unknown("a state is not stored yet".to_owned()));
             }
             if delivery == Delivery::Postponed {
-                world.deliver_later(life, file);
+                world.deliver_later(life, file, None);
             }
             files.pop_if(|_| delivery != Delivery::Unanswered);
             world.deliver_and_settle(life, token, files, then);
@@ -132,10 +133,14 @@ impl World {
         self.ask_leader(life, caller, Request::Settle, Box::new(next));
     }
 
-    fn deliver_later(&mut self, life: Life, file: usize) {
+    /// `withheld`: the run whose exit report waits for the first answer.
+    fn deliver_later(&mut self, life: Life, file: usize, mut withheld: Option<RunId>) {
         let next = move |world: &mut Self, delivery| {
+            if let Some(run) = withheld.take_if(|_| delivery != Delivery::Unanswered) {
+                world.update_exits(life, |exits| exits.end_delivery(run));
+            }
             if delivery != Delivery::Decided {
-                world.later(life, 500 * MS, move |world| world.deliver_later(life, file));
+                world.later(life, 500 * MS, move |world| world.deliver_later(life, file, withheld));
             }
         };
         self.deliver_file(life, file, Box::new(next));

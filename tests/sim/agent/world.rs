@@ -9,6 +9,7 @@ use quorate_core::task::RunId;
 use quorate_proto::BlobHash;
 
 use super::backends::Backends;
+use super::blips::Blips;
 use super::checks::Checks;
 use super::clients::Clients;
 use super::deployments::Deployments;
@@ -74,6 +75,7 @@ pub(super) struct World {
     pub(super) restores: Restores,
     pub(super) backends: Backends,
     pub(super) outages: Outages,
+    pub(super) blips: Blips,
     pub(super) clients: Clients,
     pub(super) operator: Operator,
     pub(super) holds: Holds,
@@ -129,6 +131,7 @@ impl World {
             restores: Restores::default(),
             backends: Backends::default(),
             outages: Outages::default(),
+            blips: Blips::default(),
             clients: Clients::default(),
             operator: Operator::default(),
             holds: Holds::default(),
@@ -153,6 +156,9 @@ impl World {
     fn live(&mut self) -> Result<(), Violation> {
         for host in 0..self.hosts.len() {
             self.soon(200 * MS, move |world| world.start(host));
+        }
+        if self.scenario.has_blips() {
+            return self.play_blips();
         }
         self.after(SECOND, Self::ask);
         self.after(SECOND, Self::change_consul);

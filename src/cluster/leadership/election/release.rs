@@ -185,7 +185,7 @@ impl Releases {
         }
 
         if self.note(epoch, &holder.id) && leads {
-            node.outputs.event(Event::Released { epoch, by: holder.id.clone() });
+            node.outputs.event(Event::Released { epoch, by: holder.id.clone(), is_final: leaving });
         }
         let how = match (leaving, &successor) {
             (true, None) => PROCESS_ENDED,

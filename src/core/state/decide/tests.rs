@@ -18,6 +18,7 @@ struct World {
     registers: BTreeMap<String, Vec<u8>>,
     fence: Option<Fence>,
     restored: Epoch,
+    lists_orphans: bool,
 }
 
 impl World {
@@ -26,6 +27,7 @@ impl World {
             registers: BTreeMap::new(),
             fence: Some(Fence { token: token(1, 1), finished: false }),
             restored: Epoch(0),
+            lists_orphans: true,
         }
     }
 
@@ -37,8 +39,13 @@ impl World {
         let call = StateCall { task: "fw".into(), caller, request };
         let document = self.document();
         let content = needs(&call, &document).and_then(|key| self.registers.get(&key).cloned());
-        let leadership =
-            Leadership { leader: agent("a9"), epoch: Epoch(9), cluster: ClusterId([7; 16]), restored: self.restored };
+        let leadership = Leadership {
+            leader: agent("a9"),
+            epoch: Epoch(9),
+            cluster: ClusterId([7; 16]),
+            lists_orphans: self.lists_orphans,
+            restored: self.restored,
+        };
         let Decision { answer, writes } = decide(call, document, content, self.fence, &leadership, 1000);
         for Entry { key, value } in writes {
             self.registers.insert(key, value.unwrap());
@@ -451,8 +458,13 @@ fn invalid_names_do_not_become_keys() {
         assert_eq!(is_task_name(name), good, "{name}");
     }
     assert!(is_task_name(&"x".repeat(64)) && !is_task_name(&"x".repeat(65)));
-    let leadership =
-        Leadership { leader: agent("a9"), epoch: Epoch(9), cluster: ClusterId([7; 16]), restored: Epoch(0) };
+    let leadership = Leadership {
+        leader: agent("a9"),
+        epoch: Epoch(9),
+        cluster: ClusterId([7; 16]),
+        lists_orphans: true,
+        restored: Epoch(0),
+    };
     let push = Request::Push { content: state("a", 1, ""), force: true };
     let call = StateCall { task: "fw/3".into(), caller: Caller::Operator, request: push };
     let Decision { answer, writes } = decide(call, Document::default(), None, None, &leadership, 0);

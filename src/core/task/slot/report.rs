@@ -177,6 +177,9 @@ impl Slot {
             Some(RunResult::Cancelled) => (ObstacleKind::Cancelled, "the last run was cancelled"),
             Some(RunResult::Failure) => (ObstacleKind::Failed, "the last run has failed"),
             Some(RunResult::TimedOut) => (ObstacleKind::Failed, "the last run has failed: it timed out"),
+            _ if self.history.attempts().include_a_stale_run() => {
+                (ObstacleKind::StaleRun, "a run on a paused machine outlived the last success, and may have undone it")
+            }
             _ => (ObstacleKind::NotRun, "the task has not run since it was created, changed or disabled"),
         };
         let success = self.history.saved().events.iter().find(|event| event.result == RunResult::Success);

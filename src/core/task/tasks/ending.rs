@@ -15,7 +15,7 @@ use crate::task::scheduler::Scheduler;
 use crate::task::slot::{Approval, Moment, Replaced, Run, Slot, Step};
 use crate::task::{Level, Outcome, Output, RunId, RunKind, Trigger};
 
-/// Pause before an interrupted run starts again under the same lease, so that the cause has time to disappear.
+/// The minimum time from the start of an interrupted attempt to its repeat, so that a lasting cause makes no busy loop.
 const INTERRUPTED_PAUSE: Duration = Duration::from_secs(1);
 
 /// The current run of a slot, whose attempt has ended.
@@ -138,7 +138,10 @@ impl Ending<'_> {
         let is_gone = self.scheduler.assigner().zip(slot.last_run.home.as_ref()).is_some_and(|(assigner, home)| {
             !assigner.is_here(home) || assigner.refusal(slot.name(), home, at.mono).is_some()
         });
-        let pause = if is_gone { None } else { Some(Buffer { min: INTERRUPTED_PAUSE, max: INTERRUPTED_PAUSE }) };
+        // An adopted attempt started under a former leader.
+        let started = slot.run.as_ref().and_then(|run| run.attempt.basis.taken_at);
+        let left = started.map(|started| (started + INTERRUPTED_PAUSE).saturating_sub(at.mono));
+        let pause = left.filter(|left| !is_gone && !left.is_zero()).map(|left| Buffer { min: left, max: left });
         let is_wanted = slot.run.as_ref().is_none_or(|run| run.replaced.is_none());
         let trigger = slot.run.take().map_or(Trigger::TakeOver, |run| {
             // A run that never began leaves no event. One with a failed attempt has begun.

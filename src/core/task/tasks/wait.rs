@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use crate::access::{Role, ScopedRoles};
 use crate::definition::{Instance, Presence, Query};
 use crate::rollout::wait::{self, Facts, InstanceName, Location, Question, Status, WaitError};
+use crate::task::holds::Holds;
 use crate::task::slot::{Moment, Slot};
 use crate::task::slots::Slots;
 use crate::task::sources::Sources;
@@ -12,6 +13,7 @@ use crate::task::sources::Sources;
 /// Answers `task wait`, and where an instance is.
 pub(crate) struct WaitHandler<'a> {
     pub(super) slots: &'a Slots,
+    pub(super) holds: &'a Holds,
     pub(super) sources: &'a mut Sources,
 }
 
@@ -55,6 +57,7 @@ impl WaitHandler<'_> {
             spec: &slot.definition.spec,
             queries: queries.clone(),
             is_current: is_in_sync && has_inputs,
+            is_in_doubt: slot.history.attempts().include_a_stale_run() || self.holds.doubts_state(slot.name()),
             lacks_trigger: is_in_sync && !has_inputs,
             inputs_taken_at: applied.inputs_taken_at(),
             held_back_since: order.held_back_since(slot.name()),
@@ -75,6 +78,7 @@ impl WaitHandler<'_> {
         facts.listed = present.filter(|it| name.matches(it)).collect();
         let lacks = |listed: &&Instance| presence(&|it| essence(it) == essence(listed)) != Presence::Present;
         facts.presence = match presence(&|it| name.matches(it)) {
+            _ if facts.is_in_doubt => Presence::Unknown,
             Presence::Present if facts.listed.iter().any(lacks) => Presence::Unknown,
             presence => presence,
         };

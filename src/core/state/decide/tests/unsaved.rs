@@ -67,6 +67,25 @@ fn a_higher_serial_does_not_erase_the_resources_of_a_later_run() {
 }
 
 #[test]
+fn the_orphans_of_a_refused_state_are_listed_if_every_agent_can_read_that_index() {
+    for lists_orphans in [true, false] {
+        let mut world = World { lists_orphans, ..World::new() };
+        world.begin_apply(token(2, 2));
+        world.put(token(2, 2), "i", with(2, &["a", "c"]));
+        world.finish();
+        let unsaved = with(5, &["a", "b"]);
+        assert!(matches!(world.rescue(token(1, 1), unsaved.clone()), StateAnswer::Conflict(_)));
+        world.ask(Caller::Agent(agent("a1")), Request::SetAside(aside_of(token(1, 1), &unsaved)));
+
+        let expected = Orphans { count: 1, addresses: vec!["t.n".to_owned()] };
+        assert_eq!(summary("fw", &world.document()).errored[0].orphaned.0, lists_orphans.then_some(expected));
+        assert_eq!(world.registers[&index_key("fw")][0] == 1, !lists_orphans);
+        world.ask(Caller::Operator, Request::Dismiss);
+        assert_eq!(world.registers[&index_key("fw")][0], 1);
+    }
+}
+
+#[test]
 fn an_unsaved_state_does_not_erase_what_a_person_has_pushed() {
     let mut world = World::new();
     world.begin_apply(token(1, 1));

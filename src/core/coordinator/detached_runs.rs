@@ -1,0 +1,121 @@
+//! The leader's handling of runs that lost their leader and are heard of again (docs/protocol.md, "Exit reports").
+
+use std::time::Duration;
+
+use chrono::TimeDelta;
+use quorate_proto::MemberId;
+use tracing::{info, warn};
+
+use super::recorder::Held;
+use super::recovery::Recovery;
+use super::state::State;
+use super::{CallId, Output, applied};
+use crate::cluster::{Feature, Success};
+use crate::delegation::calls::Reply;
+use crate::delegation::exits::DetachedRun;
+use crate::hold::{Change, Hold, Reason};
+use crate::journal::JournalEntry;
+use crate::rules::Rule;
+use crate::task::stale_runs::WrittenOff;
+use crate::task::{RunId, TaskName};
+
+/// Remembers a run that this leader stops waiting for, although nobody saw it exit.
+pub(super) fn write_off(task: &TaskName, entry: &JournalEntry, state: &mut State) {
+    let Some(history) = state.tasks.slots.history_mut(task) else { return };
+    history.attempts_mut().stale.write_off(WrittenOff {
+        run: entry.run,
+        agent: entry.agent.clone(),
+        epoch: entry.epoch,
+        boot: entry.placed.as_ref().map(|placed| placed.boot),
+        changes_resources: entry.changes_resources(),
+    });
+    store(task, state);
+}
+
+/// Stores the exits that an agent reports, and replies with its runs that must be killed.
+pub(super) fn handle_report(
+    id: CallId,
+    agent: &MemberId,
+    runs: &[DetachedRun],
+    recovery: &mut Recovery,
+    state: &mut State,
+) {
+    let rules = state.settings.rules;
+    // A leader that was paused itself may not know that it has a successor.
+    if runs.iter().any(|it| Some(it.epoch) > state.recorder.epoch()) {
+        return state.emit(Output::Reply(id, Reply::NotLeading));
+    }
+    let mut to_kill = Vec::new();
+    for &DetachedRun { ref task, run, exit, .. } in runs {
+        let is_written_off = written_off(task, state).any(|it| it.run == run && it.agent == *agent);
+        match exit {
+            None => to_kill.extend((is_written_off && rules.keep(Rule::StaleRunIsKilled)).then_some(run)),
+            Some(exit) if is_written_off => handle_late_exit(task, run, agent, exit.ago, state),
+            Some(exit) if rules.keep(Rule::ExitEndsWait) => {
+                if exit.has_succeeded {
+                    state.successes.note(Success { run, ticket: exit.ticket }, false, state.time.wall);
+                }
+                recovery.handle_exit(task, run, agent, state);
+            }
+            Some(_) => {}
+        }
+    }
+    state.recorder.hold(Held::Reply(id, Reply::Kill(to_kill)));
+}
+
+/// Handles the word of a dead agent's guardian that these runs have just exited. No exit report will follow.
+pub(super) fn handle_death_notice(agent: &MemberId, is_meant: impl Fn(&WrittenOff) -> bool, state: &mut State) {
+    if !state.is_recovered {
+        return;
+    }
+    for task in state.tasks.slots.names_with_history() {
+        let found = written_off(&task, state).find(|it| it.agent == *agent && is_meant(it)).map(|it| it.run);
+        if let Some(run) = found {
+            handle_late_exit(&task, run, agent, Some(Duration::ZERO), state);
+        }
+    }
+}
+
+fn written_off<'a>(task: &str, state: &'a State) -> impl Iterator<Item = &'a WrittenOff> + use<'a> {
+    state.tasks.slots.history(task).into_iter().flat_map(|history| &history.attempts.stale.written_off)
+}
+
+fn handle_late_exit(task: &TaskName, run: RunId, agent: &MemberId, ago: Option<Duration>, state: &mut State) {
+    let at = state.time.moment();
+    let ago = ago.filter(|_| state.settings.rules.keep(Rule::StaleRunIsRepaired));
+    let exited = ago.and_then(|ago| at.wall.checked_sub_signed(TimeDelta::from_std(ago).ok()?));
+    if state.tasks.slots.get_mut(task).is_some_and(|slot| slot.handle_late_exit(run, exited, at)) {
+        warn!(task = task.as_str(), %run, member = %agent, "a stale run outlived a later apply, so the task is out of sync");
+        state.end_cancellation(task);
+        state.tasks.slots.request_review_of(task);
+    } else {
+        info!(task = task.as_str(), %run, member = %agent, "a run that was assumed to have exited has done so, and was not stale");
+    }
+    store(task, state);
+}
+
+fn store(task: &TaskName, state: &mut State) {
+    if state.view.version.allows(Feature::ExtensibleRecords) {
+        applied::record_sync(task, state);
+    }
+}
+
+/// The lost apply that takes the place of a hold for an unsaved state, if a later apply has succeeded. Any duplicates
+/// exist by then, so holding the task would prevent no harm.
+pub(super) fn as_lost_apply(task: &str, hold: &Hold, state: &State) -> Option<Hold> {
+    if hold.reason != Reason::UnsavedState || !state.settings.rules.keep(Rule::LaterApplyEndsHold) {
+        return None;
+    }
+    state.tasks.slots.history(task)?.success_after(hold.run?)?;
+    Some(Hold::superseded_apply(task, hold.run?, hold.agent.as_ref()?))
+}
+
+/// Turns the unsaved states that were reported during an apply into lost applies, now that it has succeeded.
+pub(super) fn handle_success(task: &TaskName, state: &mut State) {
+    let unsaved = state.tasks.holds.of(task).iter().filter(|hold| hold.reason == Reason::UnsavedState);
+    let lost: Option<Vec<Hold>> = unsaved.map(|hold| as_lost_apply(task, hold, state)).collect();
+    let Some(lost) = lost.filter(|lost| !lost.is_empty()) else { return };
+    for change in lost.into_iter().map(Change::Place).chain([Change::Release(Reason::UnsavedState)]) {
+        state.change_holds(task, &change);
+    }
+}

@@ -1,0 +1,200 @@
+//! The runs on this agent whose exit a leader may not know (docs/protocol.md, "Exit reports").
+//!
+//! A run becomes *detached* when its leader loses the lease or stops confirming it. The agent then reports the run until a
+//! leader acknowledges its exit. That leader can stop waiting for the run, have it killed, or repair what it did too late.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use quorate_proto::Epoch;
+use quorate_proto::bincode_derive::{Decode, Encode};
+
+use crate::cluster::{Now, Success};
+use crate::task::{RunId, TaskName};
+
+/// The interval between two reports.
+pub const REPORT_INTERVAL: Duration = Duration::from_millis(100);
+
+/// What an agent tells the leader about one detached run.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+#[bincode(crate = "quorate_proto::bincode_derive")]
+pub struct DetachedRun {
+    /// The task.
+    pub task: TaskName,
+    /// The run.
+    pub run: RunId,
+    /// The epoch in which the run started.
+    pub epoch: Epoch,
+    /// `None`: the run may still have a process, or a state to deliver.
+    pub exit: Option<Exit>,
+}
+
+/// How a detached run exited.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+#[bincode(crate = "quorate_proto::bincode_derive")]
+pub struct Exit {
+    /// The time since its last process exited. `None`: it never had one. A clock that stopped makes this too short, which
+    /// at worst repeats a run.
+    pub ago: Option<Duration>,
+    /// Whether the run is a scheduled command that succeeded (O16).
+    pub has_succeeded: bool,
+    /// The request that such a command served.
+    pub ticket: Option<u64>,
+}
+
+/// Whether the journal has the end of an attempt.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Receipt {
+    /// A majority has stored the end.
+    Stored,
+    /// A leader may still wait for the attempt. With its success, if it is a scheduled command.
+    Missing(Option<Success>),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    Attached,
+    Detached,
+    Ended(Option<Success>),
+}
+
+#[derive(Debug)]
+struct Tracked {
+    task: TaskName,
+    attempt: u32,
+    epoch: Epoch,
+    stage: Stage,
+    last_exit: Option<Now>,
+    /// The number of its unsaved states and holds that have not reached a leader.
+    undelivered: usize,
+}
+
+/// The attempts on this agent, from their start until a leader knows their end.
+#[derive(Debug, Default)]
+pub struct Exits {
+    runs: BTreeMap<RunId, Tracked>,
+}
+
+impl Exits {
+    /// Tracks an attempt that this agent is about to execute.
+    pub fn begin(&mut self, task: &TaskName, run: RunId, attempt: u32, epoch: Epoch) {
+        let tracked =
+            Tracked { task: task.clone(), attempt, epoch, stage: Stage::Attached, last_exit: None, undelivered: 0 };
+        self.runs.insert(run, tracked);
+    }
+
+    /// Notes when a process of the run exited.
+    pub fn note_exit(&mut self, run: RunId, at: Now) {
+        self.runs.entry(run).and_modify(|it| it.last_exit = Some(at));
+    }
+
+    /// Starts to report the runs that have lost their leader.
+    pub fn detach(&mut self, is_detached: impl Fn(RunId) -> bool) {
+        for (run, tracked) in &mut self.runs {
+            if tracked.stage == Stage::Attached && is_detached(*run) {
+                tracked.stage = Stage::Detached;
+            }
+        }
+    }
+
+    /// Notes that an attempt is over and will start no further process.
+    pub fn end(&mut self, run: RunId, attempt: u32, receipt: Receipt) {
+        // A retry can begin before the end of the previous attempt is committed.
+        let Some(tracked) = self.runs.get_mut(&run).filter(|it| it.attempt == attempt) else { return };
+        match receipt {
+            Receipt::Stored => drop(self.runs.remove(&run)),
+            Receipt::Missing(success) => tracked.stage = Stage::Ended(success),
+        }
+    }
+
+    /// Withholds the exit of a run until [`Self::end_delivery`]. Otherwise the next run would start without the state that
+    /// this one could not save, and create its resources again.
+    pub fn begin_delivery(&mut self, run: RunId) {
+        self.runs.entry(run).and_modify(|it| it.undelivered += 1);
+    }
+
+    /// Notes that a leader has answered one delivery.
+    pub fn end_delivery(&mut self, run: RunId) {
+        self.runs.entry(run).and_modify(|it| it.undelivered = it.undelivered.saturating_sub(1));
+    }
+
+    /// The runs whose exit is withheld.
+    pub fn delivering(&self) -> BTreeSet<RunId> {
+        self.runs.iter().filter(|(_, it)| it.undelivered > 0).map(|(run, _)| *run).collect()
+    }
+
+    /// The next report. Empty: none is needed.
+    pub fn report(&self, now: Now) -> Vec<DetachedRun> {
+        let detached = self.runs.iter().filter(|(_, it)| it.stage != Stage::Attached);
+        detached
+            .map(|(run, it)| DetachedRun { task: it.task.clone(), run: *run, epoch: it.epoch, exit: it.exit(now) })
+            .collect()
+    }
+
+    /// Forgets the exits in a report that a leader has acknowledged.
+    pub fn acknowledge(&mut self, report: &[DetachedRun]) {
+        let exited: BTreeSet<RunId> = report.iter().filter(|it| it.exit.is_some()).map(|it| it.run).collect();
+        self.runs.retain(|run, it| !(exited.contains(run) && matches!(it.stage, Stage::Ended(_))));
+    }
+}
+
+impl Tracked {
+    fn exit(&self, now: Now) -> Option<Exit> {
+        let Stage::Ended(success) = self.stage else { return None };
+        (self.undelivered == 0).then(|| Exit {
+            ago: self.last_exit.map(|at| now.since(at)),
+            has_succeeded: success.is_some(),
+            ticket: success.and_then(|it| it.ticket),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(seconds: u64) -> Now {
+        Now { mono: Duration::from_secs(seconds), boot: Duration::from_secs(seconds) }
+    }
+
+    fn running() -> (Exits, RunId) {
+        let (mut exits, run) = (Exits::default(), RunId::from_u128(1));
+        exits.begin(&"pool".into(), run, 0, Epoch(3));
+        (exits, run)
+    }
+
+    #[test]
+    fn a_run_whose_end_is_stored_is_never_reported() {
+        let (mut exits, run) = running();
+        assert_eq!(exits.report(at(1)), []);
+        exits.end(run, 0, Receipt::Stored);
+        exits.detach(|_| true);
+        assert_eq!(exits.report(at(1)), []);
+    }
+
+    #[test]
+    fn a_detached_run_is_reported_until_its_exit_is_acknowledged() {
+        let (mut exits, run) = running();
+        exits.detach(|_| true);
+        let alive = exits.report(at(1));
+        assert_eq!(alive[0].exit, None);
+        exits.note_exit(run, at(2));
+        exits.end(run, 0, Receipt::Missing(None));
+        exits.acknowledge(&alive);
+
+        let exited = exits.report(at(9));
+        assert_eq!(exited[0].exit.unwrap().ago, Some(Duration::from_secs(7)));
+        exits.acknowledge(&exited);
+        assert_eq!(exits.report(at(9)), []);
+    }
+
+    #[test]
+    fn an_exit_is_reported_after_the_unsaved_state() {
+        let (mut exits, run) = running();
+        exits.begin_delivery(run);
+        exits.end(run, 0, Receipt::Missing(None));
+        assert_eq!(exits.report(at(1))[0].exit, None);
+        exits.end_delivery(run);
+        assert!(exits.report(at(1))[0].exit.is_some());
+    }
+}

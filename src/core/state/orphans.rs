@@ -1,0 +1,59 @@
+//! The resources that an unsaved state has and the stored state does not. If they still exist, nothing manages them.
+
+use quorate_proto::bincode_derive::de::{BorrowDecoder, Decoder};
+use quorate_proto::bincode_derive::enc::Encoder;
+use quorate_proto::bincode_derive::error::{DecodeError, EncodeError};
+use quorate_proto::bincode_derive::{BorrowDecode, Decode, Encode};
+use serde::{Deserialize, Serialize};
+
+use super::StateFile;
+
+/// The limit for the addresses of one list, in bytes. The index of a state is written several times in each run.
+const LISTED_MAX: usize = 8 << 10;
+
+/// The resources of one unsaved state that may be orphaned.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, Encode, Decode)]
+#[bincode(crate = "quorate_proto::bincode_derive")]
+pub struct Orphans {
+    /// How many there are.
+    pub count: u64,
+    /// Their addresses, as many as fit.
+    pub addresses: Vec<String>,
+}
+
+impl Orphans {
+    /// Compares two states by address and ID. `None`: one of them does not show its resources.
+    pub(super) fn find(unsaved: &[u8], stored: &[u8]) -> Option<Self> {
+        let (unsaved, stored) = (StateFile::read(unsaved).objects()?, StateFile::read(stored).objects()?);
+        let (mut orphans, mut size) = (Self::default(), 0);
+        for (address, _) in unsaved.difference(&stored) {
+            orphans.count += 1;
+            size += address.len();
+            orphans.addresses.extend((size <= LISTED_MAX).then(|| address.clone()));
+        }
+        Some(orphans)
+    }
+}
+
+/// A field that is left out of the binary encoding of its struct, because released agents decode that.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Unencoded<T>(pub T);
+
+impl<T> Encode for Unencoded<T> {
+    fn encode<E: Encoder>(&self, _: &mut E) -> Result<(), EncodeError> {
+        Ok(())
+    }
+}
+
+impl<T: Default, C> Decode<C> for Unencoded<T> {
+    fn decode<D: Decoder<Context = C>>(_: &mut D) -> Result<Self, DecodeError> {
+        Ok(Self::default())
+    }
+}
+
+impl<'de, T: Default, C> BorrowDecode<'de, C> for Unencoded<T> {
+    fn borrow_decode<D: BorrowDecoder<'de, Context = C>>(_: &mut D) -> Result<Self, DecodeError> {
+        Ok(Self::default())
+    }
+}

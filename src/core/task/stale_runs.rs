@@ -1,0 +1,85 @@
+//! Runs that the cluster stopped waiting for without seeing them exit, and what follows if one was still alive.
+//!
+//! A leader *writes a run off* when its grace period has passed. On a paused machine the run can outlive that, and undo a
+//! later apply. It is then *stale*, and its task is out of sync until an apply that started afterward succeeds.
+
+use chrono::{DateTime, Local};
+use quorate_proto::{BootNonce, Epoch, MemberId};
+use serde::{Deserialize, Serialize};
+
+use super::report::{RunEvent, RunResult};
+use super::slot::{Moment, Slot};
+use super::{RunId, SavedHistory, Trigger};
+use crate::extensible::{UnknownFields, is_default};
+
+/// How many runs are remembered per task. Those of dead machines are never reported.
+const WRITTEN_OFF_MAX: usize = 4;
+
+/// A run that is assumed to have exited.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct WrittenOff {
+    pub(crate) run: RunId,
+    pub(crate) agent: MemberId,
+    pub(crate) epoch: Epoch,
+    /// The process of its executor, if the run was delegated.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) boot: Option<BootNonce>,
+    pub(crate) changes_resources: bool,
+}
+
+/// The written-off and stale runs of one task. They are stored in `sync/<task>`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct StaleRuns {
+    /// Newest first.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) written_off: Vec<WrittenOff>,
+    /// The stale run that may have changed the device since the last success.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(super) unrepaired: Option<WrittenOff>,
+    #[serde(flatten)]
+    unknown: UnknownFields,
+}
+
+impl StaleRuns {
+    /// Remembers a run until its agent reports the exit.
+    pub(crate) fn write_off(&mut self, run: WrittenOff) {
+        self.written_off.insert(0, run);
+        self.written_off.truncate(WRITTEN_OFF_MAX);
+    }
+
+    pub(crate) fn is_written_off(&self, run: RunId) -> bool {
+        self.written_off.iter().any(|it| it.run == run)
+    }
+}
+
+impl SavedHistory {
+    /// The newest successful apply, if it is known to have started after this run.
+    pub(crate) fn success_after(&self, run: RunId) -> Option<&RunEvent> {
+        // The event of a written-off run may be too old for the history.
+        let is_known = self.attempts.stale.is_written_off(run) || self.events.iter().any(|event| event.id == run);
+        let mut later = self.events.iter().take_while(|event| is_known && event.id != run);
+        later.find(|event| event.result == RunResult::Success && !event.is_skipped)
+    }
+}
+
+impl Slot {
+    /// Handles the exit of a written-off run. `exited` is `None` if it had no process. Returns whether the run was stale.
+    pub(crate) fn handle_late_exit(&mut self, run: RunId, exited: Option<DateTime<Local>>, at: Moment) -> bool {
+        let succeeded = self.history.saved().success_after(run).map(|event| event.start_time);
+        let running = self.run.as_ref().filter(|it| it.id != run && it.kind.applies()).map(|it| it.began);
+        let has_overlapped = succeeded.into_iter().chain(running).any(|started| Some(started) < exited);
+
+        let stale = &mut self.history.attempts_mut().stale;
+        let written_off = stale.written_off.extract_if(.., |it| it.run == run).next();
+        let Some(found) = written_off.filter(|it| it.changes_resources && has_overlapped) else { return false };
+        stale.unrepaired = Some(found);
+        if let Some(current) = &mut self.run {
+            current.attempt.basis.follows_stale_runs = false;
+        }
+        if self.definition.runs_at_reload() {
+            self.add_trigger(Trigger::TakeOver, None, at);
+        }
+        true
+    }
+}

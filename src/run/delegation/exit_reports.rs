@@ -1,0 +1,94 @@
+//! Sends the reports about detached runs to the leader, and kills the runs that it names. [`Exits`] decides what to report.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use quorate_proto::MemberId;
+use tokio::sync::Notify;
+use tracing::warn;
+
+use super::Transport;
+use super::leases::lock;
+use crate::clock;
+use crate::cluster::Feature;
+use crate::delegation::calls::{Call, Reply};
+use crate::delegation::exits::{DetachedRun, Exits, REPORT_INTERVAL};
+use crate::guardian::{Guardian, RunKey};
+use crate::task::RunId;
+
+/// The timeout of one report. The next one is sent without waiting for it if the leader changes.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The [`Exits`] of this agent, shared by its runs.
+#[derive(Debug, Default)]
+pub(crate) struct ExitReports {
+    exits: Mutex<Exits>,
+    changed: Notify,
+}
+
+/// Withholds the exit of a run until it is dropped. See [`Exits::begin_delivery`].
+pub(crate) struct PendingDelivery(Arc<ExitReports>, RunId);
+
+impl Drop for PendingDelivery {
+    fn drop(&mut self) {
+        self.0.update(|exits| exits.end_delivery(self.1));
+    }
+}
+
+impl ExitReports {
+    pub(crate) fn update(&self, change: impl FnOnce(&mut Exits)) {
+        change(&mut lock(&self.exits));
+        self.changed.notify_one();
+    }
+
+    pub(crate) fn begin_delivery(self: &Arc<Self>, run: RunId) -> PendingDelivery {
+        self.update(|exits| exits.begin_delivery(run));
+        PendingDelivery(self.clone(), run)
+    }
+
+    /// Whether the exit of a matching run is withheld.
+    pub(crate) fn is_delivering(&self, matches: impl Fn(RunId) -> bool) -> bool {
+        lock(&self.exits).delivering().into_iter().any(matches)
+    }
+
+    /// Reports for as long as the agent runs.
+    pub(super) async fn run(self: Arc<Self>, transport: Transport, guardian: Guardian) {
+        let mut views = transport.views.clone();
+        loop {
+            let runs = lock(&self.exits).report(clock::now());
+            if runs.is_empty() {
+                self.changed.notified().await;
+                continue;
+            }
+            let leader = views.borrow_and_update().leader.clone();
+            let report = async {
+                if let Some(leader) = &leader {
+                    self.send(&runs, leader, &transport, &guardian).await;
+                }
+                drop(tokio::time::timeout(REPORT_INTERVAL, self.changed.notified()).await);
+            };
+            tokio::select! {
+                () = report => {}
+                Ok(_) = views.wait_for(|view| view.leader != leader) => {}
+            }
+        }
+    }
+
+    async fn send(&self, runs: &[DetachedRun], leader: &MemberId, transport: &Transport, guardian: &Guardian) {
+        let version = transport.views.borrow().members.iter().find(|it| it.id == *leader).and_then(|it| it.version);
+        // An older leader waits for the release or the grace period, and does not remember the run afterward.
+        if *leader != transport.me && version.is_some_and(|version| version < Feature::ExitReports.since()) {
+            return lock(&self.exits).acknowledge(runs);
+        }
+        let call = Call::Detached { agent: transport.me.clone(), runs: runs.to_vec() };
+        let Some(Reply::Kill(stale)) = transport.call_leader(leader, &call, REPORT_TIMEOUT).await else { return };
+        lock(&self.exits).acknowledge(runs);
+        for DetachedRun { task, run, .. } in runs.iter().filter(|it| stale.contains(&it.run)) {
+            let key = RunKey::new(task.as_str(), run.uuid());
+            if guardian.running().contains(&key) {
+                warn!(task = task.as_str(), %run, %leader, "killing a stale run: a later run may have started");
+                guardian.stop(&key, "a later run may have started", Some(Duration::ZERO));
+            }
+        }
+    }
+}

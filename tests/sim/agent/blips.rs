@@ -1,0 +1,180 @@
+//! Network outages and paused machines, with time bounds for the recovery and without an operator.
+//!
+//! Each round disturbs one machine, mostly during an apply, and then checks these promises from the end of the fault on:
+//!
+//! | promise | says |
+//! |---|---|
+//! | `start bound` | a task that is out of sync and has no process starts within [`STARTS_WITHIN`] |
+//! | `no operator` | no hold is the reason why it does not |
+//! | `wrong device` | a task whose device a stale run has changed starts within the same time |
+//! | `stale run` | a run that has a successor exits within [`KILLED_WITHIN`] |
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use quorate_core::definition::TaskSpec;
+use quorate_core::task::{ObstacleKind, RunId, TaskName};
+
+use super::scenario::{self, MODULE, MS, SECOND};
+use super::world::World;
+use crate::leadership::clock::{Flow, Real};
+use crate::leadership::facts::Violation;
+
+/// A command that follows the key in Consul, and writes to its device just before it exits.
+const POOL: &str = "pool";
+const GRACE: Real = 8 * SECOND;
+const STARTS_WITHIN: Real = 2 * SECOND;
+const KILLED_WITHIN: Real = SECOND;
+/// The longest wait for a run whose exit nobody reports: the grace period, the time to kill it, and an executor's leases.
+const WRITTEN_OFF_WITHIN: Real = GRACE + 4_500 * MS;
+const ROUNDS: usize = 3;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Blip {
+    /// The network drops everything, including the releases of that time.
+    Outage,
+    /// The agent, its guardian and its runs stop together.
+    Pause(Flow),
+    /// The agent is killed during an outage, so only its guardian sends a release, which is lost.
+    Crash,
+}
+
+const BLIPS: [Blip; 7] = [
+    Blip::Outage,
+    Blip::Outage,
+    Blip::Pause(Flow::Runs),
+    Blip::Pause(Flow::Suspended),
+    Blip::Pause(Flow::Frozen),
+    Blip::Pause(Flow::Frozen),
+    Blip::Crash,
+];
+
+#[derive(Debug, Default)]
+pub(super) struct Blips {
+    pub(super) paused: Option<usize>,
+    /// The runs of paused machines. Only they may overlap with others.
+    pub(super) overslept: BTreeSet<RunId>,
+    /// Those of them that have a successor.
+    pub(super) stale: BTreeSet<RunId>,
+}
+
+pub(super) fn tasks() -> Vec<TaskSpec> {
+    let mut tasks =
+        vec![scenario::module(MODULE, scenario::on_consul()), scenario::command(POOL, scenario::on_consul())];
+    for task in &mut tasks {
+        (task.grace, task.run.retry_later) = (Duration::from_micros(GRACE), scenario::RETRY_LATER);
+    }
+    tasks
+}
+
+impl World {
+    pub(super) fn play_blips(&mut self) -> Result<(), Violation> {
+        self.check_recovery(10 * SECOND)?;
+        for _ in 0..ROUNDS {
+            if self.rng.percent(85) {
+                self.change_key();
+            }
+            let delay = self.rng.range(0, 400 * MS);
+            self.run_until(self.now + delay)?;
+            let mut busy: Vec<usize> = self.children.values().map(|child| child.life.host).collect();
+            busy.push(self.leader().map_or(0, |life| life.host));
+            let (host, blip) = (busy[self.rng.index(busy.len())], BLIPS[self.rng.index(BLIPS.len())]);
+            let length = [500 * MS, 2 * SECOND, 5 * SECOND, 11 * SECOND, 20 * SECOND][self.rng.index(5)];
+            let length = self.rng.range(length * 3 / 4, length * 5 / 4);
+            self.trace(|| format!("fault {blip:?} on n{} for {length}", host + 1));
+            if self.rng.percent(70) {
+                self.soon(length, Self::change_key);
+            }
+            self.disturb(host, blip, length)?;
+            self.trace(|| "the fault ends".to_owned());
+            self.check_recovery(STARTS_WITHIN + if blip == Blip::Crash { WRITTEN_OFF_WITHIN } else { 0 })?;
+        }
+        Ok(())
+    }
+
+    fn change_key(&mut self) {
+        self.consul += 1;
+        self.answer_watches();
+    }
+
+    fn disturb(&mut self, host: usize, blip: Blip, length: Real) -> Result<(), Violation> {
+        self.stats.count("faults");
+        self.cut(host, length, false);
+        match blip {
+            Blip::Outage => {}
+            Blip::Crash => self.kill(host, false),
+            Blip::Pause(flow) => return self.pause_machine(host, flow, length),
+        }
+        self.run_until(self.now + length)
+    }
+
+    fn pause_machine(&mut self, host: usize, flow: Flow, length: Real) -> Result<(), Violation> {
+        let life = self.life_of(host).unwrap();
+        let process = self.hosts[host].process.as_mut().unwrap();
+        process.stopped.get_or_insert_default();
+        self.blips.overslept.extend(process.attempts.keys());
+        self.blips.paused = Some(host);
+        self.hosts[host].clock.set_flow(flow, self.now);
+        self.run_until(self.now + length)?;
+
+        self.hosts[host].clock.set_flow(Flow::Runs, self.now);
+        self.blips.paused = None;
+        for child in self.children.values_mut().filter(|child| child.life == life) {
+            child.ends_at += length;
+            child.kill_at = child.kill_at.map(|at| if flow == Flow::Frozen { at + length } else { at });
+        }
+        for input in self.process(life).unwrap().stopped.take().unwrap_or_default() {
+            self.deliver(life, input);
+        }
+        Ok(())
+    }
+
+    /// Runs until all agents are up and every task has been in sync for a second.
+    fn check_recovery(&mut self, starts_within: Real) -> Result<(), Violation> {
+        let (healed, mut quiet_since) = (self.now, self.now);
+        let mut waiting: BTreeMap<TaskName, Real> = BTreeMap::new();
+        while self.now < quiet_since + SECOND {
+            self.run_until(self.now + 10 * MS)?;
+            let at = self.now;
+            let broken = |invariant, text| Err(Violation { invariant, text, at });
+            let stale = self.children.values().find(|child| self.blips.stale.contains(&child.start.run));
+            if let Some(child) = stale.filter(|_| at > healed + KILLED_WITHIN) {
+                return broken("stale run", format!("{} of {} is still alive", child.start.run, child.start.task));
+            }
+            for task in [MODULE, POOL] {
+                match self.why_waiting(task) {
+                    Some((promise, why)) if at > *waiting.entry(task.into()).or_insert(at) + starts_within => {
+                        return broken(promise, format!("{task} does not start: {why}"));
+                    }
+                    Some(_) => {}
+                    None => drop(waiting.remove(task)),
+                }
+            }
+            if !waiting.is_empty() || !self.children.is_empty() || !self.is_whole() {
+                quiet_since = at;
+            }
+            if at > healed + 60 * SECOND {
+                return broken("healing", "the tasks keep running".to_owned());
+            }
+        }
+        Ok(())
+    }
+
+    /// The promise that is at stake and the reason, if a task needs a run and has no process.
+    fn why_waiting(&self, task: &str) -> Option<(&'static str, String)> {
+        if self.children.values().any(|child| child.start.task == task) {
+            return None;
+        }
+        let shown = self.leader().and_then(|life| self.hosts[life.host].process.as_ref()?.shown.as_ref());
+        let Some(report) = shown.and_then(|shown| shown.tasks.iter().find(|it| it.name == task)) else {
+            return Some(("start bound", "there is no leader".to_owned()));
+        };
+        let device = self.resources.value(task);
+        match report.behind.as_ref().map(|behind| &behind.reason) {
+            Some(reason) if reason.kind == ObstacleKind::Held => Some(("no operator", reason.to_string())),
+            Some(reason) => Some(("start bound", reason.to_string())),
+            None if device == Some(self.consul) => None,
+            None => Some(("wrong device", format!("it is in sync with {device:?}, and Consul has {}", self.consul))),
+        }
+    }
+}
