@@ -1,0 +1,188 @@
+"""Three agents on separate machines that keep a real HAProxy in sync with a real Consul.
+
+A machine is a network namespace. The caller provides fresh network and PID namespaces, whose end stops all processes.
+"""
+
+import contextlib
+import json
+import os
+import signal
+import socket
+import subprocess
+import time
+import urllib.request
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+from .isolated import fail, run, start
+
+HUB = "10.0.0.254"
+HAPROXY_PORT = 9999
+HAPROXY = f"""
+global
+    maxconn 50
+    nbthread 1
+    stats socket ipv4@{HUB}:{HAPROXY_PORT} level admin
+defaults
+    timeout connect 1s
+    timeout client 1s
+    timeout server 1s
+frontend web
+    bind {HUB}:80
+    default_backend web
+backend web
+    balance roundrobin
+"""
+# Works for two seconds, then sets HAProxy's servers over the network. Like a provider, it finishes its step after SIGINT.
+# It sleeps in small steps, so that a pause does not count as work.
+APPLY = f"""#!/bin/bash
+trap '' INT
+wanted=$(cat)
+basename "$HOME" >>"$HOME/../applies"
+for _ in {{1..10}}; do sleep 0.2; done
+for n in 1 2 3; do
+    if [[ $wanted = *web-$n* ]]; then
+        commands+="add server web/web-$n 127.0.0.1:800$n; enable server web/web-$n; "
+    else
+        commands+="disable server web/web-$n; del server web/web-$n; "
+    fi
+done
+exec 3<>/dev/tcp/{HUB}/{HAPROXY_PORT} && echo "$commands show version" >&3 && cat <&3
+"""
+# `timestamp()` stands in for a provider's refresh: every apply corrects the device, whatever the state says.
+MODULE = """
+variable "services" { type = any }
+resource "terraform_data" "servers" {
+  triggers_replace = timestamp()
+  provisioner "local-exec" { command = "echo ${join(" ", values(var.services)[*].id)} | $HOME/../apply" }
+}
+"""
+
+
+def poll(what: str, condition: Callable[[], object], pause: float = 0.2) -> None:
+    """Waits silently for a setup step."""
+    end = time.monotonic() + 120
+    while time.monotonic() < end:
+        with contextlib.suppress(OSError):
+            if condition():
+                return
+        time.sleep(pause)
+    fail(f"timed out: {what}")
+
+
+class Machine:
+    """The network namespace of one agent, its guardian and its runs."""
+
+    def __init__(self, number: int) -> None:
+        self.name, self.address = f"a{number}", f"10.0.0.{number}"
+        holder = subprocess.Popen(["unshare", "--net", "sleep", "infinity"]).pid
+        self.network = Path(f"/proc/{holder}/ns/net")
+        poll("a network namespace", lambda: not self.network.samefile("/proc/self/ns/net"), 0.01)
+        self.enter = ["nsenter", f"--net={self.network}"]
+        run("ip", "link", "add", self.name, "up", "type", "veth", "peer", "eth0", "netns", str(holder))
+        setup = f"ip link set lo up && ip addr add {self.address}/24 dev eth0 && ip link set eth0 up"
+        run(*self.enter, "sh", "-c", setup)
+        self.paused: set[int] = set()
+        self.heal()
+
+    def start_agent(self, work: Path, config: dict[str, Any]) -> None:
+        home = work / self.name
+        home.mkdir()
+        (home / "agent.json").write_text(json.dumps(config))
+        env = {"PATH": os.environ["PATH"], "HOME": str(home), "CHECKPOINT_DISABLE": "1"}
+        with (work / f"{self.name}.log").open("wb") as log:
+            command = [*self.enter, "quorate", "start", "-config-file=agent.json"]
+            subprocess.Popen(command, cwd=home, env=env, stdout=log, stderr=log)
+
+    def get(self, path: str) -> Any:
+        with urllib.request.urlopen(f"http://{self.address}:8558/v1/{path}", timeout=10) as response:
+            return json.load(response)
+
+    def processes(self) -> set[int]:
+        found = set()
+        for process in Path("/proc").glob("[0-9]*"):
+            with contextlib.suppress(OSError):
+                if self.network.samefile(process / "ns/net"):
+                    found.add(int(process.name))
+        return found
+
+    def disconnect(self) -> None:
+        """The switch drops all its packets. Its link stays up."""
+        run("ip", "link", "set", self.name, "nomaster")
+
+    def pause(self) -> None:
+        """Stops all its processes and its network, but not its clocks."""
+        while running := self.processes() - self.paused:
+            send(running, signal.SIGSTOP)
+            self.paused |= running
+        self.disconnect()
+
+    def heal(self) -> None:
+        run("ip", "link", "set", self.name, "master", "site")
+        send(self.paused, signal.SIGCONT)
+        self.paused = set()
+
+
+def send(processes: set[int], number: int) -> None:
+    for process in processes:
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(process, number)
+
+
+class Site:
+    """The machines, Consul and HAProxy. The service `web` starts with the instances `web-1` and `web-2`."""
+
+    def __init__(self, work: Path) -> None:
+        self.work = work
+        self.instances: set[str] = set()
+        run("ip", "link", "add", "site", "address", "02:00:00:00:00:01", "up", "type", "bridge")
+        run("ip", "addr", "add", f"{HUB}/24", "dev", "site")
+        self.machines = {machine.name: machine for machine in map(Machine, (1, 2, 3))}
+        (work / "module").mkdir()
+        for name, text in {"haproxy.cfg": HAPROXY, "apply": APPLY, "module/main.tf": MODULE, "applies": ""}.items():
+            (work / name).write_text(text)
+        (work / "apply").chmod(0o755)
+        start(work, "haproxy", "-f", f"{work}/haproxy.cfg")
+        start(work, "consul", "agent", "-dev", f"-client={HUB}", "-log-level=warn", "-hcl=disable_update_check=true")
+        poll("Consul starts", lambda: self.register("web-1") and self.register("web-2"))
+
+    def start_agents(self, task: dict[str, Any], profile: str, executors: str) -> None:
+        seeds = [f"{machine.address}:8559" for machine in self.machines.values()]
+        gossip = {"join": seeds, "expect": 3, "profile": profile, "encrypt": run("quorate", "keygen").strip()}
+        for machine, seed in zip(self.machines.values(), seeds, strict=True):
+            config = {
+                "id": machine.name,
+                "http_addr": f"{machine.address}:8558",
+                "insecure": True,
+                "buffer_period": {"enabled": False},
+                "consul": {"address": f"{HUB}:8500", "service_registration": {"enabled": False}},
+                "high_availability": {"cluster": {"executors": executors, "gossip": gossip | {"bind": seed}}},
+                "task": [task | {"name": "balancer", "condition": {"services": {"names": ["web"]}}}],
+            }
+            machine.start_agent(self.work, config)
+
+    def register(self, instance: str) -> bool:
+        self.instances.add(instance)
+        return consul("register", {"Node": instance, "Address": HUB, "Service": {"Service": "web", "ID": instance}})
+
+    def deregister(self, instance: str) -> bool:
+        self.instances.remove(instance)
+        return consul("deregister", {"Node": instance})
+
+    def applies(self) -> list[str]:
+        """The machine of each apply that has started."""
+        return (self.work / "applies").read_text().split()
+
+    def is_device_right(self) -> bool:
+        """Whether the enabled servers of the running HAProxy are exactly the instances in Consul."""
+        with socket.create_connection((HUB, HAPROXY_PORT), timeout=10) as connection:
+            connection.sendall(b"show servers state web\n")
+            rows = [line.split() for line in connection.makefile()]
+        return {row[3] for row in rows if row[1:2] == ["web"] and row[6] == "0"} == self.instances
+
+
+def consul(action: str, body: object) -> bool:
+    request = urllib.request.Request(f"http://{HUB}:8500/v1/catalog/{action}", json.dumps(body).encode(), method="PUT")
+    with urllib.request.urlopen(request, timeout=10):
+        return True
