@@ -277,6 +277,11 @@ impl Order {
         suppliers.filter(move |name| !self.links.get(*name).is_none_or(has_tried))
     }
 
+    /// Whether `after` orders a task behind another one, directly or through other tasks.
+    pub fn is_after(&self, task: &str, earlier: &str) -> bool {
+        self.links.get(task).is_some_and(|link| link.place.ancestors.contains(earlier))
+    }
+
     /// Whether both tasks must still run because of one success of a task before them.
     pub fn owe_the_same_run(&self, task: &str, other: &str) -> bool {
         let Some((link, other)) = self.links.get(task).zip(self.links.get(other)) else { return false };

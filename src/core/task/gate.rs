@@ -1,5 +1,6 @@
 //! The gate: the one place that finds the obstacles of a task. Scheduler, requests and reports read what it has found.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use chrono::{DateTime, Local};
@@ -7,7 +8,7 @@ use chrono::{DateTime, Local};
 use super::holds::Holds;
 use super::obstacle::Waiver;
 use super::scheduler::Scheduler;
-use super::slot::{Moment, Slot};
+use super::slot::{BufferState, Moment, Slot};
 use super::slots::{SlotId, Slots};
 use super::sources::Sources;
 use super::{Obstacle, ObstacleKind, Outcome, RunKind, TaskName, Trigger, guards};
@@ -158,7 +159,8 @@ impl Gate<'_> {
         .flatten()
     }
 
-    /// Lets a task wait for one whose outputs it takes, if that is about to serve the same change.
+    /// Lets a task wait for one whose outputs it takes, if that is about to serve the same change. Without `after`,
+    /// the supplier's run must have started or be able to start now.
     fn yield_to_supplier(&self, slot: &Slot, at: Moment) -> Option<Obstacle> {
         let pending = slot.pending.as_ref()?;
         let left = (pending.first + YIELD_MAX).saturating_sub(at.mono);
@@ -180,12 +182,31 @@ impl Gate<'_> {
             is_same_cause || order.owe_the_same_run(slot.name(), other.name())
         };
         let mut suppliers = order.may_go_first(slot.name(), pending.first);
-        let first =
-            suppliers.find(|it| self.slots.named_if(it, |it| is_about_to_run(it) && serves_the_same(it)).is_some())?;
+        let goes_first = |other: &Slot| {
+            is_about_to_run(other)
+                && serves_the_same(other)
+                && (order.is_after(slot.name(), other.name()) || self.is_under_way(other, slot))
+        };
+        let first = suppliers.find(|it| self.slots.named_if(it, goes_first).is_some())?;
         let text = format!("task '{first}' serves the same change first, so that this task gets the new outputs");
         // A time that is computed again differs a little, and would count as a change.
         let until = present_yield(slot).and_then(Obstacle::until).filter(|until| *until > at.wall);
         Some(ObstacleKind::EarlierTask.until(until.unwrap_or(at.plus(left).wall), text))
+    }
+
+    /// Whether a supplier runs or can start now, or only yields to another supplier that does.
+    fn is_under_way(&self, supplier: &Slot, reader: &Slot) -> bool {
+        let mut visited = BTreeSet::new();
+        let mut open = vec![supplier];
+        while let Some(slot) = open.pop() {
+            if !visited.insert(slot.name()) || !is_about_to_run(slot) || has_own_delay(slot, reader) {
+                continue;
+            }
+            let Some(pending) = slot.pending.as_ref().filter(|_| present_yield(slot).is_some()) else { return true };
+            let suppliers = self.sources.order.may_go_first(slot.name(), pending.first);
+            open.extend(suppliers.filter_map(|task| self.slots.get(task)));
+        }
+        false
     }
 
     /// When one of the windows of a task next opens or closes.
@@ -255,6 +276,23 @@ fn is_about_to_run(slot: &Slot) -> bool {
         && slot.own_run().is_none_or(|run| run.errors.is_empty())
         && slot.lacks_executor().is_none()
         && slot.stopped_by(RunKind::Apply).all(is_brief)
+}
+
+/// Whether a supplier's run waits for something that would not also delay the reader of its outputs.
+fn has_own_delay(supplier: &Slot, reader: &Slot) -> bool {
+    let run = supplier.own_run().filter(|run| run.trigger != Trigger::DriftCheck);
+    if run.is_some() && supplier.is_started() {
+        return false;
+    }
+    let (theirs, ours) = (&supplier.next_spec().run, &reader.next_spec().run);
+    let is_due =
+        run.is_some() || supplier.pending.as_ref().is_some_and(|it| matches!(it.buffer_state, BufferState::Due(_)));
+    let is_own = |obstacle: &Obstacle| match obstacle.kind {
+        ObstacleKind::Target => !theirs.rollout.targets.is_subset(&ours.rollout.targets),
+        _ => Some(obstacle) != present_yield(supplier),
+    };
+    let waits_for_other_executors = supplier.unplaced.is_some() && theirs.run_on != ours.run_on;
+    !is_due || waits_for_other_executors || supplier.stopped_by(RunKind::Apply).any(is_own)
 }
 
 /// The obstacle from [`Gate::yield_to_supplier`]. The other one of its kind has no end.

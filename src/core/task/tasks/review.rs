@@ -74,6 +74,10 @@ impl Review<'_> {
             self.follow_rollout(at);
             has_named = true;
         }
+        // The scheduler may just have found that a supplier has no free executor.
+        if self.gate().with_outdated_yield(at).next().is_some() {
+            self.slots.request_review();
+        }
         has_named
     }
 

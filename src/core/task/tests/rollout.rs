@@ -1,6 +1,7 @@
 //! Targets, windows, order and outputs, as the scheduler applies them.
 
 mod order;
+mod outputs;
 mod wait;
 
 use super::data::{named, on_services, service};
