@@ -16,6 +16,9 @@ pub enum LockError {
     Taken(Lock),
     /// It did nothing, because a connection to PostgreSQL holds the lock. That backend knows no holder and no id.
     TakenByConnection,
+    /// It did nothing, because a Consul session holds this lock. That backend takes the lock whenever it opens a workspace,
+    /// so `force-unlock` fails with the same error.
+    TakenBySession(Lock),
     /// It could not give its own lock back.
     NotReleased,
 }
@@ -56,7 +59,8 @@ impl LockError {
             (Some(who), Some((created, _))) if field("ID:") == Some(id) => Some((who.to_owned(), created.to_utc())),
             _ => None,
         };
-        Some(Self::Taken(Lock { id: id.to_owned(), holder }))
+        let lock = Lock { id: id.to_owned(), holder };
+        Some(if kind == "consul" { Self::TakenBySession(lock) } else { Self::Taken(lock) })
     }
 }
 
@@ -67,15 +71,40 @@ fn plausible(field: &str) -> Option<&str> {
 impl Lock {
     /// Names the holder, and the command that releases the lock.
     pub fn advice(&self, task: &str) -> LockAdvice {
+        // Terraform writes `user@host`, which is how the lock of a lost run is recognized.
+        let caveat = match &self.holder {
+            Some((who, _)) if who.contains('@') => "",
+            Some(_) => {
+                " The server replaced the lock's owner with an account name, as GitLab does, so the lock is never released \
+                 automatically, even if a lost run left it."
+            }
+            None => " Such a lock is never released automatically, even if a lost run left it.",
+        };
+        let id = quoted(&self.id);
+        LockAdvice {
+            text: format!("{}.{caveat} Release the lock only if that Terraform has ended", self.describe()),
+            command: format!("quorate task terraform {task} -- force-unlock -force {id} && quorate task run {task}"),
+        }
+    }
+
+    /// Names the holder of a Consul lock. The session has a 15 s TTL, which Consul may double, and a 5 s lock delay.
+    pub fn advice_for_consul(&self, task: &str) -> LockAdvice {
+        LockAdvice {
+            text: format!(
+                "{}. A Consul lock expires by itself, within about 35 seconds after that Terraform exits or its machine \
+                 dies. Then wait for the next retry, or run the task",
+                self.describe()
+            ),
+            command: format!("quorate task run {task}"),
+        }
+    }
+
+    fn describe(&self) -> String {
         let holder = match &self.holder {
             Some((who, created)) => format!("{who} since {}", created.to_rfc3339_opts(SecondsFormat::Secs, true)),
             None => "a holder that Terraform does not name".to_owned(),
         };
-        let id = quoted(&self.id);
-        LockAdvice {
-            text: format!("the state is locked by {holder}. Release the lock only if that Terraform has ended"),
-            command: format!("quorate task terraform {task} -- force-unlock -force {id} && quorate task run {task}"),
-        }
+        format!("the state is locked by {holder}")
     }
 }
 
@@ -133,6 +162,15 @@ mod tests {
         let said = error("Workspace is already locked: web", "ours");
         assert_eq!(LockError::read("pg", "", &said), Some(LockError::TakenByConnection));
         assert_eq!(LockError::read("pg", "", &error("connection refused", "ours")), None);
+    }
+
+    #[test]
+    fn a_lock_without_a_host_is_said_to_need_an_operator() {
+        let said = error("HTTP remote state already locked: ID=a", "a");
+        let is_manual = |said: &str| lock("http", said).advice("web").text.contains("never released automatically");
+        assert!(!is_manual(&said));
+        assert!(is_manual(&said.replace("cts@a1", "project_7_bot")), "GitLab");
+        assert!(is_manual(&said.replace("ID=a", "ID=b")), "Terraform does not show the holder");
     }
 
     #[test]

@@ -4,6 +4,7 @@
 use std::fs;
 use std::path::Path;
 
+use serde_json::json;
 use test_support::{Consul, free_port, until, wait_for};
 
 use crate::harness::{CtsSandbox, task};
@@ -263,6 +264,37 @@ fn a_state_at_the_path_of_the_first_release_is_found() {
     fs::remove_dir_all(directory(&sandbox)).unwrap();
     fs::remove_dir_all(sandbox.path().join("quorate-data")).unwrap();
     assert_eq!(runs(&sandbox, &cluster(&single), "a cluster gets it"), Some(1));
+}
+
+#[test]
+fn a_consul_lock_is_said_to_expire_by_itself() {
+    let consul = Consul::start();
+    let sandbox = CtsSandbox::new(&consul);
+    let agent = sandbox.ready(&task("edge", "counted", &format!("{SERVICES}\n policy {{ retries = 0 }}")));
+    // Consul's lock API marks its keys with these flags.
+    let session = consul.put("session/create", &json!({"LockDelay": "1ms"}))["ID"].as_str().unwrap().to_owned();
+    consul.put(&format!("kv/{KEY}/.lock?acquire={session}&flags=3304740253564472344"), &json!(""));
+    let run = || {
+        let checkpoint = agent.checkpoint("edge");
+        until("the run is accepted", || agent.call("POST", "tasks/edge/run", None).0 == 202);
+        wait_for("the run ends", || checkpoint.events().pop())
+    };
+    for holder in ["apply@host", "init@host"] {
+        let info = json!({"ID": session, "Who": holder, "Created": "2026-01-02T03:04:05Z"});
+        consul.put_key(&format!("{KEY}/.lockinfo"), &info.to_string());
+        let error = run()["error"].to_string();
+        assert!(error.contains("expires by itself") && !error.contains("force-unlock"), "{error}");
+        let obstacle = wait_for("the obstacle names the holder", || {
+            let obstacles = agent.get("cluster/tasks")["tasks"][0]["obstacles"].as_array()?.clone();
+            obstacles.into_iter().find(|it| it["name"] == "state-locked" && it["text"].to_string().contains(holder))
+        });
+        assert_eq!(obstacle["command"], "quorate task run edge");
+        // The next run must initialize the directory again.
+        fs::remove_file(sandbox.of("edge", ".terraform/terraform.tfstate")).ok();
+    }
+    consul.put(&format!("session/destroy/{session}"), &json!(null));
+    assert_eq!(run()["success"], true);
+    assert_eq!(made(&sandbox), 1);
 }
 
 fn replace(dir: &Path, by: &Path) {

@@ -49,10 +49,7 @@ impl<'a> StateLock<'a> {
     /// Stores whether the process may have left a lock, and deals with one that it has met.
     pub(super) async fn handle_end(&mut self, ended: Result<ProcessResult, Stopped>) -> Result<Next, Stopped> {
         let WorkingDir { run, state, env, .. } = self.dir;
-        let error = ended.as_ref().ok().filter(|ended| ended.exit != Exit::Code(0)).and_then(|ended| {
-            let [stdout, stderr] = [&ended.stdout, &ended.stderr].map(|bytes| String::from_utf8_lossy(bytes));
-            LockError::read(&state.backend.kind, &stdout, &stderr)
-        });
+        let error = ended.as_ref().ok().and_then(|ended| self.error_of(ended));
         // Terraform ends with 11 when it crashes.
         let is_orderly = matches!(&ended, Ok(ProcessResult { exit: Exit::Code(0..=2), .. }));
         if is_orderly && error != Some(LockError::NotReleased) {
@@ -64,9 +61,32 @@ impl<'a> StateLock<'a> {
         let advice = match error {
             Some(LockError::Taken(lock)) if self.release_if_lost(&lock).await? => return Ok(Next::Repeat),
             Some(LockError::Taken(lock)) => lock.advice(&run.start.task),
+            Some(LockError::TakenBySession(lock)) => lock.advice_for_consul(&run.start.task),
             Some(LockError::TakenByConnection) => advice_for_pg(&run.start.task, &state.backend, env),
             Some(LockError::NotReleased) | None => return Ok(Next::GoOn(ended)),
         };
+        self.report(advice, &mut ended).await;
+        Ok(Next::GoOn(ended))
+    }
+
+    /// Explains a lock that stopped a step such as `init`, which takes the lock only with the `consul` backend.
+    pub(super) async fn explain(&self, ended: &mut ProcessResult) {
+        if let Some(LockError::TakenBySession(lock)) = self.error_of(ended) {
+            self.report(lock.advice_for_consul(&self.dir.run.start.task), ended).await;
+        }
+    }
+
+    fn error_of(&self, ended: &ProcessResult) -> Option<LockError> {
+        if ended.exit == Exit::Code(0) {
+            return None;
+        }
+        let [stdout, stderr] = [&ended.stdout, &ended.stderr].map(|bytes| String::from_utf8_lossy(bytes));
+        LockError::read(&self.dir.state.backend.kind, &stdout, &stderr)
+    }
+
+    /// Adds the advice to the run log, the error output and the task's obstacles.
+    async fn report(&self, advice: LockAdvice, ended: &mut ProcessResult) {
+        let run = self.dir.run;
         // The command has no secret, and must also work if a password happens to be one of its words.
         let command = advice.command;
         let text = run.mask().hide_text(&advice.text);
@@ -76,7 +96,6 @@ impl<'a> StateLock<'a> {
         if run.start.kind.applies() {
             self.store(|usage| usage.blocked_by = Some(LockAdvice { text, command })).await;
         }
-        Ok(Next::GoOn(ended))
     }
 
     /// Releases a lock by its id, if a lost run has left it. Returns whether that was tried.

@@ -114,7 +114,6 @@ impl WorkingDir<'_> {
         env: &[(String, String)],
         printed: &mut Vec<u8>,
     ) -> Result<ProcessResult, Stopped> {
-        use StepKind::Init;
         if step.kind == StepKind::Validate && self.run.start.inputs.exports {
             super::outputs::export(self).await?;
         }
@@ -132,6 +131,21 @@ impl WorkingDir<'_> {
                 }
             }
         }
+        let mut ended = Box::pin(self.step_with_provider_repair(step, env, printed)).await?;
+        if let Some(lock) = StateLock::of(self) {
+            Box::pin(lock.explain(&mut ended)).await;
+        }
+        Ok(ended)
+    }
+
+    /// Runs a step, and repeats an `init` that an outdated provider version has stopped.
+    async fn step_with_provider_repair(
+        &self,
+        step: terraform::Step,
+        env: &[(String, String)],
+        printed: &mut Vec<u8>,
+    ) -> Result<ProcessResult, Stopped> {
+        use StepKind::Init;
         let revision = self.run.revision.as_ref().filter(|_| step.kind == Init);
         if let Some(revision) = revision {
             revision.note_init();
