@@ -5,6 +5,7 @@
 pub mod consul;
 mod http;
 pub mod inventory;
+pub mod limit;
 pub mod members;
 pub mod regexp;
 mod registry;

@@ -20,13 +20,14 @@ use crate::clock;
 use crate::cluster::View;
 use crate::cluster::member::MemberState;
 use crate::cluster::view::MemberView;
-use crate::coordinator::{Ability, AbilityReport, BlockedTasks};
+use crate::coordinator::{Ability, AbilityReport, BlockedTasks, CheckFailures};
 use crate::peer::api_request::{ApiRequest, ApiResponse};
 use crate::peer::control::Control;
 use crate::peer::replica::Replica;
 use crate::report::health::{Health, StandbyReport};
 use crate::report::metrics::text::MetricsText;
 use crate::run::revisions::Survey;
+use crate::source::limit::Limit;
 
 /// Path for requests about the health of an agent. Only over the control connection.
 pub const PATH: &str = "/internal/vitals";
@@ -78,6 +79,13 @@ pub struct MemberHealth {
     /// The tasks that it has prepared ahead; absent: it prepares none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub standby: Option<StandbyReport>,
+}
+
+/// Separates limits from other causes, given the name and the error of each failed check.
+fn classify<'a>(failed: impl Iterator<Item = (&'a str, &'a str)>) -> CheckFailures {
+    let (limited, others): (Vec<_>, Vec<_>) = failed.partition(|(_, why)| Limit::behind(why).is_some());
+    let other_checks = others.into_iter().map(|(check, _)| check.to_owned()).collect();
+    CheckFailures { hit_limit: !limited.is_empty(), other_checks }
 }
 
 /// The health of all members that answered, and its age.
@@ -179,15 +187,18 @@ impl MemberHealthService {
         let delegates = self.health.borrow().findings.delegates;
         let working = view.members.iter().filter(|it| (it.voter || delegates) && it.role == AgentRole::Agent);
         let asked = working.filter(|it| it.id != *me && it.state == MemberState::Alive).map(async |member| {
-            let MemberHealth { ability, blocked, .. } = self.ask(me, member, ABILITY_TIMEOUT).await?;
-            Some((member.id.clone(), AbilityReport { ability, blocked }))
+            let MemberHealth { ability, blocked, cannot_work, .. } = self.ask(me, member, ABILITY_TIMEOUT).await?;
+            let failures = classify(cannot_work.iter().map(|(check, why)| (check.as_str(), why.as_str())));
+            Some((member.id.clone(), AbilityReport { ability, blocked, failures }))
         });
         let others = join_all(asked).await;
-        let blocked = Some(self.health.borrow().findings.blocked_tasks());
+        let findings = self.health.borrow().findings.clone();
+        let blocked = Some(findings.blocked_tasks());
+        let failures = classify(findings.results().filter_map(|(check, why)| Some((check.as_str(), why?))));
         others
             .into_iter()
             .flatten()
-            .chain([(me.clone(), AbilityReport { ability: self.own_ability(), blocked })])
+            .chain([(me.clone(), AbilityReport { ability: self.own_ability(), blocked, failures })])
             .collect()
     }
 

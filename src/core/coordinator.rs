@@ -76,7 +76,7 @@ use std::time::Duration;
 use quorate_proto::{Epoch, MemberId};
 use tracing::{debug, error, info, warn};
 
-pub use self::ability::{Ability, AbilityReport, BlockedTasks};
+pub use self::ability::{Ability, AbilityReport, BlockedTasks, CheckFailures};
 use self::context::Context;
 pub use self::definitions::own_process;
 use self::delegator::Delegator;

@@ -15,6 +15,7 @@ mod pause;
 pub mod plans;
 mod rename;
 mod requests;
+mod resignation;
 mod restore_point;
 mod staged;
 mod sync;
@@ -34,6 +35,7 @@ pub use self::last_apply::LastApply;
 pub use self::pause::Pause;
 pub use self::rename::{FormerTask, Rename};
 pub use self::requests::{Cancellation, RunRequest, SteppedDown};
+pub use self::resignation::Resignations;
 pub use self::restore_point::RestorePoint;
 pub use self::sync::SyncRecord;
 pub use self::terraform_runs::TerraformRuns;
@@ -129,6 +131,8 @@ pub const RESUMED: Record<i64> = Record::json("resumed", 6);
 pub const SEEN: Record<SeenByQuery> = Record::json("seen/", 6).owned_by(Owner::Task);
 /// A voter that cannot do the work, and since when, in seconds since 1970.
 pub const UNABLE: Record<i64> = Record::json(UNABLE_PREFIX, 6);
+/// How often and why a voter transferred leadership because it could not do the work.
+pub const RESIGNATIONS: Record<Resignations> = Record::json("resigned/", 8);
 
 // The modules that own the following registers encode them.
 
@@ -203,6 +207,7 @@ const CURRENT: &[Register] = &[
     RESUMED.register,
     SEEN.register,
     UNABLE.register,
+    RESIGNATIONS.register,
 ];
 
 /// Every kind of register.

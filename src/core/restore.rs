@@ -34,6 +34,7 @@ const OF_MEMBERS: &[Register] = &[
     records::DRAINED.register,
     records::STEPPED_DOWN.register,
     records::UNABLE.register,
+    records::RESIGNATIONS.register,
 ];
 /// The cluster keeps its own, and gets those that it lacks. Its runs may still be alive, and its tokens are in use.
 /// The next leader merges the holds.

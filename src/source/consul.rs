@@ -13,6 +13,7 @@ pub mod registration;
 mod request;
 mod rights;
 pub mod settings;
+mod socket_budget;
 mod source;
 pub mod watcher;
 mod watches;

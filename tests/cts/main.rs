@@ -21,6 +21,7 @@ mod failover;
 mod getting_started;
 mod guards;
 mod kv;
+mod limits;
 mod manual;
 mod moving;
 mod needs;

@@ -54,8 +54,13 @@ impl Consul {
 
     /// The same on a host of its own.
     pub fn on_host(ip: &str, namespace: String) -> Self {
+        Self::on_host_with(ip, namespace, &json!({}))
+    }
+
+    /// A server on a host of its own, with more configuration keys.
+    pub fn on_host_with(ip: &str, namespace: String, more: &Value) -> Self {
         let addr = (ip.parse::<std::net::IpAddr>().unwrap(), free_port()).into();
-        Self::on_disk_at(ApiClient { addr, namespace: Some(namespace) }, &json!({}), None)
+        Self::on_disk_at(ApiClient { addr, namespace: Some(namespace) }, more, None)
     }
 
     fn on_disk_at(api_client: ApiClient, more: &Value, token: Option<&str>) -> Self {

@@ -8,6 +8,7 @@ use super::listed;
 use crate::api::bodies::{
     Cluster, ClusterTaskBody, ClusterTasksBody, Details, MemberHealthBody, ProblemBody, Severity, Subject,
 };
+use crate::source::limit;
 
 /// How long before its end a certificate is a problem. The alert `QuorateCertificateExpires` has the same time.
 const CERTIFICATE_NOTICE: TimeDelta = TimeDelta::days(14);
@@ -113,7 +114,7 @@ fn not_ready(cluster: &Cluster, details: &Details) -> Vec<ProblemBody> {
 /// What must be repaired on the machine of an agent.
 fn of_machine(id: &str, health: &MemberHealthBody) -> Vec<ProblemBody> {
     let mut found = Vec::new();
-    for why in health.cannot_work.values() {
+    for why in health.cannot_work.values().map(|why| limit::with_advice(why)) {
         found.push(ProblemBody::critical("cannot-work", Subject::agent(id), format!("{id} cannot do the work: {why}")));
     }
     if !health.terraform_too_old_for.is_empty() {

@@ -1,6 +1,7 @@
 //! The problems of Consul and the inventories.
 
 use crate::api::bodies::{ClusterTasksBody, ProblemBody, SourceBody, Subject};
+use crate::source::limit;
 
 pub(super) fn problems(tasks: &ClusterTasksBody) -> Vec<ProblemBody> {
     // A leader of an older release sends only `consul`.
@@ -23,7 +24,7 @@ fn of_source(source: &SourceBody) -> Vec<ProblemBody> {
             [one] => one.clone(),
             all => format!("{} of {} queries", all.len(), source.watched),
         };
-        let text = format!("{place}: {queries} not read, trying again: {}", fault.error);
+        let text = format!("{place}: {queries} not read, trying again: {}", limit::with_advice(&fault.error));
         let since = Some(fault.since.clone());
         found.push(ProblemBody { since, ..ProblemBody::critical("source-failing", subject(), text) });
     }

@@ -4,24 +4,28 @@
 //! another one. A mark is a register, so all agents put the same voters last in the line of candidates, also when the
 //! leader has died. A leader that marks itself hands over.
 //!
-//! The voters are ranked on one scale, and each hand-over goes up that scale. So the leadership cannot go round, and
-//! what all voters lack neither causes a hand-over nor prevents one.
+//! The voters are ranked on one scale, and each hand-over goes up that scale. So what all voters lack neither causes
+//! a hand-over nor prevents one. Leadership could only rotate if leading itself causes the fault, which `rotation` stops.
 //!
 //! No safety rule depends on this.
 
 mod report;
+mod rotation;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_proto::MemberId;
 use quorate_proto::identity::AgentRole;
+use tracing::warn;
 
-pub use self::report::{Ability, AbilityReport, BlockedTasks};
+pub use self::report::{Ability, AbilityReport, BlockedTasks, CheckFailures};
+use self::rotation::Rotation;
 use crate::cluster::member::MemberState;
 use crate::cluster::settings::LeadershipMode;
 use crate::cluster::{Feature, View};
 use crate::definition::spec::Executors;
+use crate::records::Resignations;
 
 /// How long one voter must be able while another one is not. Agents notice the beginning and the end of an outage that
 /// concerns all of them at different times, which are closer together than this.
@@ -36,6 +40,9 @@ const DOUBLINGS_MAX: usize = 5;
 pub(super) enum Decision {
     Mark(MemberId),
     Unmark(MemberId),
+    /// The new record of this leader, which is about to transfer leadership.
+    StoreResignations(Resignations),
+    ForgetResignations(MemberId),
     /// To this voter, which the marks before make the first candidate.
     HandOver(MemberId),
 }
@@ -48,7 +55,7 @@ enum Rank {
     Unknown,
     /// No voter can do more.
     Best,
-    /// Another voter can do more.
+    /// Another voter can do more, or this one would probably fail again as the leader.
     Worse,
 }
 
@@ -77,12 +84,20 @@ pub(super) struct Abilities {
     is_leaving: bool,
     /// When this process has removed marks, as the leader of any epoch.
     recoveries: Vec<(MemberId, Duration)>,
+    rotation: Rotation,
+    /// Whether this leader has logged that it stays despite its fault.
+    has_logged_staying: bool,
 }
 
 impl Abilities {
     /// Starts from the marks that earlier leaders have stored.
     pub(super) fn restore(&mut self, marked: BTreeSet<MemberId>) {
         self.marked = marked;
+    }
+
+    /// Starts from the resignations that earlier leaders have stored.
+    pub(super) fn restore_resignations(&mut self, resignations: BTreeMap<MemberId, Resignations>) {
+        self.rotation.restore(resignations);
     }
 
     /// Forgets the reports and marks, because the leadership is over.
@@ -124,17 +139,39 @@ impl Abilities {
         let alive = can_lead.filter(|it| it.state == MemberState::Alive).map(|it| &it.id);
         let of_voters = alive.clone().filter_map(|id| reports.get_key_value(id));
         let shortfalls = report::shortfalls(of_voters, &view.observer, executors, exists);
-        let smallest = shortfalls.values().min();
+        let own = reports.get(&view.observer).cloned().unwrap_or_default();
+        let best = self.best_voters(&shortfalls, own, &view.observer, now);
         for id in alive {
             let ability = reports.get(id).map(|report| report.ability).unwrap_or_default();
             let rank = match shortfalls.get(id) {
                 None => Rank::Unknown,
-                own if own == smallest => Rank::Best,
+                Some(_) if best.contains(id) => Rank::Best,
                 Some(_) => Rank::Worse,
             };
             let unchanged = before.get(id).filter(|was| was.ability == ability && was.rank == rank);
             self.voters.insert(id.clone(), Voter { ability, rank, since: unchanged.map_or(now, |was| was.since) });
         }
+    }
+
+    /// The voters with the smallest shortfall, leaving out those that would probably fail again as the leader.
+    fn best_voters(
+        &mut self,
+        shortfalls: &BTreeMap<&MemberId, report::Shortfall>,
+        own: AbilityReport,
+        me: &MemberId,
+        now: Duration,
+    ) -> BTreeSet<MemberId> {
+        let is_outperformed = shortfalls.get(me) > shortfalls.values().min();
+        self.rotation.note_own_report(own, is_outperformed, now);
+        let trusted = shortfalls.iter().filter(|(id, _)| !self.rotation.distrusts(id, me, now));
+        let smallest = trusted.clone().map(|(_, shortfall)| shortfall).min();
+        let best: BTreeSet<_> = trusted.filter(|(_, it)| Some(*it) == smallest).map(|(id, _)| (*id).clone()).collect();
+        if is_outperformed && best.contains(me) && !std::mem::replace(&mut self.has_logged_staying, true) {
+            warn!(
+                "this agent stays the leader despite its fault, because the other eligible voters also failed as leaders"
+            );
+        }
+        best
     }
 
     /// Whether a lower id that has returned must wait for the leadership. Older agents never report.
@@ -176,6 +213,10 @@ impl Abilities {
         let mut decisions: Vec<_> = removed.into_iter().map(Decision::Unmark).chain(added).collect();
         self.marked = marked;
         self.is_leaving = successor.is_some();
+        decisions.extend(self.rotation.forget_outdated(view));
+        if self.is_leaving {
+            decisions.extend(self.rotation.resign(view));
+        }
         decisions.extend(successor.map(Decision::HandOver));
         decisions
     }

@@ -67,6 +67,7 @@ pub struct Stored {
     pause: StoredPause,
     progress: BTreeMap<TaskName, Progress>,
     unable: BTreeSet<MemberId>,
+    resignations: BTreeMap<MemberId, records::Resignations>,
     leading: LeaderState,
 }
 
@@ -98,6 +99,10 @@ impl Stored {
             after_restore: AfterRestore(records::RESTORE_POINT.get(values, "")),
             drained: DRAINED.each(values).filter_map(|(member, _)| MemberId::new(member).ok()).collect(),
             unable: records::UNABLE.each(values).filter_map(|(member, _)| MemberId::new(member).ok()).collect(),
+            resignations: records::RESIGNATIONS
+                .each(values)
+                .filter_map(|(member, record)| Some((MemberId::new(member).ok()?, record?)))
+                .collect(),
             leading: LeaderState::read(values, written, undecodable),
         }
     }
@@ -177,6 +182,7 @@ impl Recovery {
         renames::note_added(&state.roster.added(), Some(&histories), state);
         super::applied::take_over(stored.remains, &mut histories, state);
         state.abilities.restore(stored.unable);
+        state.abilities.restore_resignations(stored.resignations);
         for (task, stored) in state.roster.stored().iter() {
             histories.entry(task.clone()).or_default().due_since = stored.record.due_since();
         }

@@ -22,7 +22,7 @@ use crate::cluster::tolerance::Tolerance;
 use crate::cluster::view::MemberView;
 use crate::cluster::{Lease, Now};
 use crate::definition::spec::Executors;
-use crate::records::{STEPPED_DOWN, SteppedDown, UNABLE};
+use crate::records::{RESIGNATIONS, STEPPED_DOWN, SteppedDown, UNABLE};
 
 /// How long a stopping agent waits until its successor leads.
 pub const SUCCESSOR_WAIT: Duration = Duration::from_secs(2);
@@ -279,6 +279,12 @@ impl Tenure {
                 Decision::Unmark(member) => {
                     info!(%member, "a member has its place among the candidates for the leadership again");
                     state.recorder.write([UNABLE.delete(member.as_str())]);
+                }
+                Decision::StoreResignations(record) => {
+                    state.recorder.write([RESIGNATIONS.put(view.observer.as_str(), &record)]);
+                }
+                Decision::ForgetResignations(member) => {
+                    state.recorder.write([RESIGNATIONS.delete(member.as_str())]);
                 }
                 Decision::HandOver(successor) => {
                     let why = format!("this agent cannot do the work of the tasks, and {successor} can");

@@ -88,6 +88,9 @@ pub enum ConsulError {
     /// A check of this agent's access took too long.
     #[error("Consul does not answer within {} seconds", .0.as_secs())]
     Timeout(std::time::Duration),
+    /// The request was not sent, because the watches have used their share of this open-file limit.
+    #[error("the Consul watches need too many open files for this agent's limit of {0}")]
+    OpenFiles(u64),
     /// The query itself is invalid.
     #[error("invalid query: {0}")]
     Query(String),
@@ -101,15 +104,17 @@ impl ConsulError {
 
     /// Whether the same request fails again until somebody changes something.
     pub fn is_lasting(&self) -> bool {
-        matches!(self, Self::Response { status: 400, .. } | Self::Query(_) | Self::Settings(_))
+        matches!(self, Self::Response { status: 400, .. } | Self::Query(_) | Self::Settings(_) | Self::OpenFiles(_))
     }
 
     /// Whether Consul may have refused the connection because this machine has too many. It closes the connection, and
-    /// often answers 429 before that. Its limit of requests has the same status but another text.
+    /// often answers 429 before that. Its limit of requests has the same status but another text. A connection that
+    /// the agent cannot afford has the same remedy.
     pub(super) fn is_refused_connection(&self) -> bool {
         match self {
             Self::Unreachable { is_closed, .. } => *is_closed,
             Self::Response { status: 429, body } => !body.contains("rate limit exceeded"),
+            Self::OpenFiles(_) => true,
             _ => false,
         }
     }

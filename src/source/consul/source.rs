@@ -97,7 +97,10 @@ impl Source for Consul {
     ) -> BoxFuture<'a, Result<(), ProbeFailure>> {
         Box::pin(async move {
             let queries = queries.iter().filter_map(own).collect();
-            let failed = self.probe.lock().await.check(self.client(), queries, seen).await;
+            let mut failed = self.probe.lock().await.check(self.client(), queries, seen).await;
+            // The probe uses the descriptors that the watches must leave, so it does not notice that limit itself.
+            let faults = self.watcher.health().faults.into_iter();
+            failed.extend(faults.filter(|(_, error)| matches!(error, ConsulError::OpenFiles(_))));
             let Some(fault) = failed.values().next().cloned().map(Fault::new) else { return Ok(()) };
             Err(ProbeFailure { fault, queries: failed.into_keys().map(Query::Consul).collect() })
         })

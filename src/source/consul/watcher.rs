@@ -15,6 +15,7 @@ use super::error::ConsulError;
 use super::probe::ping;
 use super::request::Endpoint;
 use super::rights::{self, Clearance};
+use super::socket_budget::SocketBudget;
 use super::watches::{Output, Watches};
 use crate::definition::Data;
 use crate::definition::consul_query::{ConsulQuery, KvQuery};
@@ -76,6 +77,7 @@ impl Watcher {
             client: client.clone(),
             watches: Watches::new(settings.watch_connections, seed),
             requests: JoinSet::new(),
+            sockets: SocketBudget::default(),
             pings: JoinSet::new(),
             tickets: BTreeMap::new(),
             updates,
@@ -175,6 +177,7 @@ struct Driver {
     watches: Watches,
     resources: Option<Arc<dyn Resources>>,
     requests: JoinSet<(u64, Outcome)>,
+    sockets: SocketBudget,
     /// Each ends with its datacenter, and whether that has answered.
     pings: JoinSet<(String, bool)>,
     tickets: BTreeMap<u64, AbortHandle>,
@@ -239,9 +242,14 @@ impl Driver {
         while let Some(output) = self.watches.poll_output() {
             match output {
                 Output::Ask { ticket, endpoint, blocking, known } => {
-                    let client = self.client.clone();
-                    let asked =
-                        async move { (ticket, Outcome::Reply(client.ask_beyond(&endpoint, blocking, known).await)) };
+                    let (client, permit) = (self.client.clone(), self.sockets.acquire());
+                    let asked = async move {
+                        let reply = match permit {
+                            Ok(_permit) => client.ask_beyond(&endpoint, blocking, known).await,
+                            Err(error) => Err(error),
+                        };
+                        (ticket, Outcome::Reply(reply))
+                    };
                     self.tickets.insert(ticket, self.requests.spawn(asked));
                 }
                 Output::Verify { ticket, inquiry } => {

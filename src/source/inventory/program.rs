@@ -9,6 +9,7 @@ use tokio_util::sync::DropGuard;
 
 use super::lister::{Answer, Failure, Host, Listed, Lister, PollEnvironment, Printed, blocking};
 use super::output;
+use crate::source::limit::Limit;
 
 /// These take a carriage return for a part of the last word of its line.
 const SHELLS: [&str; 5] = ["sh", "bash", "dash", "ksh", "zsh"];
@@ -33,6 +34,10 @@ impl Lister for Program {
                 Ok(answer) => return Ok(Listed { answer, watch: None }),
                 Err(failure) => failure,
             };
+            // Health reports leave the program's own output out.
+            if let Some(limit) = Limit::behind(&failure.quote) {
+                return Err(failure.advising(limit.symptom()));
+            }
             let argv = self.argv.clone();
             let path = environment.variable("PATH").unwrap_or_default();
             if blocking(move || Ok(has_crlf(&argv, &path))).await? {

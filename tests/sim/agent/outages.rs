@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_core::coordinator::{Ability, AbilityReport, BlockedTasks};
+use quorate_core::coordinator::{Ability, AbilityReport, BlockedTasks, CheckFailures};
 use quorate_core::records::UNABLE;
 
 use super::scenario::{CALM_FROM, MS, SECOND};
@@ -19,6 +19,8 @@ const HANDS_BACK_WITHIN: Real = 330 * SECOND;
 pub(super) struct Outages {
     /// The hosts that cannot reach Consul.
     pub(super) blind: BTreeSet<usize>,
+    /// Whether each leader hits a limit, which fails its check.
+    is_leader_limited: bool,
     /// The result of the last check of each host, with the process that made it.
     found: BTreeMap<usize, (Life, Ability)>,
 }
@@ -26,7 +28,9 @@ pub(super) struct Outages {
 impl World {
     /// Checks Consul every five seconds.
     pub(super) fn probe(&mut self, life: Life) {
-        let ability = if self.outages.blind.contains(&life.host) { Ability::Unable } else { Ability::Able };
+        let is_limited = self.outages.is_leader_limited && self.leader() == Some(life);
+        let ability =
+            if is_limited || self.outages.blind.contains(&life.host) { Ability::Unable } else { Ability::Able };
         self.outages.found.insert(life.host, (life, ability));
         self.later(life, 5 * SECOND, move |world| world.probe(life));
     }
@@ -39,7 +43,16 @@ impl World {
             self.is_connected(life.host, other.host) && process.is_some_and(|process| process.stopped.is_none())
         };
         let reports = self.outages.found.values().filter(answers);
-        let report = |ability| AbilityReport { ability, blocked: Some(BlockedTasks::default()) };
+        let report = |ability| {
+            let failures = match ability {
+                Ability::Unable if self.outages.is_leader_limited => {
+                    CheckFailures { hit_limit: true, ..CheckFailures::default() }
+                }
+                Ability::Unable => CheckFailures { hit_limit: false, other_checks: ["consul".to_owned()].into() },
+                _ => CheckFailures::default(),
+            };
+            AbilityReport { ability, blocked: Some(BlockedTasks::default()), failures }
+        };
         let reports = reports.map(|(other, ability)| (self.hosts[other.host].id.clone(), report(*ability))).collect();
         self.with_coordinator(life, |coordinator, time| coordinator.handle_abilities(&reports, time));
     }
@@ -73,7 +86,23 @@ impl World {
         }
         self.set_blind(&[]);
         self.await_order("after the end of the outage", HANDS_BACK_WITHIN)?;
-        self.await_that("the newest inputs", 10 * SECOND, |world| world.check_outcome().is_ok())
+        self.await_that("the newest inputs", 10 * SECOND, |world| world.check_outcome().is_ok())?;
+        if self.rng.percent(50) { self.play_limit() } else { Ok(()) }
+    }
+
+    /// Rotation must stop when every leader hits a limit. The last leader must still resign when it loses Consul.
+    fn play_limit(&mut self) -> Result<(), Violation> {
+        self.outages.is_leader_limited = true;
+        self.run_until(self.now + 70 * SECOND)?;
+        let leaders = self.stats.get("leaders");
+        self.run_until(self.now + 40 * SECOND)?;
+        self.require(self.stats.get("leaders") == leaders, "leadership keeps rotating at a limit")?;
+
+        let last: Vec<usize> = self.leader().map(|life| life.host).into_iter().collect();
+        self.outages.is_leader_limited = false;
+        self.set_blind(&last);
+        let has_moved = |world: &mut Self| world.leader().is_some_and(|life| !last.contains(&life.host));
+        self.await_that("a transfer after the rotation has stopped", 25 * SECOND, has_moved)
     }
 
     /// Consul changes meanwhile.

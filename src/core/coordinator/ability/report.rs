@@ -37,6 +37,21 @@ pub struct BlockedTasks {
     pub has_tried_all: bool,
 }
 
+/// Why an agent's checks fail.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct CheckFailures {
+    /// Whether a check fails because of a connection, rate or open-file limit.
+    pub hit_limit: bool,
+    /// The checks that fail for any other reason.
+    pub other_checks: BTreeSet<String>,
+}
+
+impl CheckFailures {
+    pub(super) fn is_empty(&self) -> bool {
+        !self.hit_limit && self.other_checks.is_empty()
+    }
+}
+
 /// What one agent says about itself.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct AbilityReport {
@@ -44,6 +59,8 @@ pub struct AbilityReport {
     pub ability: Ability,
     /// `None`: its release does not report on single tasks.
     pub blocked: Option<BlockedTasks>,
+    /// Why its checks fail.
+    pub failures: CheckFailures,
 }
 
 impl AbilityReport {

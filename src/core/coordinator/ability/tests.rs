@@ -1,3 +1,5 @@
+mod rotation;
+
 use quorate_proto::Epoch;
 use quorate_proto::message::Voter;
 
@@ -149,7 +151,7 @@ fn one_task_stops_no_hand_over() {
 
 #[test]
 fn a_task_counts_only_against_an_agent_that_is_known_to_have_it() {
-    let report = |blocked| AbilityReport { ability: Able, blocked };
+    let report = |blocked| AbilityReport { ability: Able, blocked, ..AbilityReport::default() };
     let failed = report(Some(BlockedTasks { unprepared: ["t".into()].into(), ..BlockedTasks::default() }));
     for has_tried_all in [false, true] {
         let other = report(Some(BlockedTasks { has_tried_all, ..BlockedTasks::default() }));
@@ -171,7 +173,11 @@ fn a_leader_that_delegates_need_not_be_able_to_execute() {
 /// The report of an agent that cannot execute these tasks.
 fn lacks(ability: Ability, tasks: &str) -> AbilityReport {
     let as_executor = tasks.split_whitespace().map(Into::into).collect();
-    AbilityReport { ability, blocked: Some(BlockedTasks { as_executor, ..BlockedTasks::default() }) }
+    AbilityReport {
+        ability,
+        blocked: Some(BlockedTasks { as_executor, ..BlockedTasks::default() }),
+        ..AbilityReport::default()
+    }
 }
 
 fn successor_of(leader: &str, reports: [AbilityReport; 3]) -> Option<MemberId> {
@@ -226,10 +232,17 @@ impl Leader {
 
     /// The voters report this every two seconds.
     fn hear(&mut self, reports: [Ability; 3], seconds: u64) -> Vec<Decision> {
-        self.hear_reports(reports.map(|ability| AbilityReport { ability, blocked: None }), seconds)
+        self.hear_reports(reports.map(|ability| AbilityReport { ability, ..AbilityReport::default() }), seconds)
     }
 
+    /// Returns only the marks and transfers.
     fn hear_reports(&mut self, reports: [AbilityReport; 3], seconds: u64) -> Vec<Decision> {
+        let mut decisions = self.decide_on(reports, seconds);
+        decisions.retain(|it| matches!(it, Mark(_) | Unmark(_) | HandOver(_)));
+        decisions
+    }
+
+    fn decide_on(&mut self, reports: [AbilityReport; 3], seconds: u64) -> Vec<Decision> {
         let reports = ["a1", "a2", "a3"].map(id).into_iter().zip(reports).collect();
         let mut decisions = Vec::new();
         for _ in 0..seconds / 2 {

@@ -1,0 +1,126 @@
+//! Stops leadership from rotating when a fault follows the leader.
+//!
+//! Only the leader watches sources and starts runs, so only the leader hits a connection, rate or open-file limit. Every
+//! follower then looks healthier than the leader, including the one that just resigned for the same reason. So each
+//! resignation is stored with its symptoms, and later leaders *distrust* that voter's healthy report for a while.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use quorate_proto::MemberId;
+
+use super::{AbilityReport, Decision, PATIENCE};
+use crate::cluster::View;
+use crate::records::{RESIGNATIONS, Resignations};
+
+/// A leader that fails before it has been healthy for this long probably inherited the fault with the leadership.
+const ONSET: Duration = Duration::from_secs(20);
+/// A leader that has been healthy for this long shows that leading works. Its next fault is a new incident.
+const PROVEN: Duration = Duration::from_mins(10);
+/// Each further resignation multiplies the backoff by this.
+const BACKOFF_FACTOR: u32 = 4;
+/// An inherited fault weighs as much as this many further resignations.
+const INHERITED_WEIGHT: u32 = 2;
+
+/// The stored resignations, and this leader's own health during its epoch.
+#[derive(Debug, Default)]
+pub(super) struct Rotation {
+    resignations: BTreeMap<MemberId, Resignations>,
+    own: AbilityReport,
+    /// Whether another voter reports that it can do more than this leader.
+    is_outperformed: bool,
+    leading_since: Option<Duration>,
+    healthy_since: Option<Duration>,
+    longest_healthy: Duration,
+}
+
+impl Rotation {
+    /// Starts from the records of earlier leaders.
+    pub(super) fn restore(&mut self, resignations: BTreeMap<MemberId, Resignations>) {
+        self.resignations = resignations;
+    }
+
+    pub(super) fn note_own_report(&mut self, own: AbilityReport, is_outperformed: bool, now: Duration) {
+        self.leading_since.get_or_insert(now);
+        if is_outperformed || own.failures.hit_limit {
+            self.healthy_since = None;
+        } else {
+            let since = *self.healthy_since.get_or_insert(now);
+            self.longest_healthy = self.longest_healthy.max(now.saturating_sub(since));
+        }
+        (self.own, self.is_outperformed) = (own, is_outperformed);
+    }
+
+    /// Whether a follower would probably fail again as the leader, whatever it reports now.
+    pub(super) fn distrusts(&self, follower: &MemberId, me: &MemberId, now: Duration) -> bool {
+        let record = self.resignations.get(follower).filter(|_| follower != me);
+        let led_for = now.saturating_sub(self.leading_since.unwrap_or(now));
+        record.is_some_and(|record| led_for < self.distrust_period(record, me))
+    }
+
+    /// How long this leader keeps leadership from the voter with this record.
+    fn distrust_period(&self, record: &Resignations, me: &MemberId) -> Duration {
+        let repeats = record.count.saturating_sub(1);
+        if !self.is_outperformed {
+            return backoff(repeats, record.hit_limit);
+        }
+        if self.longest_healthy >= PROVEN {
+            return Duration::ZERO;
+        }
+        let failures = &self.own.failures;
+        if self.has_symptoms_of(record) {
+            let is_inherited = self.longest_healthy < ONSET && !failures.is_empty();
+            let weight = if is_inherited { INHERITED_WEIGHT } else { 0 };
+            return backoff(repeats.saturating_add(weight), failures.hit_limit);
+        }
+        // The fault is this leader's own. It waits only if it has resigned for that fault before and got leadership back.
+        let tried = self.resignations.get(me).filter(|own| self.has_symptoms_of(own));
+        backoff(tried.map_or(0, |own| own.count), false)
+    }
+
+    /// Whether everything that is wrong with this leader also appears in the record.
+    fn has_symptoms_of(&self, record: &Resignations) -> bool {
+        let failures = &self.own.failures;
+        (record.hit_limit || !failures.hit_limit)
+            && failures.other_checks.is_subset(&record.failed_checks)
+            && self.own.tasks_to_avoid().len() <= record.blocked_tasks
+    }
+
+    /// Records that this leader resigns, if the cluster version has such records.
+    pub(super) fn resign(&mut self, view: &View) -> Option<Decision> {
+        let me = &view.observer;
+        let generation = generation_of(me, view).filter(|_| view.version.number >= RESIGNATIONS.register.version)?;
+        let record = self.resignations.entry(me.clone()).or_default();
+        record.generation = generation;
+        record.count = record.count.saturating_add(1);
+        record.hit_limit |= self.own.failures.hit_limit;
+        record.failed_checks.extend(self.own.failures.other_checks.iter().cloned());
+        record.blocked_tasks = record.blocked_tasks.max(self.own.tasks_to_avoid().len());
+        Some(Decision::StoreResignations(record.clone()))
+    }
+
+    /// Drops the records of processes that are gone. A proven leader keeps only those of lower IDs, which would otherwise
+    /// take leadership back and fail again.
+    pub(super) fn forget_outdated(&mut self, view: &View) -> Vec<Decision> {
+        let is_proven = self.longest_healthy >= PROVEN;
+        let mut forgotten = Vec::new();
+        self.resignations.retain(|id, record| {
+            let stays = generation_of(id, view) == Some(record.generation) && (!is_proven || *id < view.observer);
+            forgotten.extend((!stays).then(|| Decision::ForgetResignations(id.clone())));
+            stays
+        });
+        forgotten
+    }
+}
+
+fn generation_of(voter: &MemberId, view: &View) -> Option<u64> {
+    view.members.iter().find(|it| it.id == *voter && it.voter).map(|it| it.generation)
+}
+
+/// Zero, 30 s, 150 s, about 10 minutes and so on. A limit that was hit repeatedly does not go away by trying again.
+fn backoff(repeats: u32, is_limit: bool) -> Duration {
+    if is_limit && repeats > 0 {
+        return Duration::MAX;
+    }
+    PATIENCE.saturating_mul(BACKOFF_FACTOR.saturating_pow(repeats) - 1)
+}
