@@ -60,15 +60,16 @@ resource "terraform_data" "servers" {
 """
 
 
-def poll(what: str, condition: Callable[[], object], pause: float = 0.2) -> None:
-    """Waits silently for a setup step."""
+def poll(what: str, condition: Callable[[], object], pause: float = 0.2) -> Any:
+    """Waits silently until a condition has a true value, and returns that."""
     end = time.monotonic() + 120
-    while time.monotonic() < end:
+    while True:
         with contextlib.suppress(OSError):
-            if condition():
-                return
+            if value := condition():
+                return value
+        if time.monotonic() > end:
+            fail(f"timed out: {what}")
         time.sleep(pause)
-    fail(f"timed out: {what}")
 
 
 class Machine:
