@@ -40,7 +40,7 @@ pub use self::access::{
 pub use self::attention::{AttentionBody, ProblemBody, Severity, Subject};
 pub use self::deployments::{
     BatchBody, ChangeOutcome, DefinitionChange, DeployRequest, DeploymentBody, FileDiff, ListedRevision, RevisionNote,
-    SentModule, TaskHistory,
+    SentModule, TaskDirectoryBody, TaskHistory,
 };
 pub use self::errors::{ErrorBody, ErrorCode, Failure};
 pub use self::executors::{DrainWanted, Drained, ExecutorBody, Executors};
@@ -471,6 +471,12 @@ pub struct ClusterTaskBody {
     /// The files of the agents still have what a roll-back has undone. The next edit of the task in them applies that again.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub files_rolled_back: bool,
+    /// The task was rolled back, and neither a revert nor a fix has been deployed from its repository since.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub repository_rolled_back: bool,
+    /// The task directory that it was last deployed from.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub directory: Option<TaskDirectoryBody>,
     /// The plan that waits for a decision, or was decided but not applied yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub plan: Option<PlanBody>,

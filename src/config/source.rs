@@ -14,10 +14,20 @@ use super::span::{Format, SourceFile};
 use crate::text_file::{self, ReadError};
 
 /// Maximum size of a file. A configuration has some kilobytes, so a larger file is probably the wrong one.
-const FILE_MAX: u64 = 4 << 20;
+pub(super) const FILE_MAX: u64 = 4 << 20;
 
 /// Reads all sources in order. A source that cannot be read adds a problem; the others are still returned.
 pub(super) fn collect(paths: &[PathBuf], cwd: &Path, problems: &mut Problems) -> Vec<Arc<SourceFile>> {
+    collect_where(paths, cwd, |_| true, problems)
+}
+
+/// Like [`collect`], but silently skips the directory entries that are not wanted.
+pub(super) fn collect_where(
+    paths: &[PathBuf],
+    cwd: &Path,
+    is_wanted: fn(&Path) -> bool,
+    problems: &mut Problems,
+) -> Vec<Arc<SourceFile>> {
     let mut files = Vec::new();
     for path in paths {
         let place = cwd.join(path);
@@ -25,7 +35,7 @@ pub(super) fn collect(paths: &[PathBuf], cwd: &Path, problems: &mut Problems) ->
             Err(error) => problems.add(refused(path, ReadError::of_opening(path, error))),
             Ok(meta) if meta.is_dir() => {
                 let before = files.len();
-                directory(path, &place, &mut files, problems);
+                directory(path, &place, is_wanted, &mut files, problems);
                 if files.len() == before && !problems.any_error() {
                     problems.add(skipped(path, "it has no file with text that ends in .hcl or .json"));
                 }
@@ -52,12 +62,19 @@ pub(super) fn standard_input(problems: &mut Problems) -> Vec<Arc<SourceFile>> {
     }
 }
 
-fn directory(path: &Path, place: &Path, files: &mut Vec<Arc<SourceFile>>, problems: &mut Problems) {
+fn directory(
+    path: &Path,
+    place: &Path,
+    is_wanted: fn(&Path) -> bool,
+    files: &mut Vec<Arc<SourceFile>>,
+    problems: &mut Problems,
+) {
     let names: Result<Vec<_>, _> =
         fs::read_dir(place).and_then(|entries| entries.map(|entry| entry.map(|entry| entry.file_name())).collect());
     match names {
         Err(error) => problems.add(unreadable(path, &error)),
         Ok(mut names) => {
+            names.retain(|name| is_wanted(&place.join(name)));
             names.sort();
             for name in names {
                 let (path, place) = (path.join(&name), place.join(&name));

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use regex::bytes::Regex;
 use serde_json::{Value, json};
 
 use super::diagnostic::Problems;
@@ -19,7 +20,7 @@ use super::span::{Format, SourceFile};
 use super::task_object::whole;
 use super::{Diagnostic, Report, hcl1, json as json_text, repeated};
 use crate::definition::TaskSpec;
-use crate::terraform;
+use crate::{terraform, text_file};
 
 /// The ends of names of Terraform's own files, which may lie beside those of tasks.
 const OF_TERRAFORM: [&str; 4] = [".tfvars.json", ".tf.json", ".terraform.lock.hcl", ".tftest.hcl"];
@@ -60,7 +61,8 @@ pub fn task_file(path: &Path, cwd: &Path) -> Result<TaskFile, String> {
 /// Reads every task in the files of a directory, without its subdirectories. `Err`: the errors of all files, as text.
 pub fn task_directory(path: &Path, cwd: &Path) -> Result<Vec<TaskFile>, String> {
     let mut problems = Problems::default();
-    let files = source::collect(&[path.to_owned()], cwd, &mut problems);
+    let files =
+        source::collect_where(&[path.to_owned()], cwd, |file| !is_dotfile(file) || defines_task(file), &mut problems);
     let mut untold = warnings(problems)?;
     let mut tasks: Vec<TaskFile> = Vec::new();
     let mut errors = Vec::new();
@@ -93,10 +95,30 @@ pub fn task_directory(path: &Path, cwd: &Path) -> Result<Vec<TaskFile>, String> 
     if !errors.is_empty() {
         return Err(errors.join("\n"));
     }
-    let first =
-        tasks.first_mut().ok_or_else(|| format!("no .hcl or .json file in {} has a `task` block", path.display()))?;
-    first.warnings.append(&mut untold);
+    if let Some(first) = tasks.first_mut() {
+        first.warnings.append(&mut untold);
+    }
     Ok(tasks)
+}
+
+fn is_dotfile(path: &Path) -> bool {
+    path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"."))
+}
+
+/// Whether a file has a `task` block. One that does not parse is searched as text, so that a typo cannot hide a task.
+fn defines_task(path: &Path) -> bool {
+    if !path.is_file() {
+        return false;
+    }
+    let files = source::collect(&[path.to_owned()], Path::new(""), &mut Problems::default());
+    if let Some(Ok(object)) = files.first().map(parse) {
+        return object.entries.iter().any(|entry| entry.key.eq_ignore_ascii_case("task"));
+    }
+    let bytes = match files.first() {
+        Some(file) => file.text.as_bytes().to_vec(),
+        None => text_file::read_bytes(path, source::FILE_MAX).unwrap_or_default(),
+    };
+    Regex::new(r#"(?im)^[\s{]*"?task"?[\s:=]*[\[{]"#).is_ok_and(|block| block.is_match(&bytes))
 }
 
 fn blocks(raw: &RawRoot) -> &[Spanned<RawTask>] {
@@ -235,6 +257,25 @@ mod tests {
         assert_eq!(object["run_on"], json!({"spread": true}));
         let plain = read("task {\n name = \"t\"\n module = \"./fw\"\n condition \"members\" {}\n}").unwrap();
         assert_eq!(plain.get("buffer_period"), None, "the server's own counts");
+    }
+
+    #[test]
+    fn a_dotfile_is_ignored_unless_it_defines_a_task() {
+        let dir = tempfile::tempdir().unwrap();
+        let write = |name: &str, bytes: &[u8]| std::fs::write(dir.path().join(name), bytes).unwrap();
+        write(".tflint.hcl", b"plugin \"terraform\" { enabled = true }\n/*\ntask {}\n*/");
+        write(".eslintrc.json", b"// not JSON\n{\"tasks\": []}");
+        write("._edge.hcl", b"\0\x05\x16\x07\xff");
+        std::os::unix::fs::symlink("me@laptop.42", dir.path().join(".#edge.hcl")).unwrap();
+        write(".a.hcl", br#"task { name = "a" command = ["true"] }"#);
+        write(".b.json", br#"{"task": [{"name": "b", "command": ["true"]}]}"#);
+        let tasks = task_directory(Path::new("."), dir.path()).unwrap();
+        let found: Vec<_> = tasks.iter().map(|task| (task.spec.name.as_str(), task.warnings.len())).collect();
+        assert_eq!(found, [("a", 0), ("b", 0)]);
+        for broken in [&b"task {\n name = "[..], b"# caf\xe9\ntask {}"] {
+            write(".a.hcl", broken);
+            assert!(task_directory(Path::new("."), dir.path()).unwrap_err().contains(".a.hcl"));
+        }
     }
 
     #[test]

@@ -3,6 +3,7 @@
 mod checkout;
 mod outcomes;
 mod pipeline;
+mod repository;
 
 use std::time::Duration;
 

@@ -29,6 +29,11 @@ pub(super) fn problems(task: &ClusterTaskBody) -> Vec<ProblemBody> {
             "the files still have what was rolled back: correct them, or the next edit of this task applies it again";
         found.push(ProblemBody::warning("rolled-back", Subject::task(&task.name), text));
     }
+    if task.repository_rolled_back {
+        let text = "it was rolled back, but its repository still has the change: revert or fix it there, and deploy \
+                    that commit. Until then, -task-dir skips this task";
+        found.push(ProblemBody::warning("rolled-back", Subject::task(&task.name), text));
+    }
     if task.revision.as_ref().is_some_and(|revision| !revision.stored) {
         let text = "its module is too large for the cluster, so only agents with the same files can run it";
         found.push(ProblemBody::warning("module-not-stored", Subject::task(&task.name), text));

@@ -28,7 +28,7 @@ pub struct DeployRequest {
 }
 
 /// The place of a task among several that are deployed together.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 #[cfg_attr(test, derive(schemars::JsonSchema), schemars(inline))]
 pub struct BatchBody {
@@ -36,6 +36,23 @@ pub struct BatchBody {
     pub gives_outputs: bool,
     /// A task on which it depends is not deployed yet. If it cannot be planned, it is only validated.
     pub has_pending_dependency: bool,
+    /// The task directory, which the cluster records with the task.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub directory: Option<TaskDirectoryBody>,
+    /// Only record the deployment of an `unchanged` or `skipped` task. The request fails if the task needs a plan.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub record_only: bool,
+}
+
+/// Identifies the directory of `task deploy -task-dir` across checkouts.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema), schemars(inline))]
+pub struct TaskDirectoryBody {
+    /// The path within the Git repository, or the absolute path if there is no repository. At most 4096 bytes.
+    pub path: String,
+    /// The host and path of the Git remote, without credentials. At most 4096 bytes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub remote: Option<String>,
 }
 
 /// The body of a roll-back or an upgrade, which may be left out.

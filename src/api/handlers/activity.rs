@@ -7,7 +7,7 @@ use super::{approve, upgrade};
 use crate::agent::handle::TasksSnapshot;
 use crate::api::bodies::{
     ActiveRunBody, Activity as ActivityBody, ClusterTaskBody, DriftBody, DriftSeen, HoldBody, ObstacleBody,
-    Progress as ProgressBody, ScheduleBody, SyncBody, TaskChange,
+    Progress as ProgressBody, ScheduleBody, SyncBody, TaskChange, TaskDirectoryBody,
 };
 use crate::clock;
 use crate::definition::cron::Upcoming;
@@ -70,6 +70,7 @@ pub(super) fn now_body(task: &TaskReport, tasks: &TasksSnapshot) -> ClusterTaskB
     };
     let progress = task.progress.filter(|_| state == "running");
     let progress = progress.map(|it| ProgressBody { step: it.step.to_owned(), done: it.done, total: it.total });
+    let directory = tasks.revisions.get(&task.name).and_then(|task| task.record.directory.clone());
     ClusterTaskBody {
         name: task.name.to_string(),
         status: task.status.as_str().to_owned(),
@@ -93,6 +94,8 @@ pub(super) fn now_body(task: &TaskReport, tasks: &TasksSnapshot) -> ClusterTaskB
             .get(&task.name)
             .and_then(|it| Some(it.wanted()?.number).filter(|number| *number != it.record.current)),
         files_rolled_back: tasks.revisions.get(&task.name).is_some_and(|task| task.files_are_rolled_back()),
+        repository_rolled_back: tasks.revisions.get(&task.name).is_some_and(|task| task.repository_is_rolled_back()),
+        directory: directory.map(|it| TaskDirectoryBody { path: it.path, remote: it.remote }),
         revision: tasks.revisions.get(&task.name).and_then(|task| upgrade::shown(task.current()?)),
         plan: plan.map(|plan| approve::shown(plan)),
         agent: task.agent.as_ref().map(ToString::to_string),

@@ -13,11 +13,13 @@ use super::error::{ApiError, ApiResult, json};
 use super::query::form_pairs;
 use super::{diff, history, rollout, tasks};
 use crate::agent::handle::{ApiResponse, AskError, Request, RunMode};
-use crate::api::bodies::{ChangeOutcome, DeployRequest, DeploymentBody, RevisionNote, SentModule, TaskObject};
+use crate::api::bodies::{
+    ChangeOutcome, DeployRequest, DeploymentBody, RevisionNote, SentModule, TaskDirectoryBody, TaskObject,
+};
 use crate::coordinator::{BatchMember, DeployOptions, DeployOutcome, Deployment};
 use crate::definition::TaskSpec;
 use crate::revision::{Digest, FILES_SIZE_MAX, Package, Packed, RevisionId};
-use crate::roster::{Source, module_directory};
+use crate::roster::{Source, TaskDirectory, module_directory};
 use crate::terraform::revision::list_packed;
 
 /// The most bytes of the message of a revision, of its commit and of its change ID.
@@ -63,9 +65,13 @@ pub(crate) async fn deploy(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
     {
         return Err(ApiError::invalid("a `batch` needs its `task`, and a local module must be sent with it"));
     }
-    let batch = batch
-        .map(|it| BatchMember { gives_outputs: it.gives_outputs, has_pending_dependency: it.has_pending_dependency });
-    let options = DeployOptions { message, commit, sent_code, batch, ..DeployOptions::default() };
+    let directory = batch.as_ref().and_then(|it| it.directory.clone()).map(task_directory).transpose()?;
+    let batch = batch.map(|it| BatchMember {
+        gives_outputs: it.gives_outputs,
+        has_pending_dependency: it.has_pending_dependency,
+        record_only: it.record_only,
+    });
+    let options = DeployOptions { message, commit, sent_code, directory, batch, ..DeployOptions::default() };
     answer(at, call, ask(at, call, wanted, source, options).await?).await
 }
 
@@ -93,6 +99,15 @@ fn code_digest(task: &TaskObject, module: Option<&SentModule>) -> Digest {
         *source = module.code_hash.as_ref().unwrap_or(&module.hash).as_str().into();
     }
     Digest::of(&written)
+}
+
+fn task_directory(TaskDirectoryBody { path, remote }: TaskDirectoryBody) -> ApiResult<TaskDirectory> {
+    if path.is_empty() || remote.iter().chain([&path]).any(|text| text.len() > NOTE_MAX) {
+        return Err(ApiError::invalid(format!(
+            "`batch.directory` needs a `path`, and its `path` and `remote` are limited to {NOTE_MAX} bytes each"
+        )));
+    }
+    Ok(TaskDirectory { path, remote })
 }
 
 fn body_or_default<T: DeserializeOwned + Default>(body: &[u8]) -> serde_json::Result<T> {

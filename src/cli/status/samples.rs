@@ -82,6 +82,8 @@ pub(in crate::cli) fn sample_tasks() -> ClusterTasksBody {
     let task = |name: &str, status: &str, enabled, state: &str, events| ClusterTaskBody {
         candidate: None,
         files_rolled_back: false,
+        repository_rolled_back: false,
+        directory: None,
         sync: None,
         obstacles: Vec::new(),
         name: name.to_owned(),

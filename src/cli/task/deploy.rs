@@ -2,6 +2,7 @@
 
 mod directory;
 mod git;
+mod missing;
 mod sent;
 
 use std::path::PathBuf;

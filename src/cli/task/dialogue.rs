@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::{deploy, upgrade};
 use crate::api::Endpoint;
-use crate::api::bodies::{ChangeOutcome, DeployRequest, ErrorCode};
+use crate::api::bodies::{BatchBody, ChangeOutcome, DeployRequest, ErrorCode};
 use crate::api::endpoints::{DEPLOY_TASK, GET_PLAN, ROLL_BACK_TASK, UPGRADE_TASK};
 use crate::cli::address::Address;
 use crate::cli::client::Client;
@@ -27,6 +27,9 @@ const REPEAT_PAUSE: Duration = Duration::from_millis(250);
 
 /// How often a plan is requested again after its response was lost.
 const PLAN_RETRIES: usize = 2;
+
+/// Part of the error from a 0.4 leader, which does not record task directories.
+const NO_DIRECTORIES: &str = "unknown field `directory`";
 
 /// The flags of the three commands.
 #[derive(Debug, Args)]
@@ -255,6 +258,16 @@ impl Dialogue<'_> {
         self.flags.say(&format!("==> {}\n", clean_lines(&text).replace('\n', "\n    ")))
     }
 
+    /// Sends a `record_only` request, which is safe to repeat. `None`: the leader is too old to record deployments.
+    pub(super) fn record(&self, request: &DeployRequest) -> Option<Report> {
+        let mut report = self.report(self.send(&self.endpoint(), request));
+        if report.outcome == ChangeOutcome::Unknown {
+            report = self.report(self.send(&self.endpoint(), request));
+        }
+        let is_unsupported = report.json["error"]["message"].as_str().is_some_and(|it| it.contains(NO_DIRECTORIES));
+        (!is_unsupported).then_some(report)
+    }
+
     fn endpoint(&self) -> Endpoint {
         let endpoint = match self.change {
             Change::Deploy => DEPLOY_TASK,
@@ -277,6 +290,10 @@ impl Dialogue<'_> {
         if is_refused(&answer, "takes run=inspect") {
             endpoint = endpoint.without("change_id");
             answer = self.send(&endpoint, &request);
+        }
+        if is_refused(&answer, NO_DIRECTORIES) {
+            let batch = request.batch.clone().map(|batch| BatchBody { directory: None, ..batch });
+            answer = self.send(&endpoint, &DeployRequest { batch, ..request.clone() });
         }
         if is_refused(&answer, "unknown field `commit`") {
             answer = self.send(&endpoint, &DeployRequest { commit: None, ..request });

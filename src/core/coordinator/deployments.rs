@@ -58,10 +58,8 @@ pub(super) fn plan(
     cx: &mut Context<'_>,
 ) -> Result<Progress, ChangeError> {
     let submission = draft(task, source, options, &by, cx)?;
-    if let Some(outcome) = options.batch.and_then(|member| batch::reason_to_skip(&submission, member, cx.state)) {
-        let mut deployment = unstored(&submission, outcome);
-        deployment.to = deployment.from.clone().unwrap_or(deployment.to);
-        return Ok(Progress::Unchanged(Answer::Deployment(deployment)));
+    if let Some(progress) = batch::skip(&submission, options, cx.state)? {
+        return Ok(progress);
     }
     let may_defer = options.batch.is_some_and(|member| member.has_pending_dependency);
     let step = if options.auto_approve {
@@ -179,6 +177,7 @@ fn draft(
         batch::store_outputs(spec, state);
     }
     let mut submission = state.roster.plan(task, source, by.kept(), &definitions::leader(state))?;
+    submission.directory.clone_from(&options.directory);
     let revision = Arc::make_mut(&mut submission.revision);
     revision.message.clone_from(&options.message);
     revision.change_id.clone_from(&options.change_id);

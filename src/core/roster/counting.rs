@@ -350,6 +350,7 @@ impl Roster {
         self.edit(name, leader.origin.at, |task| {
             if let Some(own) = own {
                 task.record.follow_files(&own);
+                task.record.directory = None;
                 let (_, supplied) = Secrets::split(&own);
                 task.record.secrets.0.retain(|name, _| !supplied.0.contains_key(name));
             } else if let (Origin::Api { shadow, .. }, None) = (&mut task.record.origin, files.definition) {

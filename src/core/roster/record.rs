@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Offers, RevisionOutcome, Secrets};
+use super::{Offers, RevisionOutcome, Secrets, TaskDirectory};
 use crate::definition::TaskSpec;
 use crate::definition::spec::{Condition, Work};
 use crate::extensible::{UnknownFields, is_default};
@@ -64,6 +64,12 @@ pub struct Record {
     /// The secrets that came through the API. They have no history, so a roll-back brings no old password back.
     #[serde(default, skip_serializing_if = "is_default")]
     pub secrets: Secrets,
+    /// The task directory that it was last deployed from.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub directory: Option<TaskDirectory>,
+    /// The revision whose files a deployment sent again after a rollback, which ended that rollback. 0: none.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub redeployed: u64,
     /// The fields of later releases.
     #[serde(flatten)]
     pub unknown: UnknownFields,
@@ -85,6 +91,8 @@ impl Default for Record {
             outcomes: BTreeMap::new(),
             offers: Offers::default(),
             secrets: Secrets::default(),
+            directory: None,
+            redeployed: 0,
             unknown: UnknownFields::default(),
         }
     }

@@ -7,7 +7,7 @@ use quorate_proto::message::VALUE_MAX;
 use super::supplied::program_of;
 use super::{
     Changed, Files, Leader, ModuleCopy, Origin, Record, Rejection, Roster, RosterError, Secrets, Standing, Task,
-    TaskId, TaskRevision, ToRead, hash,
+    TaskDirectory, TaskId, TaskRevision, ToRead, hash,
 };
 use crate::definition::{Fingerprint, TaskSpec};
 use crate::revision::{Cause, Digest, Packed};
@@ -44,6 +44,8 @@ pub struct Submission {
     pub spec: TaskSpec,
     /// The hash of the inputs of its trial run.
     pub inputs: Option<Fingerprint>,
+    /// The task directory that it was sent from.
+    pub directory: Option<TaskDirectory>,
     source: Source,
     /// The files of the leader, if it is made of them.
     files: Option<Files>,
@@ -242,6 +244,7 @@ impl Roster {
                 copy: None,
                 own: self.own.digest(name),
                 inputs: None,
+                directory: None,
                 base: task,
             }),
         }
@@ -336,6 +339,9 @@ impl Roster {
             record.changed = Some(Changed { what: "created".to_owned(), by: revision.by.clone(), at });
         }
         self.edit(name, at, |task| task.record = record);
+        if matches!(source, Source::Sent { .. }) {
+            self.note_deployed(submission, at);
+        }
         if !is_new && !moves_only_pins && self.rules.keep(Rule::RevisionEndsOffers) {
             let is_reloaded = submission.own != self.own.digest(name);
             let copy = if is_reloaded { None } else { submission.copy.as_ref() };

@@ -4,7 +4,7 @@ use super::checkout::{Checkout, module, resource};
 
 /// The outcome of each task in a deployment of the directory.
 #[track_caller]
-fn deploy(checkout: &Checkout, code: i32) -> String {
+pub(super) fn deploy(checkout: &Checkout, code: i32) -> String {
     let report = checkout.json(code, "quorate task deploy -json -auto-approve -task-dir tasks");
     let tasks = report["tasks"].as_array().unwrap().iter().map(|it| format!("{}={}", it["task"], it["outcome"]));
     tasks.collect::<Vec<_>>().join(" ").replace('"', "")

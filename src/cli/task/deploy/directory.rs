@@ -7,12 +7,18 @@ use std::path::Path;
 
 use serde_json::json;
 
+use super::git;
+use super::missing::{self, MissingTask, Successor};
 use super::sent::SentTask;
-use crate::api::bodies::{BatchBody, ChangeOutcome, DeployRequest};
+use crate::api::bodies::{
+    BatchBody, ChangeOutcome, ClusterTaskBody, ClusterTasksBody, DeployRequest, TaskDirectoryBody,
+};
+use crate::api::endpoints::GET_CLUSTER_TASKS;
 use crate::cli::client::Client;
+use crate::cli::color::clean;
 use crate::cli::env::Environment;
 use crate::cli::exit::Exit;
-use crate::cli::output::{Failure, pretty, print_stdout};
+use crate::cli::output::{Failure, pretty, print_stderr, print_stdout};
 use crate::cli::task::create::print_warnings;
 use crate::cli::task::current;
 use crate::cli::task::dialogue::{Change, Dialogue, Flags, Report};
@@ -22,9 +28,21 @@ use crate::task::TaskName;
 
 pub(super) fn deploy(flags: &Flags, dir: &Path) -> Result<(), Failure> {
     let client = Client::without_timeout(&flags.address)?;
-    let tasks = read_tasks(dir, &client).map_err(|failure| flags.refuse(failure))?;
-    let directory = Directory { client, flags, tasks };
+    let identity = git::task_directory(&Environment::read().cwd.join(dir));
+    let mut directory = Directory { client, flags, identity, tasks: Vec::new(), known: Vec::new() };
+    directory.tasks = match read_tasks(dir, &directory.client) {
+        Ok(tasks) if tasks.is_empty() => {
+            let why = format!("no .hcl or .json file in {} has a `task` block", dir.display());
+            return directory.refuse_empty(invalid(why));
+        }
+        Ok(tasks) => tasks,
+        Err(failure) if matches!(dir.try_exists(), Ok(false)) => return directory.refuse_empty(failure),
+        Err(failure) => return Err(flags.refuse(failure)),
+    };
     let mut reports = directory.plan_all()?;
+    directory.fetch_known();
+    // An operator needs the list before the question. In a pipeline's log it comes last.
+    let listed = (!flags.approval.is_given()).then(|| directory.list_missing(&reports)).transpose()?;
     let result = if reports.iter().any(Report::is_error) {
         Err(Failure::new("unable to deploy the directory: a task has not passed its check, and nothing is changed"))
     } else if flags.only_plans() {
@@ -32,16 +50,20 @@ pub(super) fn deploy(flags: &Flags, dir: &Path) -> Result<(), Failure> {
     } else {
         directory.deploy_all(&mut reports)
     };
+    let missing = listed.map_or_else(|| directory.list_missing(&reports), Ok)?;
     if flags.json {
         let tasks: Vec<_> = reports.iter().map(|report| &report.json).collect();
-        print_stdout(&pretty(&json!({"tasks": tasks})))?;
+        print_stdout(&pretty(&json!({"tasks": tasks, "missing_tasks": missing})))?;
     }
     result
 }
 
+fn invalid(why: impl std::fmt::Display) -> Failure {
+    Failure::with(Exit::Config, format!("unable to read the task directory\n{why}"))
+}
+
 /// Reads and packs the tasks of a directory. Each comes after those on which it depends.
 fn read_tasks(dir: &Path, client: &Client) -> Result<Vec<SentTask>, Failure> {
-    let invalid = |why: String| Failure::with(Exit::Config, format!("unable to read the task directory\n{why}"));
     let files = task_directory(dir, &Environment::read().cwd).map_err(invalid)?;
     files.iter().for_each(print_warnings);
     let is_here = |name: &TaskName| files.iter().any(|file| file.spec.name == *name);
@@ -49,10 +71,10 @@ fn read_tasks(dir: &Path, client: &Client) -> Result<Vec<SentTask>, Failure> {
     for spec in files.iter().map(|file| &file.spec) {
         for other in spec.depends_on().filter(|other| !is_here(other)) {
             if current(client, other)?.is_none() {
-                return Err(invalid(ChainError::Unknown(spec.name.clone(), other.clone()).to_string()));
+                return Err(invalid(ChainError::Unknown(spec.name.clone(), other.clone())));
             }
         }
-        chains.check_known(spec).map_err(|why| invalid(why.to_string()))?;
+        chains.check_known(spec).map_err(invalid)?;
     }
     let mut sorted: Vec<_> = files.iter().collect();
     sorted.sort_by_cached_key(|file| chains.rank(&file.spec));
@@ -67,7 +89,10 @@ fn is_pending(report: &Report) -> bool {
 struct Directory<'a> {
     client: Client,
     flags: &'a Flags,
+    identity: TaskDirectoryBody,
     tasks: Vec<SentTask>,
+    /// The cluster's tasks before the second pass.
+    known: Vec<ClusterTaskBody>,
 }
 
 impl Directory<'_> {
@@ -102,9 +127,10 @@ impl Directory<'_> {
     fn deploy_all(&self, reports: &mut [Report]) -> Result<(), Failure> {
         let question = "==> Do you want to deploy these tasks and perform the actions described above?\n";
         let action = "deploying the directory";
-        if !reports.iter().any(is_pending) || !self.flags.approval.given_for(question, action, action)? {
+        if reports.iter().any(is_pending) && !self.flags.approval.given_for(question, action, action)? {
             return Ok(());
         }
+        self.record_unchanged(reports)?;
         let mut failed: Option<&TaskName> = None;
         let mut unapplied = BTreeSet::new();
         let mut has_error = false;
@@ -155,12 +181,77 @@ impl Directory<'_> {
         Ok(report.unwrap_or_else(|| Report::skipped(&task.spec.name, "its plan was not approved")))
     }
 
+    /// Records the deployment of the tasks that need no revision, if their directory is new or a rollback was reverted.
+    /// The first pass cannot do that, because it also runs for pull requests.
+    fn record_unchanged(&self, reports: &mut [Report]) -> Result<(), Failure> {
+        for (task, report) in self.tasks.iter().zip(reports).filter(|(_, report)| !is_pending(report)) {
+            let is_recorded = self.known.iter().find(|known| task.spec.name == known.name).is_some_and(|known| {
+                let is_revert = known.repository_rolled_back && report.outcome == ChangeOutcome::Unchanged;
+                known.directory.as_ref() == Some(&self.identity) && !is_revert
+            });
+            if is_recorded {
+                continue;
+            }
+            let mut request = self.request(task, false);
+            request.batch.get_or_insert_default().record_only = true;
+            let Some(recorded) = self.dialogue(task).record(&request) else { break };
+            if recorded.is_error() {
+                *report = recorded;
+                return self.dialogue(task).tell(report);
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads the cluster's tasks. A failure is only a warning, because the deployment works without them.
+    fn fetch_known(&mut self) {
+        match self.client.fetch::<ClusterTasksBody>(GET_CLUSTER_TASKS) {
+            Ok(body) => self.known = body.tasks,
+            Err(error) => print_stderr(&format!(
+                "==> Warning: unable to check for renamed or deleted tasks: {}",
+                clean(&error.to_string())
+            )),
+        }
+    }
+
+    /// Prints and returns the tasks that are no longer in the directory.
+    fn list_missing(&self, reports: &[Report]) -> Result<Vec<MissingTask>, Failure> {
+        let is_new = |task: &SentTask| self.known.iter().all(|known| task.spec.name != known.name);
+        let modules = self.tasks.iter().zip(reports).filter(|(task, _)| task.spec.module().is_some());
+        let added: Vec<_> = modules.filter(|(task, _)| is_new(task)).collect();
+        let successor = match added[..] {
+            [(task, report)] if matches!(report.outcome, ChangeOutcome::Applied | ChangeOutcome::Failed) => {
+                Successor::Applied(&task.spec.name)
+            }
+            [(task, _)] => Successor::Planned(&task.spec.name),
+            _ => Successor::Unknown,
+        };
+        let defined: Vec<&str> = self.tasks.iter().map(|task| task.spec.name.as_str()).collect();
+        let missing = missing::find(&self.known, &self.identity, &defined, successor);
+        self.flags.say(&missing::describe(&missing, successor))?;
+        Ok(missing)
+    }
+
+    /// Fails for a directory without tasks, after listing the tasks that it used to have.
+    fn refuse_empty(&mut self, failure: Failure) -> Result<(), Failure> {
+        self.fetch_known();
+        let missing = self.list_missing(&[])?;
+        if self.flags.json {
+            let error = json!({"message": failure.to_string()});
+            let report = json!({"outcome": ChangeOutcome::Refused, "error": error, "missing_tasks": missing});
+            print_stdout(&pretty(&report))?;
+        }
+        Err(failure)
+    }
+
     fn dialogue<'a>(&'a self, task: &'a SentTask) -> Dialogue<'a> {
         Dialogue { client: &self.client, flags: self.flags, change: Change::Deploy, task: &task.spec.name }
     }
 
     fn request(&self, task: &SentTask, has_pending_dependency: bool) -> DeployRequest {
         let gives_outputs = self.tasks.iter().flat_map(|it| it.spec.takes_outputs_of()).any(|it| *it == task.spec.name);
-        DeployRequest { batch: Some(BatchBody { gives_outputs, has_pending_dependency }), ..task.request.clone() }
+        let directory = Some(self.identity.clone());
+        let batch = BatchBody { gives_outputs, has_pending_dependency, directory, record_only: false };
+        DeployRequest { batch: Some(batch), ..task.request.clone() }
     }
 }

@@ -5,6 +5,8 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use crate::api::bodies::TaskDirectoryBody;
+
 /// The commit that is checked out at `dir`. It ends in `-dirty` if anything at or below these paths differs from it.
 pub(super) fn commit(dir: &Path, paths: &BTreeSet<PathBuf>) -> Option<String> {
     let found = git(dir, &["rev-parse", "--show-toplevel", "--verify", "--quiet", "HEAD"], "")?;
@@ -26,6 +28,43 @@ pub(super) fn ignored(dir: &Path, files: &[String]) -> Vec<String> {
     found.split_terminator('\0').map(str::to_owned).collect()
 }
 
+/// Identifies the task directory at this absolute path. It may not exist, because Git removes empty directories.
+pub(super) fn task_directory(dir: &Path) -> TaskDirectoryBody {
+    let existing = dir.ancestors().find(|it| it.is_dir()).unwrap_or(dir);
+    let (mut path, remote) = match git(existing, &["rev-parse", "--show-prefix"], "") {
+        Some(prefix) => (PathBuf::from(prefix.trim_end_matches(['\n', '/'])), remote(existing)),
+        None => (existing.canonicalize().unwrap_or_else(|_| existing.to_owned()), None),
+    };
+    path.extend(dir.components().skip(existing.components().count()));
+    let path = if path.as_os_str().is_empty() { ".".to_owned() } else { path.display().to_string() };
+    TaskDirectoryBody { path, remote }
+}
+
+/// The normalized URL of the remote `origin`, or else of the first remote.
+fn remote(dir: &Path) -> Option<String> {
+    let names = git(dir, &["remote"], "")?;
+    let name = names.lines().min_by_key(|name| *name != "origin")?;
+    let urls = git(dir, &["config", "--get-all", &format!("remote.{name}.url")], "")?;
+    urls.lines().next().map(normalize_url)
+}
+
+/// Reduces a Git URL to its host and path. This drops credentials, and makes SSH and HTTPS clones equal.
+fn normalize_url(url: &str) -> String {
+    let after_scheme = url.split_once("://").map(|(_, rest)| rest);
+    let rest = after_scheme.unwrap_or(url);
+    let place = if rest.starts_with(['/', '.']) {
+        rest.to_owned()
+    } else {
+        // A password may contain unescaped delimiters, which a strict URL parser would take for the path.
+        let query = rest.match_indices(['?', '#']).map(|(at, _)| at).find(|at| rest[..*at].contains('/'));
+        let rest = rest[..query.unwrap_or(rest.len())].rsplit('@').next().unwrap_or_default();
+        let (host, path) = rest.split_once(if after_scheme.is_some() { '/' } else { ':' }).unwrap_or((rest, ""));
+        let host = host.rsplit_once(':').filter(|(_, port)| !port.ends_with(']')).map_or(host, |(host, _)| host);
+        format!("{}/{}", host.to_ascii_lowercase(), path.trim_start_matches('/'))
+    };
+    place.trim_end_matches("/.").trim_end_matches('/').trim_end_matches(".git").trim_end_matches('/').to_owned()
+}
+
 /// Runs Git with this input. Returns its output if it has succeeded.
 fn git(dir: &Path, arguments: &[&str], input: &str) -> Option<String> {
     let mut command = Command::new("git");
@@ -37,4 +76,27 @@ fn git(dir: &Path, arguments: &[&str], input: &str) -> Option<String> {
         child.wait_with_output().ok()
     })?;
     output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_url_of_a_repository_gives_the_same_remote_without_credentials() {
+        for url in [
+            "https://git.example.com/net/edge",
+            "https://ci:secret@Git.Example.com:8443/net/edge.git/",
+            "https://me@example.com:se#c/ret@git.example.com/net/edge.git",
+            "https://git.example.com/net/edge.git?token=sec@ret",
+            "ssh://git@git.example.com:2222/net/edge.git",
+            "git@git.example.com:net/edge.git",
+            "git.example.com:/net/edge",
+        ] {
+            assert_eq!(normalize_url(url), "git.example.com/net/edge", "{url}");
+        }
+        for url in ["/srv/job@2/edge/.", "file:///srv/job@2/edge/.git"] {
+            assert_eq!(normalize_url(url), "/srv/job@2/edge", "{url}");
+        }
+    }
 }

@@ -2,12 +2,13 @@
 //!
 //! A pipeline sends every task at every merge. So a task whose files have not changed must be left alone.
 
-use super::{BatchMember, DeployOutcome};
+use super::{BatchMember, DeployOptions, DeployOutcome};
+use crate::coordinator::callers::Progress;
 use crate::coordinator::state::State;
+use crate::coordinator::{Answer, ChangeError, definitions};
 use crate::definition::TaskSpec;
 use crate::definition::spec::ModuleInput;
-use crate::revision::Cause;
-use crate::roster::{Secrets, Submission, TaskRevision};
+use crate::roster::{RosterError, Secrets, Submission, TaskRevision};
 use crate::task::TaskName;
 use crate::task::report::RunEvent;
 
@@ -20,8 +21,30 @@ pub(super) fn store_outputs(spec: &mut TaskSpec, state: &State) {
     }
 }
 
+/// Answers the request for a task that its batch leaves alone. Unless the request is only a plan, the deployment is
+/// still recorded. `None`: the task must be planned.
+pub(super) fn skip(
+    submission: &Submission,
+    options: &DeployOptions,
+    state: &mut State,
+) -> Result<Option<Progress>, ChangeError> {
+    let task = &submission.spec.name;
+    let Some(member) = options.batch else { return Ok(None) };
+    let Some(outcome) = reason_to_skip(submission, member, state) else {
+        return if member.record_only { Err(RosterError::Overtaken(task.clone()).into()) } else { Ok(None) };
+    };
+    let mut deployment = super::unstored(submission, outcome);
+    deployment.to = deployment.from.clone().unwrap_or(deployment.to);
+    if !options.auto_approve {
+        return Ok(Some(Progress::Unchanged(Answer::Deployment(deployment))));
+    }
+    state.roster.note_deployed(submission, state.time.wall.timestamp());
+    definitions::store(task, state);
+    Ok(Some(Progress::Changed(Answer::Deployment(deployment))))
+}
+
 /// Returns why a batch leaves this task alone, if it does.
-pub(super) fn reason_to_skip(submission: &Submission, member: BatchMember, state: &State) -> Option<DeployOutcome> {
+fn reason_to_skip(submission: &Submission, member: BatchMember, state: &State) -> Option<DeployOutcome> {
     let newest = submission.planned_on()?;
     if newest.digest() != submission.revision.digest() {
         return is_rolled_back(&submission.revision, member, state).then_some(DeployOutcome::RolledBack);
@@ -32,7 +55,7 @@ pub(super) fn reason_to_skip(submission: &Submission, member: BatchMember, state
         return None;
     }
     // New secrets make no revision, so an earlier success of this revision may have had others.
-    let has_applied_secrets = secrets == Secrets::default() || is_settled(&present.name, state);
+    let has_applied_secrets = secrets == Secrets::default() || member.record_only || is_settled(&present.name, state);
     let is_applied = state.roster.entry(&present.name).has_succeeded(newest.number) && has_applied_secrets;
     (is_applied || super::reason_not_to_run(&present).is_some()).then_some(DeployOutcome::Unchanged)
 }
@@ -47,15 +70,13 @@ fn is_settled(task: &TaskName, state: &State) -> bool {
 /// Whether the task was rolled back since it last got new files, and `sent` is no edit of those files.
 fn is_rolled_back(sent: &TaskRevision, member: BatchMember, state: &State) -> bool {
     let task = state.roster.entry(&sent.spec.name);
-    let of_files = task.revisions.iter().rfind(|it| !matches!(it.cause, Cause::Rollback | Cause::Upgrade));
-    let rollback = task.revisions.iter().rfind(|it| it.cause == Cause::Rollback);
-    let Some((of_files, rollback)) = of_files.zip(rollback) else { return false };
+    let Some(of_files) = task.rolled_back_revision() else { return false };
     let is_unedited = sent.sent_code.is_some() && sent.sent_code == of_files.sent_code;
     let mut sent = sent.clone();
     if member.gives_outputs {
         sent.spec.run.rollout.outputs = of_files.spec.run.rollout.outputs;
     }
-    rollback.number > of_files.number && (is_unedited || sent.has_files_of(of_files))
+    is_unedited || sent.has_files_of(of_files)
 }
 
 /// Names the task or the outputs that a plan of this definition needs and that do not exist yet.

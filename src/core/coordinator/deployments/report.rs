@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::coordinator::Plan;
 use crate::revision::{Digest, RevisionId};
-use crate::roster::TaskRevision;
+use crate::roster::{TaskDirectory, TaskRevision};
 
 /// The choices of a caller that plans a revision.
 #[derive(Debug, Clone, Default)]
@@ -19,6 +19,8 @@ pub struct DeployOptions {
     pub change_id: Option<String>,
     /// Becomes [`TaskRevision::sent_code`].
     pub sent_code: Option<Digest>,
+    /// The task directory of the batch.
+    pub directory: Option<TaskDirectory>,
     /// The task is one of several that are deployed together.
     pub batch: Option<BatchMember>,
 }
@@ -30,6 +32,8 @@ pub struct BatchMember {
     pub gives_outputs: bool,
     /// A task on which it depends has a change that is not applied yet.
     pub has_pending_dependency: bool,
+    /// The task was found unchanged or rolled back, so the request must not create a revision or start a run.
+    pub record_only: bool,
 }
 
 /// The answer to a deployment, a roll-back or an upgrade that was not refused.

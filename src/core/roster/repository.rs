@@ -1,0 +1,57 @@
+//! What the cluster knows about the repository that a task is deployed from: its task directory, and whether it still
+//! contains a change that was rolled back.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Roster, Submission, Task, TaskRevision};
+use crate::extensible::is_default;
+use crate::revision::Cause;
+
+/// Identifies the directory of `task deploy -task-dir` across checkouts.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TaskDirectory {
+    /// The path within the Git repository, or the absolute path if there is no repository.
+    pub path: String,
+    /// The host and path of the Git remote.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub remote: Option<String>,
+}
+
+impl Task {
+    /// The revision with the most recently deployed files, if the task was rolled back after that deployment.
+    pub fn rolled_back_revision(&self) -> Option<&Arc<TaskRevision>> {
+        self.newest()?;
+        let is_deployed = |it: &TaskRevision| {
+            !matches!(it.cause, Cause::Rollback | Cause::Upgrade) || it.number == self.record.redeployed
+        };
+        let deployed = self.revisions.iter().rfind(|it| is_deployed(it))?;
+        self.revisions.iter().any(|it| it.cause == Cause::Rollback && it.number > deployed.number).then_some(deployed)
+    }
+
+    /// Whether the task is deployed from a repository that has not caught up with a rollback.
+    pub fn repository_is_rolled_back(&self) -> bool {
+        let Some((deployed, newest)) = self.rolled_back_revision().zip(self.newest()) else { return false };
+        let has_repository = self.record.directory.is_some() || deployed.commit.is_some();
+        has_repository && (!newest.has_files_of(deployed) || newest.sent_program != deployed.sent_program)
+    }
+}
+
+impl Roster {
+    /// Records the task directory of a deployment, whether or not it created a revision. Deploying the files that a
+    /// rollback restored ends that rollback. `at`: seconds since 1970.
+    pub fn note_deployed(&mut self, submission: &Submission, at: i64) {
+        let sent = &submission.revision;
+        self.edit(&sent.spec.name, at, |task| {
+            let Some(newest) = task.newest().cloned() else { return };
+            if submission.directory.is_some() {
+                task.record.directory.clone_from(&submission.directory);
+            }
+            if task.rolled_back_revision().is_some() && newest.digest() == sent.digest() {
+                task.record.redeployed = newest.number;
+                task.replace(TaskRevision { sent_code: sent.sent_code, ..TaskRevision::clone(&newest) });
+            }
+        });
+    }
+}

@@ -1,0 +1,107 @@
+//! `task deploy -task-dir` follows a repository through reverts, renames and deletions.
+
+use serde_json::{Value, json};
+
+use super::checkout::{Checkout, module};
+use super::pipeline::deploy;
+
+const PLAN: &str = "quorate task deploy -task-dir tasks -inspect";
+const MERGE: &str = "quorate task deploy -task-dir tasks -auto-approve";
+const ROLLBACK: &str = "quorate task rollback -auto-approve a";
+
+#[test]
+fn deploying_the_revert_ends_a_rollback_and_planning_it_does_not() {
+    let checkout = Checkout::found("");
+    let merge = |port: u16| {
+        checkout.write_command("a", &format!("echo {port}"), "");
+        deploy(&checkout, 0)
+    };
+    let status_warns = || checkout.shell(0, "quorate status").out.contains("rolled back");
+    assert_eq!([merge(80), merge(443)], ["a=applied"; 2]);
+    for revert in [MERGE, "quorate task deploy -auto-approve -task-file tasks/a.hcl"] {
+        checkout.shell(0, ROLLBACK);
+        checkout.write_command("a", "echo 80", "");
+        checkout.shell(0, PLAN);
+        assert_eq!((merge(443).as_str(), status_warns()), ("a=skipped", true));
+        checkout.write_command("a", "echo 80", "");
+        checkout.shell(0, revert);
+        assert!(!status_warns());
+        assert_eq!(merge(443), "a=applied");
+        assert_eq!(checkout.lines("device").last().unwrap(), "443");
+    }
+
+    checkout.shell(0, ROLLBACK);
+    assert_eq!(merge(80), "a=unchanged");
+    checkout.shell(0, ROLLBACK);
+    assert_eq!((merge(80).as_str(), status_warns()), ("a=skipped", true), "the revert itself was rolled back");
+    checkout.shell(0, ROLLBACK);
+    assert!(!status_warns(), "the task matches the repository again");
+
+    let task = json!({"name": "a", "command": ["true"], "condition": {}});
+    for (batch, status) in [(json!({"record_only": true}), 409), (json!({"directory": {"path": ""}}), 400)] {
+        let body = json!({"task": task, "batch": batch});
+        assert_eq!(checkout.site[0].send("POST", "/v1/tasks/a/deploy", Some(&body)).unwrap().status, status);
+    }
+    checkout.site.end();
+}
+
+#[test]
+fn only_tasks_from_the_same_directory_and_remote_are_listed_as_missing() {
+    let checkout = Checkout::found("");
+    let missing = |code, script: &str| -> Vec<Value> {
+        let report = checkout.json(code, &format!("{script} -json"));
+        report["missing_tasks"].as_array().unwrap().iter().map(|it| it["task"].clone()).collect()
+    };
+    for name in ["a", "b", "c"] {
+        checkout.write_command(name, "true", "");
+    }
+    checkout.shell(0, "git init -q; git remote add origin https://ci:hunter2@git.example.test/net/edge.git");
+    checkout.shell(0, "quorate task deploy -auto-approve -task-file tasks/b.hcl");
+    assert_eq!(deploy(&checkout, 0), "a=applied b=unchanged c=applied");
+    let listed: Value = checkout.site[0].get("/v1/cluster/tasks?task=b").unwrap().json();
+    assert_eq!(listed["tasks"][0]["directory"], json!({"path": "tasks", "remote": "git.example.test/net/edge"}));
+
+    checkout.shell(0, "rm tasks/b.hcl; mkdir more; mv tasks/c.hcl more; mv tasks/a.hcl tasks/renamed.hcl");
+    assert_eq!(missing(0, PLAN), ["b", "c"]);
+    assert!(missing(0, "quorate task deploy -auto-approve -task-dir more").is_empty());
+    for command in [PLAN, MERGE] {
+        let out = checkout.shell(0, command).out;
+        assert!(out.contains("quorate task delete b") && !out.contains("'c'") && !out.contains("state move"), "{out}");
+    }
+    let clone = "cp -r . ../clone; cd ../clone/tasks; git remote set-url origin git@git.example.test:net/edge";
+    assert_eq!(missing(0, &format!("{clone}; quorate task deploy -task-dir .")), ["b"]);
+    let other = "cd ../clone; git remote set-url origin git@git.example.test:net/core";
+    assert!(missing(0, &format!("{other}; {PLAN}")).is_empty());
+
+    checkout.shell(0, "quorate task delete -auto-approve b");
+    for removal in ["rm tasks/*", "rmdir tasks"] {
+        assert_eq!(missing(15, &format!("{removal}; {MERGE}")), ["a"]);
+    }
+    checkout.site.end();
+}
+
+#[test]
+fn the_listed_commands_work_before_and_after_a_rename_is_deployed() {
+    let checkout = Checkout::found("");
+    let rename = |name: &str| checkout.write("tasks/it.hcl", &format!(r#"task {{ name = "{name}" module = "./m" }}"#));
+    let follow = |command: &str, choice: &str| {
+        let report = checkout.json(0, &format!("{command} -json"));
+        for advice in report["missing_tasks"][0][choice].as_array().unwrap() {
+            checkout.shell(0, &format!("echo yes | {}", advice.as_str().unwrap()));
+        }
+    };
+    checkout.write("m/main.tf", &module("rule"));
+    rename("a");
+    assert_eq!(deploy(&checkout, 0), "a=applied");
+    rename("b");
+    follow(PLAN, "move");
+    assert_eq!((deploy(&checkout, 0).as_str(), checkout.lines("device").len()), ("b=applied", 1));
+    rename("c");
+    follow(MERGE, "move");
+    checkout.shell(0, "quorate task run -wait c; rm tasks/it.hcl");
+    assert_eq!(checkout.lines("device").len(), 2, "only the deployment created a duplicate");
+    checkout.write_command("d", "true", "");
+    follow(PLAN, "destroy");
+    assert_eq!(checkout.json(0, &format!("{PLAN} -json"))["missing_tasks"], json!([]));
+    checkout.site.end();
+}
