@@ -30,6 +30,7 @@ pub(super) mod peers;
 pub(super) mod query;
 pub(super) mod refusal;
 pub(super) mod rendered;
+mod rolled_back;
 pub(super) mod rollout;
 pub(super) mod runs;
 pub(super) mod schema;

@@ -351,8 +351,8 @@ pub struct Packed {
     pub content: Content,
     /// The files of the task's own package.
     pub listing: Listing,
-    /// Those of them that are documents which the module does not read.
-    pub documents: BTreeSet<String>,
+    /// The documents, backups and dotfiles that the module does not use, in this listing or an earlier one.
+    pub unused: BTreeSet<String>,
     /// See [`ModuleSnapshot::module_hash`].
     pub module_hash: Option<(Digest, Digest)>,
 }

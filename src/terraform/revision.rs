@@ -8,7 +8,7 @@
 //!
 //! | module | what it does |
 //! |---|---|
-//! | `tree`, `ignore`, `path_uses`, `selection`, `outputs` | list a package, and decide which of its files count |
+//! | `tree`, `ignore`, `path_uses`, `selection`, `outputs`, `unused` | list a package, and decide which of its files count |
 //! | `files`, `pack`, `sources` | hash, compare and pack them |
 //! | `install`, `installed`, `placement`, `manifest`, `lock` | write the directory of a task |
 //! | `sending` | packs a module with those that it calls, for a deployment |
@@ -37,6 +37,7 @@ mod sources;
 #[cfg(test)]
 mod tests;
 mod tree;
+mod unused;
 
 pub use self::code_in_place::{CHECK_FILE, CodeInPlace, Guarded};
 pub use self::data_sources::{installed_modules_ask_server, stored_modules_ask_server};
@@ -47,3 +48,4 @@ pub use self::placement::{MovedModule, Placement};
 pub use self::providers::{ProviderStore, Providers, remove_all};
 pub use self::sending::{ModuleToSend, packed_configuration};
 pub use self::sources::{Sources, VariableFiles, Writing};
+pub use self::unused::have_same_code;

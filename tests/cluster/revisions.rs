@@ -203,6 +203,9 @@ fn a_commit_is_applied_whole_and_stays_rolled_back() {
 
     assert!(site.command(0, &["task", "rollback", "-auto-approve", "net"]).status.success());
     put(&site[0].dir.join("module/README.md"), "a note");
+    for stray in ["main.tf.bak", ".gitlab-ci.yml", ".terraform.lock.hcl"] {
+        put(&site[0].dir.join("module").join(stray), "# unused");
+    }
     site.shape.more.push_str("\nwarn_behind = \"1h\"\n");
     site.configure(0);
     assert!(site.command(0, &["reload"]).status.success());

@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use super::call::{AtLeader, Call};
 use super::error::{ApiError, ApiResult, json};
 use super::query::form_pairs;
-use super::{diff, history, rollout, tasks};
+use super::{diff, history, rolled_back, rollout, tasks};
 use crate::agent::handle::{ApiResponse, AskError, Request, RunMode};
 use crate::api::bodies::{
     ChangeOutcome, DeployRequest, DeploymentBody, RevisionNote, SentModule, TaskDirectoryBody, TaskObject,
@@ -66,10 +66,12 @@ pub(crate) async fn deploy(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
         return Err(ApiError::invalid("a `batch` needs its `task`, and a local module must be sent with it"));
     }
     let directory = batch.as_ref().and_then(|it| it.directory.clone()).map(task_directory).transpose()?;
+    let same_code_as = if batch.is_some() { rolled_back::with_same_code(at, &source).await? } else { None };
     let batch = batch.map(|it| BatchMember {
         gives_outputs: it.gives_outputs,
         has_pending_dependency: it.has_pending_dependency,
         record_only: it.record_only,
+        same_code_as,
     });
     let options = DeployOptions { message, commit, sent_code, directory, batch, ..DeployOptions::default() };
     answer(at, call, ask(at, call, wanted, source, options).await?).await

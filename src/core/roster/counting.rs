@@ -267,7 +267,7 @@ impl Roster {
     fn keep_override(&mut self, name: &TaskName, files: &Files, leader: &Leader) -> bool {
         let task = self.entry(name);
         let counted = task.record.offers.counted();
-        let counted_code = task.record.offers.counted_code();
+        let copy = self.own_spec(name, &task).and_then(|spec| self.own.copy(spec));
         let code = self.own.code(name, &task);
         if files.definition != counted.definition && !self.has_counted_block(name, &task, &code) {
             return false;
@@ -279,8 +279,7 @@ impl Roster {
                 // Other version constraints are a correction only if the person has overridden the former ones.
                 task.newest().is_some_and(|newest| counted.parts.get(key) == Some(&Digest::of(&newest.providers)))
             } else {
-                counted_code.has_same_package(key, counted, &code)
-                    || name == key.as_str() && self.has_only_other_documents(name, &task)
+                copy.is_some_and(|copy| task.has_counted_code(key, copy))
             }
         };
         // A task of the API may have taken the name of the deleted one.
@@ -311,20 +310,6 @@ impl Roster {
         let mut former = portable(&revision.spec);
         former.run.inherited.clone_from(&own.run.inherited);
         Some(Digest::of(&former)) == counted.definition && Some(former.block_digest()) == code.definition
-    }
-
-    /// Whether the leader's module differs only in unread documents from the revision of the files that last counted. It
-    /// compares file by file, because release 0.3 records no hash of the code.
-    fn has_only_other_documents(&self, name: &str, task: &Task) -> bool {
-        let Some(revision) = task.last_of_files() else { return false };
-        let Some(own) = self.own_spec(name, task).and_then(|spec| self.own.copy(spec)?.packed.as_ref()) else {
-            return false;
-        };
-        let is_counted = revision.files().parts.get(name) == task.record.offers.counted().parts.get(name);
-        let is_code = |(path, _): &(&String, &Digest)| !own.documents.contains(*path);
-        is_counted
-            && !revision.listing.is_empty()
-            && revision.listing.iter().filter(is_code).eq(own.listing.iter().filter(is_code))
     }
 
     /// Stores the hashes by which a later edit is recognised, if the leader has the files that last counted.

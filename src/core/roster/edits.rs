@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::Files;
+use super::supplied::portable;
+use super::{Files, ModuleCopy, Task, TaskRevision};
+use crate::definition::TaskSpec;
 use crate::extensible::is_default;
 use crate::revision::Digest;
 
@@ -62,10 +64,34 @@ impl CountedCode {
         self.definition.is_some()
             && self.definition == Hashes::new(counted.definition.as_ref(), code.definition.as_ref())
     }
+}
 
-    /// Whether they are known to have the same code in the package with this key.
-    pub(super) fn has_same_package(&self, key: &str, counted: &Files, code: &Files) -> bool {
-        let expected = Hashes::new(counted.parts.get(key), code.parts.get(key));
-        expected.is_some() && self.packages.get(key) == expected.as_ref()
+impl Task {
+    /// Whether a package of `copy` differs at most in unused files from the one that last took effect.
+    pub(super) fn has_counted_code(&self, key: &str, copy: &ModuleCopy) -> bool {
+        let offers = &self.record.offers;
+        let counted = offers.counted().parts.get(key);
+        let recorded = offers.counted_code().packages.get(key).filter(|hashes| Some(&hashes.whole) == counted);
+        let own = [copy.code_digests.get(key), copy.former_code_digests.get(key)];
+        recorded.is_some_and(|hashes| own.contains(&Some(&hashes.code))) || self.has_listed_code(key, copy)
+    }
+
+    /// Compares a package file by file with the last revision from the agents' files. That also works if an earlier
+    /// release recorded no code hash, or hashed other files.
+    fn has_listed_code(&self, key: &str, copy: &ModuleCopy) -> bool {
+        let Some((revision, own)) = self.last_of_files().zip(copy.packed.as_ref()) else { return false };
+        let is_code = |(path, _): &(&String, &Digest)| !own.unused.contains(*path);
+        revision.spec.name == key
+            && !revision.listing.is_empty()
+            && revision.listing.iter().filter(is_code).eq(own.listing.iter().filter(is_code))
+    }
+}
+
+impl TaskRevision {
+    /// Whether this revision has the block and variables of `spec`, apart from the global defaults that `spec` inherits.
+    pub(crate) fn has_block_of(&self, spec: &TaskSpec) -> bool {
+        let mut own = TaskSpec { enabled: spec.enabled, ..portable(&self.spec) };
+        own.run.inherited.clone_from(&spec.run.inherited);
+        own.block_digest() == portable(spec).block_digest()
     }
 }

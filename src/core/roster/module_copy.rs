@@ -80,8 +80,10 @@ pub struct ModuleCopy {
     pub paths: BTreeMap<String, String>,
     /// The hash of each package that is there.
     pub digests: BTreeMap<String, Digest>,
-    /// The hash of each without documents that the module does not read, and without files that appeared during a run.
+    /// The hash of each without unused documents, backups and dotfiles, and without files that appeared during a run.
     pub code_digests: BTreeMap<String, Digest>,
+    /// The code hashes as release 0.4 recorded them, with all backups and dotfiles.
+    pub former_code_digests: BTreeMap<String, Digest>,
     /// Their files. A leader reads them if [`Self::differs_from`] says so.
     pub packed: Option<Arc<Packed>>,
     /// The configuration that was loaded when the reading began.

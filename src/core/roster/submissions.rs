@@ -110,9 +110,12 @@ impl Submission {
     fn is_former_module(&self, copy: &ModuleCopy) -> bool {
         let task = &self.base;
         let is_in = |files: &Files| copy.digests.iter().all(|(key, own)| files.parts.get(key) == Some(own));
+        let counted = &task.record.offers.counted().parts;
+        let is_unedited =
+            |(key, own): (&String, &Digest)| counted.get(key) == Some(own) || task.has_counted_code(key, copy);
         copy.digests.values().any(|own| task.has_replaced(*own))
             || task.revisions.iter().any(|revision| is_in(&revision.files()))
-            || task.files_are_rolled_back() && is_in(task.record.offers.counted())
+            || task.files_are_rolled_back() && copy.digests.iter().all(is_unedited)
     }
 }
 

@@ -1,7 +1,7 @@
 //! Reads this agent's copies of local modules.
 
 use std::cell::OnceCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -155,15 +155,26 @@ impl Copies {
             if let Some(own) = *seen.digests.entry(path.clone()).or_insert_with(|| self.sources.digests(path)) {
                 copy.digests.insert(key.clone(), self.known_digest(wanted, key, own.whole));
                 copy.code_digests.insert(key.clone(), own.code);
+                copy.former_code_digests.insert(key.clone(), own.former_code);
             }
         }
         if packs && copy.differs_from(&wanted.task) {
             copy.packed = match &wanted.last.packed {
                 Some(last) if wanted.last.digests == copy.digests => Some(last.clone()),
-                _ => Some(self.pack_once(&wanted.spec, &mut copy, seen).into()),
+                _ => Some(self.with_removed_files(wanted, self.pack_once(&wanted.spec, &mut copy, seen)).into()),
             };
         }
         copy
+    }
+
+    /// Adds the unused files that earlier revisions had and the disk no longer has to [`Packed::unused`].
+    fn with_removed_files(&self, wanted: &ToRead, mut packed: Packed) -> Packed {
+        let earlier = wanted.task.revisions.iter().flat_map(|revision| revision.listing.keys());
+        let removed: BTreeSet<String> = earlier.filter(|file| !packed.listing.contains_key(*file)).cloned().collect();
+        if let Some(path) = wanted.paths.get(wanted.spec.name.as_str()).filter(|_| !removed.is_empty()) {
+            packed.unused = self.sources.unused(path, removed);
+        }
+        packed
     }
 
     /// The hash by which the cluster knows the files of a package. That is `own`, unless release 0.2 has hashed them.
@@ -208,7 +219,7 @@ impl Copies {
         }
         if let Some(path) = copy.paths.get(spec.name.as_str()) {
             packed.listing = self.sources.list(path).unwrap_or_default();
-            packed.documents = self.sources.documents(path);
+            packed.unused = self.sources.unused(path, BTreeSet::new());
         }
         Packed { module_hash: module_hash(spec), ..packed }
     }

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read as _};
 use std::path::Path;
 
-use super::Guarded;
 use super::pack::{self, Item, Pack, Packer, UNPACKED_MAX};
 use super::path_uses::{Access, PathUse};
 use super::selection::{self, Role, Uses, is_program, split, was_left_out};
 use super::tree::{Entry, Inode, Kind, Tree};
+use super::{Guarded, unused};
 use crate::revision::{Digest, FILES_SIZE_MAX, Listing};
 use crate::terraform::initialised::is_configuration;
 
@@ -56,8 +56,10 @@ pub enum PackError {
 pub struct PackageDigests {
     /// Of all files that are compared. A change of it makes a revision.
     pub whole: Digest,
-    /// Without the documents that the module does not read, and the files that appeared during a run.
+    /// Without unused documents, backups and dotfiles, and the files that appeared during a run.
     pub code: Digest,
+    /// `code` as release 0.4 computed it, with all backups and dotfiles.
+    pub former_code: Digest,
 }
 
 /// The hash of a file's content, and its mode.
@@ -89,6 +91,8 @@ pub(super) struct Files {
     pub(super) uses: Uses,
     /// The compared files that appeared during a run. A person may have added them, but probably the run has.
     pub(super) written_in_runs: BTreeSet<String>,
+    /// The documents, backups and dotfiles of a local package that its modules do not use.
+    pub(super) unused: BTreeSet<String>,
 }
 
 impl Files {
@@ -108,7 +112,12 @@ impl Files {
             let version = (counts && entry.kind != Kind::Directory).then(|| (hash(tree, &entry), mode));
             File { entry, role, version }
         };
-        Self { all: entries.into_iter().zip(roles).map(file).collect(), uses, written_in_runs: BTreeSet::new() }
+        let all = entries.into_iter().zip(roles).map(file).collect();
+        let mut files = Self { all, uses, written_in_runs: BTreeSet::new(), unused: BTreeSet::new() };
+        if tree.is_local {
+            files.unused = files.find_unused(tree, BTreeSet::new());
+        }
+        files
     }
 
     /// The files that are compared.
@@ -128,6 +137,12 @@ impl Files {
 
     /// Computes [`PackageDigests::code`].
     pub(super) fn code_digest(&self) -> Digest {
+        let is_code = |path: &str| !self.written_in_runs.contains(path) && !self.unused.contains(path);
+        digest(self.versions().filter(|(entry, _)| is_code(&entry.name())))
+    }
+
+    /// Computes [`PackageDigests::former_code`].
+    pub(super) fn former_code_digest(&self) -> Digest {
         let is_code = |path: &str| !self.written_in_runs.contains(path) && !self.uses.is_unread_document(path);
         digest(self.versions().filter(|(entry, _)| is_code(&entry.name())))
     }
@@ -142,10 +157,10 @@ impl Files {
         digest(of_people.filter(|(entry, (_, mode))| is_guarded(&entry.name(), *mode)))
     }
 
-    /// The paths of the documents that no module reads.
-    pub(super) fn documents(&self) -> BTreeSet<String> {
-        let paths = self.versions().map(|(entry, _)| entry.name().into_owned());
-        paths.filter(|path| self.uses.is_unread_document(path)).collect()
+    /// Finds the unused files among the compared ones and these additional `paths`, which need not exist.
+    pub(super) fn find_unused(&self, tree: &Tree, mut paths: BTreeSet<String>) -> BTreeSet<String> {
+        paths.extend(self.versions().map(|(entry, _)| entry.name().into_owned()));
+        unused::find(&paths, &self.uses, |path| tree.text(path.as_bytes()).ok())
     }
 
     pub(super) fn listing(&self) -> Listing {

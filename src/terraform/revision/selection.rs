@@ -27,9 +27,15 @@ pub(super) struct Uses(BTreeMap<String, Vec<PathUse>>);
 
 impl Uses {
     pub(super) fn read(tree: &Tree, entries: &[Entry]) -> Self {
+        let configuration = entries.iter().filter(|entry| is_configuration(&entry.name()));
+        Self::of_configuration(configuration.map(|entry| (entry.name().into_owned(), tree.text(&entry.path).ok())))
+    }
+
+    /// Scans configuration files, each given by its path and its text.
+    pub(super) fn of_configuration(files: impl Iterator<Item = (String, Option<String>)>) -> Self {
         let mut texts: BTreeMap<String, Vec<String>> = BTreeMap::new();
-        for entry in entries.iter().filter(|entry| is_configuration(&entry.name())) {
-            texts.entry(split(&entry.name()).0.to_owned()).or_default().extend(tree.text(&entry.path));
+        for (path, text) in files {
+            texts.entry(split(&path).0.to_owned()).or_default().extend(text);
         }
         Self(texts.into_iter().map(|(dir, texts)| (dir.clone(), path_uses::find(&dir, &texts))).collect())
     }

@@ -60,7 +60,8 @@ impl ModuleToSend {
         let private = inodes(private.iter());
         let mut as_in_git = entries.clone();
         as_in_git.iter_mut().for_each(undo_umask);
-        let code = Files::read(&tree, as_in_git.clone(), &private).code_digest();
+        // Leaders compare this hash with those that earlier releases have sent.
+        let code = Files::read(&tree, as_in_git.clone(), &private).former_code_digest();
         let source = match directory.strip_prefix(root) {
             Ok(inner) if root != directory => {
                 // A module on its own keeps its modes, because revisions of release 0.3 have them in their hash.

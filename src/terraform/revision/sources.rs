@@ -85,7 +85,11 @@ impl Sources {
 
     /// Like [`Self::digest`], together with the hash of its code.
     pub fn digests(&self, path: &str) -> Option<PackageDigests> {
-        self.files(path).map(|files| PackageDigests { whole: files.digest(), code: files.code_digest() })
+        self.files(path).map(|files| PackageDigests {
+            whole: files.digest(),
+            code: files.code_digest(),
+            former_code: files.former_code_digest(),
+        })
     }
 
     /// Whether the directory has the files of this package, also if an earlier release has hashed them.
@@ -105,9 +109,10 @@ impl Sources {
         Some(self.read(path).ok()?.1.listing())
     }
 
-    /// The documents in a package that no module reads.
-    pub fn documents(&self, path: &str) -> BTreeSet<String> {
-        self.files(path).map(|files| files.documents()).unwrap_or_default()
+    /// The documents, backups and dotfiles that a package does not use, including those among its `removed` files.
+    pub fn unused(&self, path: &str, removed: BTreeSet<String>) -> BTreeSet<String> {
+        let Ok((tree, files)) = self.read(path) else { return BTreeSet::new() };
+        if removed.is_empty() { files.unused } else { files.find_unused(&tree, removed) }
     }
 
     /// The time since a compared file of a package was written, or an entry of its directory was added or removed.

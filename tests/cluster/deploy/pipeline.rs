@@ -54,6 +54,10 @@ fn the_pipeline_of_the_manual_deploys_a_new_chain_from_any_checkout() {
 
     checkout.shell(0, "quorate task rollback -auto-approve firewall; echo text > modules/common/README.md");
     assert_eq!(deploy(&checkout, 0), "firewall=skipped dns=unchanged", "a README undoes no roll-back");
+    checkout.shell(0, "cd modules/common; cp main.tf main.tf.bak; touch .terraform.lock.hcl");
+    assert_eq!(deploy(&checkout, 0), "firewall=skipped dns=unchanged", "nor does a backup or a dotfile");
+    checkout.write("modules/common/helper.sh", "true");
+    assert_eq!(checkout.json(0, &format!("{} -json", pull_request.trim()))["tasks"][0]["outcome"], "planned");
     checkout.site.end();
 }
 

@@ -76,7 +76,8 @@ fn is_rolled_back(sent: &TaskRevision, member: BatchMember, state: &State) -> bo
     if member.gives_outputs {
         sent.spec.run.rollout.outputs = of_files.spec.run.rollout.outputs;
     }
-    is_unedited || sent.has_files_of(of_files)
+    let has_same_code = member.same_code_as.is_some() && member.same_code_as == of_files.id();
+    is_unedited || sent.has_files_of(of_files) || has_same_code && of_files.has_block_of(&sent.spec)
 }
 
 /// Names the task or the outputs that a plan of this definition needs and that do not exist yet.

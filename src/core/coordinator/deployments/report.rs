@@ -34,6 +34,8 @@ pub struct BatchMember {
     pub has_pending_dependency: bool,
     /// The task was found unchanged or rolled back, so the request must not create a revision or start a run.
     pub record_only: bool,
+    /// The rolled-back revision from whose module the sent one differs only in unused files.
+    pub same_code_as: Option<RevisionId>,
 }
 
 /// The answer to a deployment, a roll-back or an upgrade that was not refused.

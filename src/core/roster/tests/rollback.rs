@@ -141,6 +141,37 @@ fn a_readme_that_comes_with_the_upgrade_undoes_no_roll_back() {
     }
 }
 
+#[test]
+fn the_code_hash_of_release_0_4_ends_no_rollback() {
+    for (code, has_listing) in [("bad", true), ("bad", false), ("better", true), ("better", false)] {
+        let mut cluster = Cluster::new(&[]);
+        let good = cluster.apply_module("good", 0);
+        cluster.apply_module("bad", 0);
+        cluster.roll_back("m");
+        cluster.apply_module("bad", 1);
+        let mut copy = Cluster::module_copy(code, 2);
+        let former = std::mem::replace(&mut copy.code_digests, [("m".to_owned(), Digest::of(&"no dotfiles"))].into());
+        if !has_listing {
+            Arc::make_mut(copy.packed.as_mut().unwrap()).listing.clear();
+            copy.former_code_digests = former;
+        }
+        assert_eq!(cluster.apply_copy(copy) == good, code == "bad", "{code} {has_listing}");
+    }
+}
+
+#[test]
+fn a_task_upgrade_takes_a_rolled_back_module_only_after_an_edit() {
+    let mut cluster = Cluster::new(&[]);
+    let good = cluster.apply_module("good", 0);
+    cluster.apply_module("bad", 0);
+    cluster.roll_back("m");
+    for code in ["bad", "better"] {
+        let mut upgrade = cluster.roster.plan(&"m".into(), Source::Upgrade, String::new(), &cluster.leader).unwrap();
+        upgrade.take_copy(&Cluster::module_copy(code, 1));
+        assert_eq!(upgrade.revision.files().parts["m"] == good, code == "bad");
+    }
+}
+
 impl Cluster {
     fn roll_back(&mut self, name: &str) -> TaskSpec {
         self.submit(name, Source::Earlier(None)).unwrap();
@@ -150,9 +181,20 @@ impl Cluster {
     /// Reloads a local module with so many files of runs, which its README lists, and applies the task. Returns the hash of
     /// the applied package.
     fn apply_module(&mut self, code: &str, run_files: usize) -> Digest {
+        self.apply_copy(Self::module_copy(code, run_files))
+    }
+
+    fn apply_copy(&mut self, copy: ModuleCopy) -> Digest {
         let mut spec = module(&[]);
         let Work::Terraform(work) = &mut spec.work else { unreachable!() };
         work.module = "/m".to_owned();
+        self.roster.reload(vec![spec], [("m".into(), copy)].into(), &self.leader);
+        self.run("1");
+        self.end_apply("m", Succeeded);
+        self.roster.revision("m").unwrap().files().parts["m"]
+    }
+
+    fn module_copy(code: &str, run_files: usize) -> ModuleCopy {
         let digest = Digest::of(&(code, run_files));
         let code = Digest::of(&(code, 0));
         let package =
@@ -160,19 +202,15 @@ impl Cluster {
         let packed = Packed {
             packages: [("m".to_owned(), package)].into(),
             listing: [("main.tf".to_owned(), code), ("README.md".to_owned(), digest)].into(),
-            documents: ["README.md".to_owned()].into(),
+            unused: ["README.md".to_owned()].into(),
             ..Packed::default()
         };
-        let copy = ModuleCopy {
+        ModuleCopy {
             paths: [("m".to_owned(), "/m".to_owned())].into(),
             digests: [("m".to_owned(), digest)].into(),
             code_digests: [("m".to_owned(), code)].into(),
             packed: Some(packed.into()),
             ..ModuleCopy::default()
-        };
-        self.roster.reload(vec![spec], [("m".into(), copy)].into(), &self.leader);
-        self.run("1");
-        self.end_apply("m", Succeeded);
-        self.roster.revision("m").unwrap().files().parts["m"]
+        }
     }
 }

@@ -1,0 +1,21 @@
+//! Compares the module of a deployment with the one that was rolled back. The coordinator cannot unpack modules.
+
+use super::call::AtLeader;
+use super::error::ApiResult;
+use crate::agent::handle::{AskError, Message};
+use crate::revision::RevisionId;
+use crate::roster::Source;
+use crate::terraform::revision::have_same_code;
+
+/// The ID of the task's rolled-back revision, if the sent module differs from its module only in unused files.
+pub(super) async fn with_same_code(at: &AtLeader<'_>, source: &Source) -> ApiResult<Option<RevisionId>> {
+    let Source::Sent { spec, module: Some(sent) } = source else { return Ok(None) };
+    let Some(revision) = at.tasks.revisions.get(&spec.name).and_then(|task| task.rolled_back_revision()) else {
+        return Ok(None);
+    };
+    let stored = at.handle.send(|reply| Message::ReadModule(revision.clone(), reply)).await?;
+    let (key, sent) = (spec.name.to_string(), sent.clone());
+    let compare = move || have_same_code(stored.packages.get(&key)?, sent.content.packages.get(&key)?).ok();
+    let is_same = tokio::task::spawn_blocking(compare).await.map_err(|_| AskError::Stopping)?;
+    Ok(revision.id().filter(|_| is_same == Some(true)))
+}

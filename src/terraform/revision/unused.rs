@@ -1,0 +1,139 @@
+//! Finds the documents, backups and dotfiles that a module does not use. A change to one of them ends no rollback.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::LazyLock;
+
+use regex::Regex;
+
+use super::pack::{self, Item, Pack};
+use super::selection::{Role, Uses, split};
+use super::tree::Kind;
+use crate::terraform::initialised::is_configuration;
+
+/// Returns the unused files among the `paths` of a package. `text` reads a file.
+///
+/// A backup or dotfile is used if a used file contains its name, as when a script loads `.env`.
+pub(super) fn find(paths: &BTreeSet<String>, uses: &Uses, text: impl Fn(&str) -> Option<String>) -> BTreeSet<String> {
+    let modules: BTreeSet<&str> = paths.iter().filter(|path| is_configuration(path)).map(|it| split(it).0).collect();
+    // If the package root is not the module, the module may be in a directory such as `.infra`.
+    let may_hold_module =
+        |name: &str| !modules.contains("") && modules.iter().any(|dir| dir.split('/').any(|it| it == name));
+    let mut documents = BTreeSet::new();
+    let mut strays: BTreeMap<&str, Vec<&String>> = BTreeMap::new();
+    let mut unsearched = Vec::new();
+    for path in paths {
+        match path.split('/').find(|name| is_stray(name) && !may_hold_module(name)) {
+            _ if uses.is_unread_document(path) => drop(documents.insert(path)),
+            Some(name) if !uses.reads(path) && !uses.names(path) => strays.entry(name).or_default().push(path),
+            _ => unsearched.push(path),
+        }
+    }
+    while !strays.is_empty()
+        && let Some(path) = unsearched.pop()
+    {
+        let text = text(path).unwrap_or_default();
+        unsearched.extend(strays.extract_if(.., |name, _| mentions(&text, name)).flat_map(|(_, paths)| paths));
+    }
+    documents.into_iter().chain(strays.into_values().flatten()).cloned().collect()
+}
+
+/// Whether two packed modules differ only in unused files, or in the umask of their checkouts.
+pub fn have_same_code(one: &[u8], other: &[u8]) -> io::Result<bool> {
+    Ok(packed_code(one)? == packed_code(other)?)
+}
+
+/// The type and the content hash of each file that a packed module uses, by path.
+fn packed_code(packed: &[u8]) -> io::Result<BTreeMap<String, (u8, bool, blake3::Hash)>> {
+    let items = Pack::read(packed)?.items.into_iter().filter(|item| item.kind != Kind::Directory);
+    let mut files: BTreeMap<String, Item> =
+        items.map(|it| (String::from_utf8_lossy(&it.path).into_owned(), it)).collect();
+    files.retain(|path, _| Uses::default().role(path) != Role::Incidental);
+    let text = |path: &str| Some(String::from_utf8_lossy(&files.get(path)?.content).into_owned());
+    let configuration = files.keys().filter(|path| is_configuration(path));
+    let uses = Uses::of_configuration(configuration.map(|path| (path.clone(), text(path))));
+    let unused = find(&files.keys().cloned().collect(), &uses, text);
+    let describe = |(path, item): (String, Item)| {
+        // Programs such as `ssh` check that only the owner can read a key.
+        let is_private = item.mode & 0o044 == 0 && !is_configuration(&path);
+        (path, (pack::letter(item.kind, item.mode), is_private, blake3::hash(&item.content)))
+    };
+    Ok(files.into_iter().filter(|(path, _)| !unused.contains(path)).map(describe).collect())
+}
+
+/// Whether this is the name of a dotfile or a backup, such as `main.tf.bak`, `push.sh-old2` or `main.tf.2026-01-31`.
+fn is_stray(name: &str) -> bool {
+    static BACKUP: LazyLock<Option<Regex>> = LazyLock::new(|| {
+        let suffixes = "bak|bk|bkp|backup|copy|old|orig|rej|save|tmp|rpmnew|rpmsave|dpkg-dist";
+        Regex::new(&format!(r"(?i-u)\.((\w+[_-])?({suffixes})|(tf|tofu|sh|py)[._-]\d)[\d._-]*$")).ok()
+    });
+    name.starts_with('.') || BACKUP.as_ref().is_some_and(|backup| backup.is_match(name))
+}
+
+/// Whether a text has this file name as a word. `var.env` does not mention `.env`, but `.env.$STAGE` mentions `.env.prod`.
+fn mentions(text: &str, name: &str) -> bool {
+    let is_word = |letter: char| letter.is_alphanumeric() || letter == '_';
+    let starts_word = |at: usize| !text[..at].ends_with(|letter| is_word(letter) || matches!(letter, ')' | ']'));
+    let is_followed = |prefix: &str, by: &dyn Fn(&str) -> bool| {
+        text.match_indices(prefix).any(|(at, _)| starts_word(at) && by(&text[at + prefix.len()..]))
+    };
+    let stem = name.rfind('.').filter(|dot| *dot > 0).map(|dot| &name[..=dot]);
+    is_followed(name, &|rest| !rest.starts_with(is_word))
+        || stem.is_some_and(|stem| is_followed(stem, &|rest| rest.starts_with(['$', '{'])))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::super::{ModuleToSend, Sources};
+    use super::*;
+
+    const MAIN: &str = r#"
+        resource "terraform_data" "it" {
+          input = [var.tool-versions, file("${path.module}/.banner"), fileset(path.module, "acl/*")]
+          provisioner "local-exec" { command = "cd ${path.module} && sh push.sh" }
+        }"#;
+
+    /// Whether adding a file changes the code of a module in the directory `dir` of its package. Agents and deployments
+    /// must agree on that.
+    fn is_code(dir: &str, file: &str) -> bool {
+        let package = tempfile::tempdir().unwrap();
+        let root = package.path().to_str().unwrap();
+        let write = |name: &str, text: &str| {
+            let path = package.path().join(dir).join(name);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, text).unwrap();
+        };
+        let read = || {
+            let sent = ModuleToSend::pack(root, package.path(), &[]).unwrap();
+            (Sources::default().digests(root).unwrap(), sent)
+        };
+        write("main.tf", MAIN);
+        write("push.sh", ". ./.env; . .site.$STAGE; sh .hooks/after");
+        write(".hooks/after", "cat .token");
+        write(".gitignore", ".terraform.lock.hcl");
+        write("README.md", "See .gitlab-ci.yml");
+        let (before, sent_before) = read();
+        write(file, "# new");
+        let (after, sent) = read();
+        assert!(before.former_code != after.former_code && sent_before.code_digest != sent.code_digest, "as in 0.4");
+        assert_eq!(have_same_code(&sent_before.archive, &sent.archive).unwrap(), before.code == after.code, "{file}");
+        before.code != after.code
+    }
+
+    #[test]
+    fn backups_and_dotfiles_are_code_only_if_the_module_mentions_them() {
+        let unused = "main.tf.bak main.tf.ORIG main.tf.2026-01-31 push.sh-old2 .gitlab-ci.yml .terraform.lock.hcl \
+                      .github/workflows/ci.yml .tool-versions .gitignore";
+        let used = "push.sh lib/helper.py run-backup old.tf .banner acl/.extra .env .site.prod .hooks/after .token";
+        for dir in ["", ".infra/edge"] {
+            for (files, expected) in [(unused, false), (used, true)] {
+                for file in files.split(' ') {
+                    assert_eq!(is_code(dir, file), expected, "{file} in {dir:?}");
+                }
+            }
+        }
+        assert!(!is_code("", ".history/main.tf"));
+    }
+}
