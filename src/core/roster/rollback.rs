@@ -72,10 +72,22 @@ impl Task {
         self.revisions[..original].iter().rfind(|it| it.is_valid() && self.has_succeeded(it.number))
     }
 
-    /// The last of these revisions that was applied with success. If none is known to be, the last valid one.
+    /// The last of these revisions that is known to work. Failing that, the last one with an unknown outcome, and then the
+    /// last valid one.
     pub(super) fn last_working<'a>(&self, revisions: &'a [Arc<TaskRevision>]) -> Option<&'a Arc<TaskRevision>> {
-        let mut valid = revisions.iter().filter(|revision| revision.is_valid());
-        valid.clone().rfind(|revision| self.has_succeeded(revision.number)).or_else(|| valid.next_back())
+        let valid = revisions.iter().filter(|revision| revision.is_valid());
+        valid.max_by_key(|it| {
+            (self.is_known_to_work(it) || self.outcome(it.number).is_none(), self.is_known_to_work(it))
+        })
+    }
+
+    /// Whether a revision succeeded. Release 0.3 left no trace of a run that had nothing to apply, as after adding a
+    /// guard, so a revision without an outcome shares the success of one that applies the same.
+    fn is_known_to_work(&self, revision: &TaskRevision) -> bool {
+        match self.outcome(revision.number) {
+            Some(outcome) => outcome == RevisionOutcome::Succeeded,
+            None => self.revisions.iter().any(|it| self.has_succeeded(it.number) && it.does_the_same_as(revision)),
+        }
     }
 
     /// Whether a roll-back stands, and the files of the agents still have something else.

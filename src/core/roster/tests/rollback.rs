@@ -28,6 +28,29 @@ fn a_roll_back_passes_over_any_number_of_failed_revisions() {
 }
 
 #[test]
+fn a_rollback_takes_a_revision_of_release_0_3_that_needed_no_run() {
+    for (second_port, outcomes, expected) in [
+        ("80", [Some(Succeeded), None], 2),
+        ("80", [Some(Succeeded), Some(Failed)], 1),
+        ("never applied", [Some(Succeeded), None], 1),
+        ("81", [None, Some(Failed)], 1),
+        ("81", [None, None], 2),
+    ] {
+        let mut cluster = Cluster::new(&[]);
+        for (port, min_instances) in [("80", None), (second_port, Some(2)), ("4433", Some(2))] {
+            let mut spec = module(&[("port", port)]);
+            spec.guards.min_instances = min_instances;
+            cluster.reload(&[spec]);
+            cluster.run("1");
+        }
+        let known = (1..).zip(outcomes).filter_map(|(number, outcome)| Some((number, outcome?)));
+        cluster.roster.edit(&"m".into(), 0, |task| task.record.outcomes = known.collect());
+        cluster.end_apply("m", Succeeded);
+        assert_eq!(cluster.roster.entry("m").rollback_target().unwrap().number, expected, "{second_port} {outcomes:?}");
+    }
+}
+
+#[test]
 fn a_roll_back_means_the_same_revision_until_it_is_applied() {
     let mut cluster = Cluster::new(&[command("a", "good")]);
     cluster.reload(&[command("a", "bad")]);
