@@ -49,7 +49,7 @@ fn text(body: &Body) -> String {
         let lacking = if agents.is_empty() {
             String::new()
         } else {
-            format!(", because they are not yet on {}", agents.join(", "))
+            format!(", because they are not yet loaded on {}", agents.join(", "))
         };
         let way = format!("`quorate task deploy {task}` deploys the leader's files");
         let why = format!("task {task} does not use this agent's files{lacking}; {way}");
@@ -77,7 +77,10 @@ mod tests {
         let waiting = BTreeMap::from([("x".to_owned(), vec![]), ("y".to_owned(), vec!["a2".to_owned()])]);
         let shown = text(&Body { still_deleted: vec!["x".to_owned()], waiting, ..Body::default() });
         assert!(shown.contains("(they stay deleted): x\n") && !shown.contains("task deploy x"), "{shown}");
-        assert!(shown.contains("task y does not use this agent's files, because they are not yet on a2;"), "{shown}");
+        assert!(
+            shown.contains("task y does not use this agent's files, because they are not yet loaded on a2;"),
+            "{shown}"
+        );
     }
 
     #[test]

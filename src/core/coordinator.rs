@@ -450,7 +450,7 @@ impl Coordinator {
         self.state.time = time;
         if self.tenure.takes_changes(&self.state) {
             for (task, copy) in copies {
-                self.state.roster.note_need_of_reload(task, copy);
+                self.state.roster.note_reading(task, copy);
             }
         }
     }

@@ -116,7 +116,7 @@ fn a_leader_with_an_earlier_module_input_keeps_the_later_one() {
     };
     let (follower, leader) = (reload(2), reload(0));
     assert!(
-        follower.contains("waits: task net does not use this agent's files, because they are not yet on a1, a2"),
+        follower.contains("waits: task net does not use this agent's files, because they are not yet loaded on a1, a2"),
         "{follower}"
     );
     assert!(leader.contains("net has revision 2"), "{leader}");

@@ -287,3 +287,19 @@ fn the_edit_that_ends_a_roll_back_is_planned_and_applied_with_the_variables_of_t
     assert_ne!(task(&site, 0)["sync"]["reason"]["name"], "revision-rejected", "an inspection changes nothing");
     site.end();
 }
+
+#[test]
+fn a_module_edit_on_every_agent_is_no_obstacle_and_the_next_run_applies_it() {
+    let site = site_with_limit("");
+    let edited = fs::read_to_string(site[0].dir.join("module/main.tf")).unwrap().replace("kbit", "Mbit");
+    for follower in [1, 2] {
+        put(&site[follower].dir.join("module/main.tf"), &edited);
+    }
+    eventually("only the leader is missing the edit", || task(&site, 0)["sync"].to_string().contains("loaded on a1."));
+    put(&site[0].dir.join("module/main.tf"), &edited);
+    eventually("the obstacle clears", || task(&site, 0)["sync"]["state"] == "in-sync");
+    assert_eq!(made(&site), ["5000kbit"], "copying files starts no run");
+    run(&site);
+    assert_eq!(made(&site), ["5000Mbit", "5000kbit"]);
+    site.end();
+}

@@ -163,7 +163,7 @@ pub(super) fn take_copy(task: &TaskName, run: RunId, copy: Option<ModuleCopy>, s
     if !leader.stores_modules {
         // The run uses the files on the disk, so the reading only decides whether it must wait for a reload.
         if let Some(copy) = copy {
-            state.roster.note_need_of_reload(task, &copy);
+            state.roster.note_reading(task, &copy);
             state.roster.set_copy(task, copy);
         }
         let is_reloaded = state.roster.revision(task).is_some_and(|wanted| wanted.number > used.revision.number);
@@ -183,7 +183,7 @@ pub(super) fn take_copy(task: &TaskName, run: RunId, copy: Option<ModuleCopy>, s
         return RunFit::KeepsOwn;
     }
     if let Some(copy) = &copy {
-        state.roster.note_need_of_reload(task, copy);
+        state.roster.note_reading(task, copy);
     }
     let kind = used.kind;
     let is_preview =

@@ -32,9 +32,9 @@ impl Roster {
         has_same_paths && self.own.set_copy(name, copy)
     }
 
-    /// Notes whether the module that the driver has read needs a reload. An edit in it does not count yet.
-    pub fn note_need_of_reload(&mut self, name: &TaskName, copy: &ModuleCopy) {
-        if self.own.note_need_of_reload(name, copy) {
+    /// Remembers the module that the driver has read, for the task's obstacles. An edit in it does not take effect yet.
+    pub fn note_reading(&mut self, name: &TaskName, copy: &ModuleCopy) {
+        if self.own.note_reading(name, copy) {
             self.touch(name);
         }
     }
@@ -347,6 +347,18 @@ impl Roster {
             task.record.offers.set_counted(files);
         });
         self.record_counted_code(name, leader);
+    }
+
+    /// An agent with a pending change to a task, and the agents that have not loaded it. The leader is not among them if
+    /// its next run will find the change on its disk.
+    pub fn pending_change(&self, name: &str, agents: &Agents) -> Option<(&str, Vec<String>)> {
+        let task = self.tasks.get(name)?;
+        let offers = &task.record.offers;
+        let (agent, mut lacking) = offers.waiting(agents)?;
+        if offers.are_equal(&self.own.files_of_next_run(name, task), offers.files_of(agent)) {
+            lacking.retain(|other| *other != agents.leader);
+        }
+        (!lacking.is_empty()).then_some((agent, lacking))
     }
 
     /// The tasks whose files on this agent do not count, each with the agents that have other files.

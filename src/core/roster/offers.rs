@@ -114,7 +114,7 @@ impl Offers {
     }
 
     /// Whether two agents have the same files. A part that one lacks stands for the part that last counted.
-    fn are_equal(&self, one: &Files, other: &Files) -> bool {
+    pub(super) fn are_equal(&self, one: &Files, other: &Files) -> bool {
         let part = |files: &Files, key: &str| files.parts.get(key).or(self.counted.parts.get(key)).copied();
         let is_equal = |key: &String| part(one, key).zip(part(other, key)).is_none_or(|(one, other)| one == other);
         self.have_same_definition(one, other) && one.parts.keys().chain(other.parts.keys()).all(is_equal)

@@ -22,8 +22,8 @@ pub struct OwnFiles {
     settings: Arc<[SettingDigests]>,
     /// The last reading of each module that belongs to the loaded configuration.
     copies: Arc<ModuleCopies>,
-    /// The newer readings that belong to a configuration which is only on the disk.
-    unloaded: Arc<ModuleCopies>,
+    /// The latest reading of each module. It may have an edit that no run has used yet, or need a reload.
+    latest: Arc<ModuleCopies>,
 }
 
 impl OwnFiles {
@@ -44,7 +44,7 @@ impl OwnFiles {
         self.index = Arc::new(specs.iter().enumerate().rev().map(entry).collect());
         self.specs = specs.into();
         self.copies = Arc::default();
-        self.unloaded = Arc::default();
+        self.latest = Arc::default();
     }
 
     /// The settings of this agent.
@@ -122,7 +122,7 @@ impl OwnFiles {
 
     /// The module on the disk, if it cannot be used before a reload.
     pub(super) fn unloaded(&self, name: &str, task: &Task) -> Option<&ModuleCopy> {
-        let copy = self.unloaded.get(name)?;
+        let copy = self.latest.get(name).filter(|copy| copy.needs_reload)?;
         (self.defines(name, task) && self.module_user(name, task).is_some()).then_some(copy)
     }
 
@@ -131,22 +131,28 @@ impl OwnFiles {
         copy.config.is_some() && copy.config != self.config(name)
     }
 
-    /// Notes only whether a reading needs a reload. Returns whether that has changed.
-    pub(super) fn note_need_of_reload(&mut self, name: &TaskName, copy: &ModuleCopy) -> bool {
-        let unloaded = copy.needs_reload.then(|| ModuleCopy { packed: None, ..copy.clone() });
-        if self.is_stale(name, copy) || self.unloaded.get(name) == unloaded.as_ref() {
+    /// Remembers what is on the disk, without using it. Returns whether that has changed.
+    pub(super) fn note_reading(&mut self, name: &TaskName, copy: &ModuleCopy) -> bool {
+        let latest = ModuleCopy { packed: None, ..copy.clone() };
+        if self.is_stale(name, copy) || self.latest.get(name) == Some(&latest) {
             return false;
         }
-        match unloaded {
-            Some(copy) => Arc::make_mut(&mut self.unloaded).insert(name.clone(), copy),
-            None => Arc::make_mut(&mut self.unloaded).remove(name),
-        };
+        Arc::make_mut(&mut self.latest).insert(name.clone(), latest);
         true
+    }
+
+    /// Like [`Self::files`], with a module edit that the next run will find.
+    pub(super) fn files_of_next_run(&self, name: &str, task: &Task) -> Files {
+        let mut files = self.files(name, task);
+        if let Some(latest) = self.latest.get(name).filter(|copy| !copy.needs_reload) {
+            files.parts.extend(latest.digests.clone());
+        }
+        files
     }
 
     /// Keeps a reading if it belongs to the loaded configuration. Returns whether it is kept and shows an edit.
     pub(super) fn set_copy(&mut self, name: &TaskName, copy: ModuleCopy) -> bool {
-        self.note_need_of_reload(name, &copy);
+        self.note_reading(name, &copy);
         if copy.needs_reload || self.is_stale(name, &copy) {
             return false;
         }

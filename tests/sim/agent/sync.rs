@@ -92,7 +92,7 @@ impl World {
 
     /// The obstacle says whose files are missing on which agents.
     fn copy_files(&mut self, advice: &str) {
-        let (offering, lacking) = advice.split_once("missing on").unwrap();
+        let (offering, lacking) = advice.split_once("not loaded on").unwrap();
         let from = self.hosts.iter().find(|host| offering.contains(host.id.as_str())).unwrap();
         let (files, site) = ((from.has_extra_task, from.edition), from.site);
         for host in 0..self.hosts.len() {

@@ -87,8 +87,8 @@ fn waiting_files(name: &TaskName, task: &Task, state: &State) -> Option<Obstacle
         Some(UntilReload::Waits) => return None,
         None => {}
     }
-    let (agent, lacking) = task.record.offers.waiting(&state.leading.definitions.agents)?;
-    let text = format!("the changed files of {agent} do not count yet: they are missing on {}", lacking.join(", "));
+    let (agent, lacking) = state.roster.pending_change(name, &state.leading.definitions.agents)?;
+    let text = format!("{agent} has a pending change that is not loaded on {}", lacking.join(", "));
     if state.roster.needs_reload(name) {
         return Some(kind.by_person(RELOAD, format!("{text}; and {}", unloaded_files_text(state))));
     }
@@ -101,7 +101,7 @@ fn waiting_files(name: &TaskName, task: &Task, state: &State) -> Option<Obstacle
     };
     Some(match verb {
         Some(verb) => kind.by_person(format!("quorate task {verb} {name}"), text),
-        None => kind.by_itself(format!("{text}. Put them there, and run `quorate reload` on each")),
+        None => kind.by_itself(format!("{text}. Make sure that the files are there, and run `quorate reload` on each")),
     })
 }
 
