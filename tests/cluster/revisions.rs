@@ -303,3 +303,31 @@ fn a_module_edit_on_every_agent_is_no_obstacle_and_the_next_run_applies_it() {
     assert_eq!(made(&site), ["5000Mbit", "5000kbit"]);
     site.end();
 }
+
+#[test]
+fn files_that_change_before_the_first_election_create_no_task_until_the_reload() {
+    for module in ["module", "moved"] {
+        let mut site = Site::new(3, "lan", "3200ms", Vec::new());
+        site.shape.more = r#"task { name = "net" module = "./module" variable_files = ["net.tfvars"] }"#.into();
+        check_out(&site, 5000, "kbit", "");
+        site.start(0);
+        check_out(&site, 5, "Mbit", "");
+        site.shape.more = site.shape.more.replace("./module", &format!("./{module}"));
+        for agent in 0..3 {
+            fs::rename(site[agent].dir.join("module"), site[agent].dir.join(module)).unwrap();
+        }
+        site.configure(0);
+        site.start(1);
+        site.start(2);
+        // On a slow machine another agent may win the first election, and create the task from the new files.
+        eventually("status asks for the reload", || {
+            let agent = task(&site, 2)["revision"]["agent"].clone();
+            assert_ne!(agent, "a1");
+            agent.is_string() || status(&site).to_string().contains("run `quorate reload` on a1")
+        });
+        assert!(site.command(0, &["reload"]).status.success());
+        eventually("the first run", || task(&site, 2)["events"][0]["success"] == true);
+        assert_eq!((made(&site), &task(&site, 2)["revision"]["number"]), (vec!["5Mbit".to_owned()], &json!(1)));
+        site.end();
+    }
+}

@@ -6,7 +6,7 @@ use chrono::{DateTime, TimeDelta, Utc};
 
 use super::listed;
 use crate::api::bodies::{
-    Cluster, ClusterTaskBody, ClusterTasksBody, Details, MemberHealthBody, ProblemBody, Severity, Subject,
+    Cluster, ClusterTaskBody, ClusterTasksBody, Details, Differs, MemberHealthBody, ProblemBody, Severity, Subject,
 };
 use crate::source::limit;
 
@@ -43,8 +43,16 @@ pub(super) fn problems(cluster: &Cluster, now: DateTime<Utc>) -> Vec<ProblemBody
 /// The agents whose configuration defines tasks in another way than the cluster has them.
 pub(super) fn differing_files(tasks: &ClusterTasksBody) -> impl Iterator<Item = ProblemBody> {
     tasks.differences.iter().map(|(id, differs)| {
-        let tasks: Vec<String> = differs.iter().map(|(task, how)| format!("{task} {}", how.as_str())).collect();
-        let text = format!("the configuration files of {id} differ from those that count: {}", listed(&tasks));
+        let names: Vec<String> = differs.iter().map(|(task, how)| format!("{task} {}", how.as_str())).collect();
+        let mut text = format!("the configuration files of {id} differ from those that count: {}", listed(&names));
+        if *id == tasks.answered_by
+            && let Some((task, _)) = differs.iter().find(|(_, how)| **how == Differs::OnlyHere)
+        {
+            text = format!(
+                "{text}. Task {task} is not running. To create it, run `quorate reload` on {id}, and if that is not \
+                 enough, `quorate task deploy {task}`"
+            );
+        }
         ProblemBody::warning("files-differ", Subject::agent(id), text)
     })
 }

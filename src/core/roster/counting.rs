@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tracing::warn;
+
 use super::supplied::portable;
 use super::task_revision::PROVIDERS_PART;
 use super::{
@@ -159,9 +161,17 @@ impl Roster {
     }
 
     /// Creates a task from the leader's files without waiting for other agents, unless files have defined it before.
-    /// That is right while the cluster knows the files of no agent.
+    /// That is right while the cluster knows the files of no agent. Files that need a reload create nothing.
     pub fn create_from_first_files(&mut self, name: &TaskName, leader: &Leader) {
-        if self.entry(name).record.offers.counted().definition.is_none() && self.own.spec(name).is_some() {
+        if self.entry(name).record.offers.counted().definition.is_some() || self.own.spec(name).is_none() {
+            return;
+        }
+        if leader.stores_modules && self.needs_reload(name) {
+            warn!(
+                task = name.as_str(),
+                "the task is not created yet, because its files changed after this agent loaded them: run `quorate reload`"
+            );
+        } else {
             self.adopt_leader_config(name, leader);
             self.assume_all_have_own_files(name, leader);
         }

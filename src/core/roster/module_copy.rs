@@ -63,7 +63,9 @@ impl ToRead {
         let counted = self.task.record.offers.counted();
         let has_counted = counted.definition == Some(loaded.definition)
             && copy.digests.iter().all(|(key, digest)| counted.parts.get(key) == Some(digest));
-        if has_counted || copy.digests == self.last.digests {
+        // If the module of a new task is missing, a commit may have moved it.
+        let is_comparable = !copy.digests.is_empty() || self.task.wanted().is_some();
+        if has_counted || is_comparable && copy.digests == self.last.digests {
             return;
         }
         if let Some(tasks) = tasks_on_disk() {

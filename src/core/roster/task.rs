@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::RevisionOutcome;
-use super::record::{Origin, Record};
+use super::record::{Origin, Record, TaskId};
 use super::supplied::plain_variables;
 use super::task_revision::TaskRevision;
 use crate::revision::{Cause, Digest};
@@ -76,7 +76,9 @@ impl Task {
     pub fn ends_conflict_with_files(&self, before: &Self, leader: &str) -> bool {
         let leader_is_current = |task: &Self| task.record.offers.is_counted(task.record.offers.files_of(leader));
         let is_newer = self.newest().map(|it| it.number) > before.newest().map(|it| it.number);
-        !before.is_empty() && (is_newer || leader_is_current(self) && !leader_is_current(before))
+        let has_existed =
+            !before.record.deleted || !before.revisions.is_empty() || before.record.id != TaskId::default();
+        has_existed && (is_newer || leader_is_current(self) && !leader_is_current(before))
     }
 
     /// Adds the next revision. It is a candidate if it needs validation and the current one works.

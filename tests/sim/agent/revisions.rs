@@ -81,11 +81,9 @@ pub(super) fn task(edition: u64) -> TaskSpec {
 }
 
 fn is_of(revision: &TaskRevision, files: SiteFiles) -> bool {
-    // A first revision has no files while the module on its leader's disk waits for a reload.
-    let has_module = revision.module.as_ref().is_none_or(|module| match module.packages.get(SITE) {
-        Some(package) => package.digest == Digest::of(&files.module),
-        None => revision.number == 1 && revision.is_draft(),
-    });
+    let digest = Some(Digest::of(&files.module));
+    let has_module =
+        revision.module.as_ref().is_none_or(|module| module.packages.get(SITE).map(|it| it.digest) == digest);
     has_module && revision.spec.description == files.edition.to_string()
 }
 

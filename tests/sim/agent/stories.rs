@@ -13,8 +13,8 @@ use crate::leadership::clock::Real;
 use crate::leadership::facts::Violation;
 
 use self::Step::{
-    ChecksOut, Deploys, Dies, Edits, Gets, IsRemoved, LosesAll, Restores, Resumes, RollsBack, Runs, Saves, Stops,
-    TakesFiles, TakesSnapshot,
+    ChecksOut, Deploys, Dies, Edits, Gets, IsRemoved, LosesAll, Rebuilds, Restores, Resumes, RollsBack, Runs, Saves,
+    Stops, TakesFiles, TakesSnapshot,
 };
 
 /// The orders in which an operator goes through three agents.
@@ -40,6 +40,8 @@ pub(super) enum Step {
     Saves,
     /// All disks are lost, and the agents found a new cluster.
     LosesAll,
+    /// Like `LosesAll`, and these files reach every disk before the first election.
+    Rebuilds(u64),
     Restores,
     Resumes,
     /// The two ways on for a task that is held after a restore.
@@ -57,6 +59,8 @@ pub(super) fn all(order: [usize; 3]) -> Vec<(&'static str, Vec<Step>, u64)> {
     let returns = each(|it| vec![Gets(it, if it == 1 { 3 } else { 4 })]);
     let commit = each(|it| vec![ChecksOut(it, 2)]);
     let restore = vec![LosesAll, Restores, Resumes];
+    let without_task = [each(|it| vec![ChecksOut(it, 0)]), vec![LosesAll, Saves, ChecksOut(1, 1)]].concat();
+    let unsaved = [without_task, vec![Rebuilds(2), Restores, Resumes, Gets(1, 2)]].concat();
     let newer = [vec![Saves], each(|it| vec![Gets(it, 2)]), restore.clone()].concat();
     vec![
         ("rolling restart", roll(2), 2),
@@ -86,6 +90,9 @@ pub(super) fn all(order: [usize; 3]) -> Vec<(&'static str, Vec<Step>, u64)> {
         ("a commit that nobody loads", [commit.clone(), vec![Runs, TakesFiles, Dies(1), Runs]].concat(), 1),
         ("a commit, then restarts", [commit.clone(), roll(2)].concat(), 2),
         ("a commit that a new leader loads", [commit, vec![Dies(1), Gets(2, 2)]].concat(), 2),
+        ("a commit before the first election", vec![Rebuilds(2), Resumes, Gets(1, 2)], 2),
+        ("the same, then restarts", [vec![Rebuilds(2), Resumes], roll(2)].concat(), 2),
+        ("the same, and a snapshot without the task", unsaved, 1),
         ("a revert that nobody loads", vec![Gets(1, 2), ChecksOut(1, 1), Runs], 2),
         ("an invalid module", vec![Gets(1, 2), Gets(1, 9), Dies(1)], 2),
     ]
@@ -148,6 +155,10 @@ impl World {
             LosesAll => {
                 self.lose_cluster(leader.unwrap());
                 (0..self.hosts.len()).for_each(|host| self.start(host));
+            }
+            Rebuilds(files) => {
+                self.take_step(LosesAll);
+                (1..=3).for_each(|agent| self.take_step(ChecksOut(agent, files)));
             }
             Restores => self.begin_restore(leader.unwrap(), epoch.unwrap()),
             Resumes => self.resume(leader.unwrap()),

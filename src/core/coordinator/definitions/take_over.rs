@@ -99,7 +99,9 @@ impl TakeOver {
             state.roster.create_from_first_files(name, &self.leader);
         }
         let files_differ = state.roster.has(name) && !state.roster.has_current_files(name);
-        state.roster.assume_all_have_own_files(name, &self.leader);
+        if is_in_snapshot {
+            state.roster.assume_all_have_own_files(name, &self.leader);
+        }
         self.offer_own_files(name, Standing::NewMachine, state);
 
         let has_module = self.stored.own().spec(name).is_some_and(|spec| spec.module().is_some());
