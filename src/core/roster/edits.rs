@@ -83,6 +83,8 @@ impl Task {
         let is_code = |(path, _): &(&String, &Digest)| !own.unused.contains(*path);
         revision.spec.name == key
             && !revision.listing.is_empty()
+            // Listings omit the executable bit, so equal listings of different packages mean a `chmod`.
+            && revision.listing != own.listing
             && revision.listing.iter().filter(is_code).eq(own.listing.iter().filter(is_code))
     }
 }

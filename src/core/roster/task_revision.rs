@@ -312,7 +312,12 @@ impl TaskRevision {
 
     /// Whether it has the block, the variables and the local module of another revision. Pins do not count.
     pub fn has_files_of(&self, other: &Self) -> bool {
-        Self::differences(Some(self), Some(other)).is_empty()
+        // Only the package hash covers the executable bits.
+        let package = |it: &Self| {
+            let module = it.module.as_ref().filter(|module| module.definition.is_local())?;
+            Some(module.packages.get(it.spec.name.as_str())?.digest)
+        };
+        package(self) == package(other) && Self::differences(Some(self), Some(other)).is_empty()
     }
 
     /// What `own` has wherever it differs from `other`, without pins.

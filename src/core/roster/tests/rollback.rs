@@ -183,6 +183,19 @@ fn the_code_hash_of_release_0_4_ends_no_rollback() {
 }
 
 #[test]
+fn making_a_script_executable_ends_a_rollback() {
+    let mut cluster = Cluster::new(&[]);
+    let good = cluster.apply_module("good", 0);
+    cluster.apply_module("bad", 0);
+    cluster.roll_back("m");
+    let bad = cluster.roster.entry("m").revisions[1].clone();
+    let mut copy = Cluster::module_copy("executable", 0);
+    Arc::make_mut(copy.packed.as_mut().unwrap()).listing.clone_from(&bad.listing);
+    assert_ne!(cluster.apply_copy(copy), good);
+    assert!(!cluster.roster.revision("m").unwrap().has_files_of(&bad));
+}
+
+#[test]
 fn a_task_upgrade_takes_a_rolled_back_module_only_after_an_edit() {
     let mut cluster = Cluster::new(&[]);
     let good = cluster.apply_module("good", 0);
