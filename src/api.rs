@@ -21,6 +21,7 @@ pub(crate) mod attention;
 pub mod bodies;
 mod fuzzing;
 mod handlers;
+pub(crate) mod heartbeat;
 mod limits;
 mod routes;
 mod server;

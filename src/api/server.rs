@@ -14,6 +14,7 @@ mod connections;
 mod follow;
 pub(super) mod forward;
 pub(super) mod guard;
+mod heartbeat;
 mod large_state;
 pub(super) mod leader;
 pub mod listen;

@@ -6,18 +6,20 @@ mod connection;
 mod failover;
 pub(super) mod local;
 mod origin;
+mod response;
 
 use std::mem::ManuallyDrop;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use reqwest::{RequestBuilder, Response, StatusCode};
+use reqwest::{RequestBuilder, StatusCode};
 use serde_json::Value;
 use tokio::runtime::Runtime;
 
 use self::connection::Connection;
 use self::failover::{Agents, LONG_PATIENCE, PATIENCE};
+use self::response::Response;
 use super::address::Address;
 use super::client_error::ClientError;
 use super::color::{clean, clean_lines};
@@ -30,9 +32,6 @@ use crate::tls::TlsProblem;
 
 /// Timeout of an answer: the agent itself needs up to 65 s for commands.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(75);
-
-/// Maximum size of an answer. The largest one is a Terraform state.
-const ANSWER_MAX: usize = crate::state::CONTENT_MAX + (1 << 20);
 
 /// The client of one command.
 #[derive(Debug)]
@@ -87,7 +86,8 @@ impl Client {
         let recorded = address.recorded_agents().unwrap_or_default();
         let urls = std::iter::once(url.as_str()).chain(origin::alternatives(&url, &recorded)?);
         let agents = urls.map(|url| Connection::new(url, address, token.as_ref())).collect::<Result<_, _>>()?;
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        // The worker notices when a proxy closes an idle connection, even while the command waits at a prompt.
+        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
         Ok(Self {
             address: address.clone(),
             agents: Agents::new(agents),
@@ -157,8 +157,7 @@ impl Client {
             Ok((agent, self.open(agent, request.header("accept", media_type)).await?))
         })?;
         loop {
-            let next = async { response.chunk().await.map_err(|error| agent.unreachable(&error)) };
-            let Some(chunk) = self.while_alive(agent, patience, next)? else { return Ok(Ok(())) };
+            let Some(chunk) = self.while_alive(agent, patience, response.chunk())? else { return Ok(Ok(())) };
             if let Err(error) = take(&chunk) {
                 return Ok(Err(error));
             }
@@ -173,8 +172,8 @@ impl Client {
     /// Reads a path that answers 200 or 503 with a body. Returns whether it was 200, and the body.
     pub(super) fn get_whether(&self, endpoint: Endpoint) -> Result<(bool, Value), ClientError> {
         let (status, body) = self.exchange(endpoint, async |agent, request| {
-            let response = self.timed(request).send().await.map_err(|error| agent.unreachable(&error))?;
-            Ok((response.status(), body(agent, response).await?))
+            let response = Response::receive(agent, self.timed(request)).await?;
+            Ok((response.status, response.body().await?))
         })?;
         if !status.is_success() && status != StatusCode::SERVICE_UNAVAILABLE {
             return Err(self.refusal(status, &body));
@@ -200,7 +199,7 @@ impl Client {
         let agent = self.choose_agent(false)?;
         let request = agent.request(endpoint).header("content-type", "application/octet-stream");
         let request = request.header("content-length", size).body(content);
-        let answer = async { body(agent, self.open(agent, request).await?).await };
+        let answer = async { self.open(agent, request).await?.body().await };
         self.json(&self.while_alive(agent, LONG_PATIENCE, answer)?)
     }
 
@@ -227,7 +226,7 @@ impl Client {
         complete: &dyn Fn(RequestBuilder) -> RequestBuilder,
     ) -> Result<Vec<u8>, ClientError> {
         self.exchange(endpoint, async |agent, request| {
-            body(agent, self.open(agent, self.timed(complete(request))).await?).await
+            self.open(agent, self.timed(complete(request))).await?.body().await
         })
     }
 
@@ -316,18 +315,22 @@ impl Client {
     }
 
     /// Sends a request once. Returns a successful response, before its body.
-    async fn successful(&self, agent: &Connection, request: RequestBuilder) -> Result<Response, ClientError> {
-        let response = request.send().await.map_err(|error| agent.unreachable(&error))?;
-        if !response.status().is_success() {
-            return Err(self.refusal(response.status(), &body(agent, response).await?));
+    async fn successful<'a>(
+        &self,
+        agent: &'a Connection,
+        request: RequestBuilder,
+    ) -> Result<Response<'a>, ClientError> {
+        let response = Response::receive(agent, request).await?;
+        if !response.status.is_success() {
+            return Err(self.refusal(response.status, &response.body().await?));
         }
         Ok(response)
     }
 
     /// Sends a request as [`Self::successful`] does, and ends the wait for a leader if one has answered.
-    async fn open(&self, agent: &Connection, request: RequestBuilder) -> Result<Response, ClientError> {
+    async fn open<'a>(&self, agent: &'a Connection, request: RequestBuilder) -> Result<Response<'a>, ClientError> {
         let response = self.successful(agent, request).await?;
-        if !response.headers().contains_key("x-quorate-stale") {
+        if !response.is_stale {
             self.leader_wait.end();
         }
         Ok(response)
@@ -364,17 +367,6 @@ impl Client {
             _ => String::new(),
         }
     }
-}
-
-async fn body(agent: &Connection, mut response: Response) -> Result<Vec<u8>, ClientError> {
-    let mut body = Vec::new();
-    while let Some(chunk) = response.chunk().await.map_err(|error| agent.unreachable(&error))? {
-        if body.len() + chunk.len() > ANSWER_MAX {
-            return Err(ClientError::Strange(agent.shown(), format!("its answer is larger than {ANSWER_MAX} bytes")));
-        }
-        body.extend_from_slice(&chunk);
-    }
-    Ok(body)
 }
 
 impl From<ClientError> for super::output::Failure {

@@ -12,7 +12,7 @@ use super::body::BodyError;
 use super::follow::OpenStream;
 use super::snapshot::{Download, Transfer};
 use super::stream::{Busy, TableEntry};
-use super::{authentication, body, caller, follow, forward, stale};
+use super::{authentication, body, caller, follow, forward, heartbeat, stale};
 use crate::agent::handle::{ApiRequest, ApiResponse};
 use crate::api::handlers::call::AtAgent;
 use crate::api::handlers::error::{ApiError, Shape, error};
@@ -31,6 +31,13 @@ enum Rest {
 
 /// Answers every request.
 pub(crate) async fn respond(http: HttpRequest, payload: web::Payload, context: web::Data<ApiContext>) -> HttpResponse {
+    if heartbeat::is_requested(&http) {
+        return heartbeat::keep_alive(&http.clone(), payload, |payload| serve(http, payload, context)).await;
+    }
+    serve(http, payload, context).await
+}
+
+async fn serve(http: HttpRequest, payload: web::Payload, context: web::Data<ApiContext>) -> HttpResponse {
     let busy = http.conn_data::<TableEntry>().map(TableEntry::busy);
     let operation = Operation::parse(http.method().as_str(), http.path());
     let count = |status| context.handle.metrics.http_request(operation.route.label, status);

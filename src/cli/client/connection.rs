@@ -9,6 +9,7 @@ use reqwest::{Method, RequestBuilder, Url};
 
 use super::RESPONSE_TIMEOUT;
 use super::origin::Origin;
+use super::response::Response;
 use crate::api::Endpoint;
 use crate::api::endpoints::GET_LIVE;
 use crate::cli::address::Address;
@@ -18,6 +19,8 @@ use crate::tls::{self, Probe, TlsProblem, causes};
 
 /// The timeout of a liveness probe. It leaves room for a DNS lookup that has to try a second server.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
+/// A connection that was idle for longer is not reused, because a proxy may be about to close it.
+const REUSE_WITHIN: Duration = Duration::from_millis(500);
 
 /// Builds the requests to one agent, and explains their transport errors.
 #[derive(Debug)]
@@ -46,6 +49,7 @@ impl Connection {
         });
         let mut builder = crate::http_client::builder(config)
             .connect_timeout(RESPONSE_TIMEOUT)
+            .pool_idle_timeout(REUSE_WITHIN)
             // Agents are on the local network, so the environment's proxy does not apply.
             .no_proxy()
             .redirect(reqwest::redirect::Policy::none());
@@ -87,7 +91,7 @@ impl Connection {
         }
         let headers = response.headers().clone();
         // Reading the body frees the connection for the next request.
-        drop(super::body(self, response).await);
+        drop(Response::plain(self, response).body().await);
         Ok(headers)
     }
 

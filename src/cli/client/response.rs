@@ -1,0 +1,84 @@
+//! An agent's response. It reads the same whether or not the agent wrapped it with heartbeats.
+
+use bytes::Bytes;
+use reqwest::header::CONTENT_TYPE;
+use reqwest::{RequestBuilder, StatusCode};
+
+use super::connection::Connection;
+use crate::api::heartbeat::{Decoder, Frame, HEADER, Head, InvalidFrame, MEDIA_TYPE, VERSION};
+use crate::cli::client_error::ClientError;
+
+/// The maximum size of a response body. The largest one is a Terraform state.
+const BODY_MAX: usize = crate::state::CONTENT_MAX + (1 << 20);
+
+/// A response whose body is not read yet.
+pub(super) struct Response<'a> {
+    pub(super) status: StatusCode,
+    /// Whether an agent without a leader answered from its own data.
+    pub(super) is_stale: bool,
+    agent: &'a Connection,
+    http: reqwest::Response,
+    /// Set if the response is wrapped.
+    decoder: Option<Decoder>,
+}
+
+impl<'a> Response<'a> {
+    /// Sends a request that asks for heartbeats, and waits for its real status.
+    pub(super) async fn receive(agent: &'a Connection, request: RequestBuilder) -> Result<Self, ClientError> {
+        let http = request.header(HEADER, VERSION).send().await.map_err(|error| agent.unreachable(&error))?;
+        let mut response = Self::plain(agent, http);
+        let media_type = response.http.headers().get(CONTENT_TYPE);
+        if media_type.is_some_and(|it| it.as_bytes().starts_with(MEDIA_TYPE.as_bytes())) {
+            response.decoder = Some(Decoder::default());
+            let Frame::Head(Head { status, stale }) = response.next_frame().await? else { return Err(invalid(agent)) };
+            response.status = StatusCode::from_u16(status).map_err(|_| invalid(agent))?;
+            response.is_stale = stale;
+        }
+        Ok(response)
+    }
+
+    /// Takes a response that is not wrapped.
+    pub(super) fn plain(agent: &'a Connection, http: reqwest::Response) -> Self {
+        let is_stale = http.headers().contains_key("x-quorate-stale");
+        Self { status: http.status(), is_stale, agent, http, decoder: None }
+    }
+
+    /// Returns the next piece of the body, or `None` at its end.
+    pub(super) async fn chunk(&mut self) -> Result<Option<Bytes>, ClientError> {
+        match self.next_frame().await? {
+            Frame::Data(data) => Ok(Some(data)),
+            Frame::End => Ok(None),
+            Frame::Head(_) => Err(invalid(self.agent)),
+        }
+    }
+
+    /// Reads the whole body.
+    pub(super) async fn body(mut self) -> Result<Vec<u8>, ClientError> {
+        let mut body = Vec::new();
+        while let Some(chunk) = self.chunk().await? {
+            if body.len() + chunk.len() > BODY_MAX {
+                let why = format!("its answer is larger than {BODY_MAX} bytes");
+                return Err(ClientError::Strange(self.agent.shown(), why));
+            }
+            body.extend_from_slice(&chunk);
+        }
+        Ok(body)
+    }
+
+    async fn next_frame(&mut self) -> Result<Frame, ClientError> {
+        let Self { agent, http, decoder, .. } = self;
+        let mut read = async || http.chunk().await.map_err(|error| agent.unreachable(&error));
+        let Some(decoder) = decoder else { return Ok(read().await?.map_or(Frame::End, Frame::Data)) };
+        loop {
+            if let Some(frame) = decoder.next_frame().map_err(|_| invalid(agent))? {
+                return Ok(frame);
+            }
+            let truncated = || ClientError::Unreachable(agent.shown(), "its response was cut off".to_owned());
+            decoder.push(&read().await?.ok_or_else(truncated)?);
+        }
+    }
+}
+
+fn invalid(agent: &Connection) -> ClientError {
+    ClientError::Strange(agent.shown(), InvalidFrame.to_string())
+}
