@@ -18,6 +18,7 @@ mod heartbeat;
 mod large_state;
 pub(super) mod leader;
 pub mod listen;
+mod presence;
 pub(super) mod respond;
 mod snapshot;
 mod stale;

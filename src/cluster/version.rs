@@ -80,6 +80,8 @@ pub enum Feature {
     RecoveryMark,
     /// A member inspects a task that the leader may not run.
     DelegatedInspection,
+    /// A follower tells the leader that the caller of a forwarded request is gone.
+    AbandonedRequests,
     /// Members probe each other, report to the leader and finish voter swaps. This depends on the version of each member.
     Autopilot,
     /// An agent reports the exits of runs that lost their leader. This depends on the version of the leader.
@@ -112,7 +114,7 @@ impl Feature {
             | Self::WholeRevisions
             | Self::Inventory
             | Self::Rollout => 7,
-            Self::Autopilot | Self::ExitReports | Self::OrphanLists => 8,
+            Self::AbandonedRequests | Self::Autopilot | Self::ExitReports | Self::OrphanLists => 8,
         }
     }
 
@@ -140,6 +142,7 @@ impl Feature {
             Self::StateLocations => "storing where states are",
             Self::WholeRevisions => "deploying or rolling back a task",
             Self::RecoveryMark => "marking the end of a recovery",
+            Self::AbandonedRequests => "cancelling a forwarded inspection",
             Self::DelegatedInspection => "an inspection on another member",
             Self::Autopilot => "autopilot",
             Self::ExitReports => "exit reports",

@@ -49,6 +49,7 @@ mod desired;
 mod detached_runs;
 mod events;
 mod first_init;
+mod inspections;
 mod leader_state;
 mod manual;
 mod messages;
@@ -312,6 +313,12 @@ impl Coordinator {
             }
             _ => state.emit(Output::Answer(id, Err(ChangeError::NotLeading))),
         }
+    }
+
+    /// Cancels an [inspection](Request::is_inspection) whose caller is gone. The request still gets its answer.
+    pub fn handle_caller_gone(&mut self, id: CallId, time: Time) {
+        self.state.time = time;
+        inspections::abandon(id, &mut self.runs, &mut self.state);
     }
 
     /// The targets and windows of this agent's files at its start.

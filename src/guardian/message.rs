@@ -76,6 +76,7 @@ pub(super) struct EncodedSpawn {
     pub(super) has_successor: bool,
     pub(super) keep: u32,
     pub(super) lossless: bool,
+    pub(super) second_interrupt: bool,
     pub(super) epoch: Epoch,
     /// When it has to end.
     pub(super) ends: Ends,

@@ -278,6 +278,7 @@ impl Server {
             if run.phase == Phase::Running && run.ends.left(now).is_zero() {
                 run.stop(Cause::Deadline, None, now);
             }
+            run.interrupt_again(now);
         }
         self.reap();
         let scan_due = now.since(self.tracker.scanned) >= SCAN_INTERVAL
@@ -402,6 +403,8 @@ impl Server {
         let died_with_runs = self.agent_process.is_dead() && !is_done;
         let told = if died_with_runs { self.notices.send_lease_ended(now) } else { None };
         let phases = self.runs.values().filter_map(|run| run.phase.poll_timeout(run.has_main(), now));
+        let phases = phases
+            .chain(self.runs.values().filter_map(|run| Some((run.until_second_interrupt(now)?, "second SIGINT"))));
         // The deadline of a run that is ending already starts the relay.
         let deadlines = self.runs.values().filter(|run| run.phase == Phase::Running || !run.ends.left(now).is_zero());
         let deadlines = deadlines.map(|run| run.ends.left(now));

@@ -38,6 +38,9 @@ pub struct Spawn {
     pub keep: u32,
     /// Nothing of its standard output is dropped: the process waits while `keep` bytes are unread.
     pub lossless: bool,
+    /// Whether a stop sends SIGINT twice. Terraform then stops waiting for its providers, and still releases its lock.
+    /// That is safe only for a plan.
+    pub second_interrupt: bool,
 }
 
 impl Spawn {
@@ -54,6 +57,7 @@ impl Spawn {
             has_successor: false,
             keep: 64 * 1024,
             lossless: false,
+            second_interrupt: false,
         }
     }
 
@@ -70,6 +74,7 @@ impl Spawn {
             has_successor: self.has_successor,
             keep: self.keep,
             lossless: self.lossless,
+            second_interrupt: self.second_interrupt,
             epoch,
             ends,
             start_by,

@@ -17,7 +17,7 @@ mod serve;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use quorate_proto::MemberId;
@@ -215,12 +215,13 @@ impl Control {
     }
 
     /// Sends the request of a client to a peer, together with the client's identity. `must`: refuse to send it without.
-    /// Waits for the answer as long as the connection lasts.
+    /// Waits for the answer as long as the connection lasts. If `abandoned` completes first, it tells the peer so.
     pub async fn forward(
         &self,
         to: SocketAddr,
         request: ApiRequest,
         must: bool,
+        abandoned: impl Future<Output = ()>,
     ) -> Result<Option<ApiResponse>, TooOld> {
         let link = self.link(to, Traffic::Requests).await;
         let known = link.knows_callers.get_or_try_init(async || {
@@ -235,7 +236,17 @@ impl Control {
             Ok(false) => Box::new(move |number| Frame::Request(number, Unsigned::new(request))),
             Err(()) => return Ok(None),
         };
-        Ok(self.exchange(&link, frame, Duration::MAX).await)
+        let sent = OnceLock::new();
+        tokio::select! {
+            biased;
+            answer = self.exchange(&link, |number| frame(*sent.get_or_init(|| number)), Duration::MAX) => return Ok(answer),
+            () = abandoned => {}
+        }
+        if let Some(number) = sent.get() {
+            link.waiting.lock().await.remove(number);
+            drop(link.frames.send(Frame::Abandon(*number)).await);
+        }
+        Ok(None)
     }
 
     async fn exchange(&self, link: &Link, frame: impl FnOnce(u64) -> Frame, limit: Duration) -> Option<ApiResponse> {

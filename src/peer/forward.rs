@@ -8,7 +8,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use super::api_request::{ApiRequest, ApiResponse, ForwardError};
 use super::control::{Control, TooOld};
 use crate::clock;
-use crate::cluster::View;
+use crate::cluster::{Feature, View};
 
 /// Limit of requests that wait to be sent.
 const QUEUE: usize = 64;
@@ -41,7 +41,7 @@ pub(crate) fn start(control: Control, views: watch::Receiver<Arc<View>>) -> mpsc
 
 /// The answer may take long, because a change can run Terraform. It is awaited until the leader or the connection is lost.
 async fn send(forward: Forward, control: Control, mut views: watch::Receiver<Arc<View>>) {
-    let (Forward { request, needs_caller, reason, reply }, view) = (forward, views.borrow().clone());
+    let (Forward { request, needs_caller, reason, mut reply }, view) = (forward, views.borrow().clone());
     let Some(leader) = view.members.iter().find(|m| m.leader && m.id != view.observer).cloned() else {
         let why = if reason.is_empty() { "leadership is changing".to_owned() } else { reason };
         return drop(reply.send(Err(ForwardError::NoLeader { why, retry_after: Duration::from_secs(1) })));
@@ -53,8 +53,15 @@ async fn send(forward: Forward, control: Control, mut views: watch::Receiver<Arc
         drop(views.wait_for(|view| !leads(view)).await);
         tokio::time::sleep(FORMER_LEADER_TIMEOUT).await;
     };
+    let abandoned = async {
+        if view.version.allows(Feature::AbandonedRequests) {
+            reply.closed().await;
+        } else {
+            std::future::pending::<()>().await;
+        }
+    };
     let answer = tokio::select! {
-        answer = control.forward(leader.gossip_addr, request, needs_caller) => answer,
+        answer = control.forward(leader.gossip_addr, request, needs_caller, abandoned) => answer,
         () = lost => return drop(reply.send(Err(ForwardError::Lost { leader: leader.id }))),
     };
     let answer = match answer {

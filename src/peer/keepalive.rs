@@ -23,3 +23,14 @@ pub fn set_peer_timeout(stream: &TcpStream, timeout: Duration) {
         tracing::debug!(%error, "cannot set the timeouts of a connection");
     }
 }
+
+/// Lets the kernel close even an idle connection when its peer has not responded for `timeout`.
+pub fn probe_peer(stream: &TcpStream, timeout: Duration) {
+    const INTERVAL: Duration = Duration::from_secs(2);
+    set_peer_timeout(stream, timeout);
+    let outcome =
+        sockopt::set_tcp_keepidle(stream, INTERVAL).and_then(|()| sockopt::set_tcp_keepintvl(stream, INTERVAL));
+    if let Err(error) = outcome {
+        tracing::debug!(%error, "cannot set the probe interval of a connection");
+    }
+}

@@ -80,6 +80,7 @@ enum Completion {
     RunEnded(RunId, Box<RunOutcome>),
     NotAssigned { run: RunId, attempt: u32, why: String },
     CancelUnanswered(RunId),
+    CallerGone(CallId),
     Reloaded(Result<(Reloaded, ModuleCopies), String>, ReloadReply),
 }
 
@@ -323,6 +324,7 @@ impl EventLoop {
             Completion::NotAssigned { run, attempt, why } => coordinator.handle_not_assigned(run, attempt, why, time()),
             Completion::StatesRead(epoch, read) => coordinator.handle_states(epoch, &read, time()),
             Completion::CancelUnanswered(run) => coordinator.handle_cancel_unanswered(run, time()),
+            Completion::CallerGone(id) => coordinator.handle_caller_gone(id, time()),
             Completion::Reloaded(loaded, reply) => {
                 let inventories = loaded.as_ref().map(|(loaded, _)| loaded.inventories.clone()).unwrap_or_default();
                 let version = coordinator.roster().version();
@@ -342,6 +344,11 @@ impl EventLoop {
 
     fn handle_message(&mut self, message: Message) {
         match message {
+            Message::Request(request, reply) if request.is_inspection() => {
+                let (id, is_gone) = self.callers.add_watched(reply);
+                self.spawn(async move { is_gone.await.then_some(Completion::CallerGone(id)) });
+                self.coordinator.handle_request(id, request, time());
+            }
             Message::Request(request, reply) => {
                 let id = self.callers.add(Box::new(|result| drop(reply.send(result))));
                 self.coordinator.handle_request(id, request, time());

@@ -38,6 +38,20 @@ impl Callers {
         id
     }
 
+    /// Adds a caller that may stop waiting. The future delivers its answer, and returns whether the caller left first.
+    pub(super) fn add_watched(&mut self, mut reply: ReplyTo<Answer>) -> (CallId, impl Future<Output = bool> + use<>) {
+        let (relay, answer) = oneshot::channel();
+        let id = self.add(Box::new(|result| drop(relay.send(result))));
+        let is_gone = async move {
+            tokio::select! {
+                result = answer => drop(result.map(|result| reply.send(result).is_ok())),
+                () = reply.closed() => return true,
+            }
+            false
+        };
+        (id, is_gone)
+    }
+
     pub(super) fn answer(&mut self, id: CallId, result: Result<Answer, ChangeError>) {
         if let Some(answerer) = self.waiting.remove(&id) {
             answerer(result);

@@ -67,6 +67,17 @@ impl Operation {
         Call { method, path, parameter, query, body, request_id, caller, shape, is_known_path }
     }
 
+    /// Whether the request only makes a plan, which is of no use without its caller.
+    pub(crate) fn is_inspection(&self, request: &ApiRequest) -> bool {
+        match self.action() {
+            Some("task.inspect") => true,
+            Some("task.create" | "task.update" | "task.deploy" | "task.rollback" | "task.upgrade" | "task.destroy") => {
+                self.call(request).value("run").is_some_and(|run| run.eq_ignore_ascii_case("inspect"))
+            }
+            _ => false,
+        }
+    }
+
     /// The permission that the caller needs.
     pub(crate) fn need(&self) -> Need {
         match self.route.permission {
@@ -124,6 +135,21 @@ fn without_allowed_slash<'a>(method: &str, path: &'a str) -> &'a str {
 mod tests {
     use super::*;
     use crate::api::routes::openapi::documented;
+
+    #[test]
+    fn only_requests_that_plan_are_inspections() {
+        let is_inspection = |line: &str| {
+            let (method, rest) = line.split_once(' ').unwrap();
+            let member = quorate_proto::MemberId::new("a1").unwrap();
+            let request = ApiRequest::of_member(&member, method, &format!("/v1/tasks{rest}"), Vec::new());
+            Operation::of_forwarded(&request).is_inspection(&request)
+        };
+        for line in ["POST ", "PATCH /a", "POST /a/deploy", "POST /a/rollback", "POST /a/upgrade", "POST /a/destroy"] {
+            assert!(is_inspection(&format!("{line}?run=inspect")) && !is_inspection(line), "{line}");
+        }
+        assert!(is_inspection("POST /a/inspect"));
+        assert!(!is_inspection("PATCH /a?run=now") && !is_inspection("POST /a/terraform?run=inspect"));
+    }
 
     /// Every operation of the API with its required permission. The test below fails if one is missing.
     const NEEDS: &[(&str, &str, &str)] = &[

@@ -7,7 +7,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::answer::Answer;
 use super::audited::Draft;
-use super::{large_state, leader, stale};
+use super::{large_state, leader, presence, stale};
 use crate::agent::handle::{
     ApiRequest, ApiResponse, AskError, ClusterSnapshot, Forward, ForwardError, Forwarded, Handle,
 };
@@ -135,12 +135,15 @@ pub(crate) async fn serve_forwarded(handle: &Handle, audit: Option<&Trail>, requ
     // A client's request may last as long as a run. It must not keep that run from its state.
     let clients = Semaphore::new(limits::FORWARDED_MAX);
     incoming
-        .for_each_concurrent(limits::FORWARDED_MAX * 8, async |Forwarded { request, reply }| {
+        .for_each_concurrent(limits::FORWARDED_MAX * 8, async |Forwarded { request, mut reply }| {
             let is_of_run = request.target.starts_with(STATE_PATH);
             let _room = if is_of_run { None } else { clients.acquire().await.ok() };
             let operation = Operation::of_forwarded(&request);
             let mut draft = Draft::of_forwarded(audit, handle, &operation, &request);
             let response = match draft.begin(&request.body).await {
+                Ok(()) if operation.is_inspection(&request) => {
+                    Box::pin(inspect(handle, &operation, request, &mut reply)).await
+                }
                 Ok(()) => leader::answer(handle, &operation, request).await,
                 Err(refused) => refused,
             };
@@ -150,4 +153,20 @@ pub(crate) async fn serve_forwarded(handle: &Handle, audit: Option<&Trail>, requ
         })
         .await;
     std::future::pending::<()>().await;
+}
+
+/// Answers a forwarded inspection, unless the follower gives it up or is lost.
+async fn inspect(
+    handle: &Handle,
+    operation: &Operation,
+    request: ApiRequest,
+    reply: &mut oneshot::Sender<ApiResponse>,
+) -> ApiResponse {
+    let abandoned = presence::abandoned(operation, &request.request_id);
+    let follower = request.caller.agent.clone();
+    tokio::select! {
+        response = leader::answer(handle, operation, request) => response,
+        () = reply.closed() => abandoned,
+        () = presence::member_gone(handle, &follower) => abandoned,
+    }
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use actix_web::http::header::{self, HeaderValue};
 use actix_web::http::{Method, StatusCode};
 use actix_web::{HttpRequest, HttpResponse, HttpResponseBuilder, web};
+use futures_util::future::OptionFuture;
 
 use super::answer::Answer;
 use super::audited::Draft;
@@ -12,7 +13,7 @@ use super::body::BodyError;
 use super::follow::OpenStream;
 use super::snapshot::{Download, Transfer};
 use super::stream::{Busy, TableEntry};
-use super::{authentication, body, caller, follow, forward, heartbeat, stale};
+use super::{authentication, body, caller, follow, forward, heartbeat, presence, stale};
 use crate::agent::handle::{ApiRequest, ApiResponse};
 use crate::api::handlers::call::AtAgent;
 use crate::api::handlers::error::{ApiError, Shape, error};
@@ -164,7 +165,7 @@ async fn ask_leader(
     draft: &mut Draft,
 ) -> (Answer, Option<OpenStream>) {
     if !operation.reads {
-        return (to_its_end(context, operation.clone(), request, draft.take()).await, None);
+        return (to_its_end(http, context, operation.clone(), request, draft.take()).await, None);
     }
     if operation.route.stream == Some(Streamed::Wait) {
         return (super::wait::until_done(context, operation, &request).await, None);
@@ -177,11 +178,23 @@ async fn ask_leader(
     (forward::resolve(&context.handle, context.follower_requests, operation, request).await, None)
 }
 
-/// Carries out and records a change even if the client disconnects.
-async fn to_its_end(context: &ApiContext, operation: Operation, request: ApiRequest, mut draft: Draft) -> Answer {
+/// Carries out and records a change even if the client disconnects. Only an inspection ends with its client.
+async fn to_its_end(
+    http: &HttpRequest,
+    context: &ApiContext,
+    operation: Operation,
+    request: ApiRequest,
+    mut draft: Draft,
+) -> Answer {
     let (handle, mode, request_id) = (context.handle.clone(), context.follower_requests, request.request_id.clone());
+    let watched = http.conn_data::<TableEntry>().filter(|_| operation.is_inspection(&request));
+    let gone = OptionFuture::from(watched.map(|connection| connection.presence.clone().watch()));
     let work = actix_web::rt::spawn(async move {
-        let answer = forward::resolve(&handle, mode, &operation, request).await;
+        let request_id = request.request_id.clone();
+        let answer = tokio::select! {
+            answer = forward::resolve(&handle, mode, &operation, request) => answer,
+            Some(()) = gone => presence::abandoned(&operation, &request_id).into(),
+        };
         draft.finish(&answer.response).await;
         answer
     });

@@ -14,8 +14,10 @@ use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::server::TlsStream;
 
 use super::connections::{Id, Phase, Table};
+use super::presence::{ABSENCE_MAX, Presence};
 use crate::api::limits;
 use crate::clock;
+use crate::peer::keepalive::probe_peer;
 
 /// The answer to a request whose head is too long.
 const TOO_LONG: &[u8] =
@@ -46,11 +48,12 @@ pub(crate) struct TableEntry {
     id: Id,
     /// Whether the head of the next request is being read.
     in_head: Rc<Cell<bool>>,
+    pub(super) presence: Presence,
 }
 
 impl TableEntry {
     pub(crate) fn new(table: Rc<RefCell<Table>>, id: Id) -> Self {
-        Self { table, id, in_head: Rc::new(Cell::new(true)) }
+        Self { table, id, in_head: Rc::new(Cell::new(true)), presence: Presence::default() }
     }
 
     fn now() -> Duration {
@@ -99,12 +102,14 @@ pub(crate) struct Watched {
     head: Head,
     /// What the table knows: the client does not read.
     is_blocked: bool,
+    /// Whether the kernel probes the client, as [`Presence::is_watched`] asks.
+    is_probed: bool,
 }
 
 impl Watched {
     pub(crate) fn new(stream: Stream, place: TableEntry) -> Self {
         place.set(Phase::New);
-        Self { stream, place, head: Head::default(), is_blocked: false }
+        Self { stream, place, head: Head::default(), is_blocked: false, is_probed: false }
     }
 
     pub(crate) fn stream(&self) -> &Stream {
@@ -135,6 +140,16 @@ impl Watched {
     fn failed(&self, error: &io::Error) {
         if error.kind() == io::ErrorKind::TimedOut {
             self.place.table.borrow_mut().give_up(self.place.id);
+            self.place.presence.note_timed_out();
+        }
+    }
+
+    fn probe_if_watched(&mut self) {
+        if self.place.presence.is_watched()
+            && !std::mem::replace(&mut self.is_probed, true)
+            && let Some(stream) = self.stream.tcp()
+        {
+            probe_peer(stream, ABSENCE_MAX);
         }
     }
 
@@ -154,6 +169,7 @@ impl Watched {
 impl Drop for Watched {
     /// If the agent closed the connection, the kernel discards the data that the client has not read.
     fn drop(&mut self) {
+        self.place.presence.note_closed();
         if self.place.phase().is_none()
             && let Some(stream) = self.stream.tcp()
         {
@@ -197,6 +213,9 @@ impl AsyncRead for Watched {
             self.failed(error);
         }
         let new = buf.filled().get(before..).unwrap_or_default();
+        if outcome.is_ready() && new.is_empty() && buf.remaining() > 0 {
+            self.place.presence.note_closed();
+        }
         if !new.is_empty() && self.came(new).is_err() {
             buf.set_filled(before);
             // Nothing else is being written, because the request has not begun. Do not wait if the answer cannot be
@@ -221,6 +240,8 @@ impl AsyncWrite for Watched {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        // The server flushes each time it has polled a handler.
+        self.probe_if_watched();
         match &mut self.stream {
             Stream::Plain(stream) => Pin::new(stream).poll_flush(cx),
             Stream::Sealed(stream) => Pin::new(stream).poll_flush(cx),

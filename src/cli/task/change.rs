@@ -133,7 +133,8 @@ fn enable_all(args: &ApproveArgs) -> Result<(), Failure> {
 
 fn send_enable(client: &Client, args: &ApproveArgs, name: &str, run: Option<&str>) -> Result<Value, ClientError> {
     let endpoint = args.force.on(UPDATE_TASK.of(name).with_some("run", run));
-    during_run(name, || client.send(endpoint, &json!({"enabled": true})))
+    let send = || client.send(endpoint, &json!({"enabled": true}));
+    if run == Some("inspect") { send() } else { during_run(name, send) }
 }
 
 pub(super) fn disable(args: &DisableArgs) -> Result<(), Failure> {

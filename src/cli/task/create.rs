@@ -74,7 +74,7 @@ pub(super) fn create(args: &CreateArgs) -> Result<(), Failure> {
     let failed =
         |what: &str, error: &ClientError| Failure::new(format!("unable to {what} '{shown}'\n{}", error.with_reason()));
     print_stdout(&format!("==> Inspecting what creating task '{shown}' would change...\n\n"))?;
-    let answer = during_run(&name, || client.send(CREATE_TASK.with("run", "inspect"), &request));
+    let answer = client.send(CREATE_TASK.with("run", "inspect"), &request);
     let inspected: Inspected =
         answer.and_then(|value| client.typed(&value)).map_err(|error| failed("generate plan for", &error))?;
     print_stdout(&format!(

@@ -149,7 +149,7 @@ impl Dialogue<'_> {
         let shown = clean(self.task);
         self.flags.say(&format!("==> Planning to {verb} '{shown}'...\n\n"))?;
         let mut report = if self.flags.approval.is_given() {
-            self.recover(self.begin(self.endpoint(), request))
+            self.recover(during_run(self.task, || self.begin(self.endpoint(), request)))
         } else {
             self.plan(request)
         };
@@ -185,7 +185,8 @@ impl Dialogue<'_> {
         let parameter = if self.change == Change::Upgrade { "revision" } else { "plan" };
         // An older leader knows the plan of an upgrade only by its revision.
         let id = planned.json["id"].as_str().or(planned.json["to"]["id"].as_str()).unwrap_or_default();
-        self.recover(self.report(self.send(&self.endpoint().with(parameter, id), &DeployRequest::default())))
+        let send = || self.send(&self.endpoint().with(parameter, id), &DeployRequest::default());
+        self.recover(self.report(during_run(self.task, send)))
     }
 
     /// Replaces an unknown outcome with the real one, if the cluster has stored the revision.
@@ -306,7 +307,7 @@ impl Dialogue<'_> {
         let body = json!(request);
         let mut is_told = false;
         loop {
-            match during_run(self.task, || self.client.send(endpoint.clone(), &body)) {
+            match self.client.send(endpoint.clone(), &body) {
                 Err(error) if error.has_code(ErrorCode::TaskActive) => {}
                 answer => return answer,
             }

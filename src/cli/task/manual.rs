@@ -104,7 +104,7 @@ pub(super) fn inspect(args: &InspectArgs) -> Result<(), Failure> {
     let name = one_name(&args.names, "inspect")?;
     let client = Client::without_timeout(&args.address)?;
     wait_briefly(&client, name);
-    let value = during_run(name, || client.call(INSPECT_TASK.of(name))).map_err(|it| failed("inspect", name, &it))?;
+    let value = client.call(INSPECT_TASK.of(name)).map_err(|it| failed("inspect", name, &it))?;
     if args.json {
         return print_stdout(&pretty(&value));
     }
@@ -122,7 +122,7 @@ fn inspect_all(args: &InspectArgs) -> Result<(), Failure> {
     }
     batch.each(|name, _| {
         wait_briefly(&client, name);
-        Ok(Done::inspected(during_run(name, || client.call(INSPECT_TASK.of(name)))?))
+        Ok(Done::inspected(client.call(INSPECT_TASK.of(name))?))
     })?;
     batch.summarize_plans()?;
     batch.finish("inspected")
@@ -134,7 +134,7 @@ pub(super) fn destroy(args: &DestroyArgs) -> Result<(), Failure> {
     let client = Client::without_timeout(&args.address)?;
     let shown = clean(name);
     wait_briefly(&client, name);
-    let planned = during_run(name, || client.fetch::<DestroyResult>(DESTROY_TASK.of(name).with("run", "inspect")));
+    let planned = client.fetch::<DestroyResult>(DESTROY_TASK.of(name).with("run", "inspect"));
     let planned = planned.map_err(|error| failed("plan the destruction of", name, &error))?;
     let afterwards = if args.delete { "deleted" } else { "disabled" };
     let count = planned.resources.len();

@@ -116,6 +116,11 @@ impl Callers {
         self.trials.get(&run).map(|(_, trial)| trial)
     }
 
+    /// The slot of the trial run for which this caller waits.
+    pub(super) fn slot_of(&self, caller: CallId) -> Option<&TaskName> {
+        self.trials.values().find(|(id, _)| *id == caller).map(|(_, trial)| &trial.task)
+    }
+
     /// The revision that this run tries.
     pub(super) fn submission(&mut self, run: RunId) -> Option<&mut Submission> {
         self.trials.get_mut(&run)?.1.submission.as_mut()

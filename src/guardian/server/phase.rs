@@ -75,6 +75,12 @@ impl Phase {
         true
     }
 
+    /// The time until an interrupted run is due a second SIGINT: after a second, or half of a shorter grace period.
+    pub(super) fn until_second_interrupt(&self, now: Now) -> Option<Duration> {
+        let Self::Interrupted { since, grace, .. } = self else { return None };
+        Some(Duration::from_secs(1).min(*grace / 2).saturating_sub(now.since(*since)))
+    }
+
     /// Whether all processes must be checked now, and not only the main one and the time.
     pub(super) fn needs_scan(&self, main: bool, now: Now) -> bool {
         match self {

@@ -35,6 +35,8 @@ pub(super) struct Run {
     pub(super) startup: Startup,
     grace: Duration,
     has_successor: bool,
+    /// Whether a second SIGINT is still to follow the first.
+    second_interrupt: bool,
     streams: Streams,
     swept: BTreeSet<(i32, u64)>,
 }
@@ -95,6 +97,7 @@ impl Run {
             startup,
             grace: order.grace,
             has_successor: order.has_successor,
+            second_interrupt: order.second_interrupt,
             streams: Streams {
                 stdin: Some((stdin, order.stdin, 0)),
                 outputs: vec![
@@ -141,6 +144,19 @@ impl Run {
     pub(super) fn kill_if_overdue(&mut self, now: Now) {
         if self.grace_left(now) == Some(Duration::ZERO) && self.has_main() && self.phase.kill(now) {
             signals::send_group(self.pid, Signal::KILL);
+        }
+    }
+
+    /// The time until [`Self::interrupt_again`] is due.
+    pub(super) fn until_second_interrupt(&self, now: Now) -> Option<Duration> {
+        self.phase.until_second_interrupt(now).filter(|_| self.second_interrupt && self.has_main())
+    }
+
+    /// Sends the second SIGINT if it is due.
+    pub(super) fn interrupt_again(&mut self, now: Now) {
+        if self.until_second_interrupt(now) == Some(Duration::ZERO) {
+            self.second_interrupt = false;
+            signals::send_group(self.pid, Signal::INT);
         }
     }
 

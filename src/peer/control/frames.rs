@@ -37,6 +37,8 @@ pub(super) enum Frame {
     Gone,
     /// A forwarded request with its caller. Only for agents that know this frame: see [`CALLERS_PATH`].
     Forward(u64, ApiRequest),
+    /// Nobody waits for the answer to this request anymore. Since cluster version 8.
+    Abandon(u64),
 }
 
 /// An agent that knows [`Frame::Forward`] answers a request to this path with success. Older agents do not have the

@@ -1,7 +1,9 @@
 //! Serves incoming connections: passes on their messages and requests, and sends the answers.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
+use futures_util::future::{Either, select};
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot};
@@ -14,6 +16,9 @@ use super::{Control, IDLE_TIMEOUT, QUEUE, RUNS_PATH};
 use crate::peer::api_request::{ApiRequest, ApiResponse, Forwarded};
 use crate::peer::gossip::command::Command;
 use crate::peer::keepalive::set_keepalive;
+
+/// The unanswered requests of one connection, by number. Dropping an entry tells its handler that nobody waits.
+type OpenRequests = BTreeMap<u64, oneshot::Sender<()>>;
 
 impl Control {
     /// Serves a connection until the peer closes it, its key is removed, or it must make room.
@@ -38,12 +43,13 @@ impl Control {
         let (answers, mut ready) = mpsc::channel::<Frame>(QUEUE);
         let mut buffer = vec![0; 16 * 1024];
         let mut peer: Option<SocketAddr> = None;
+        let mut open = OpenRequests::new();
         loop {
             while let Some(frame) = first.take().map_or_else(|| next(&mut channel), |frame| Ok(Some(frame)))? {
                 if let Frame::Fetch(hash, len) = frame {
                     return self.send_contents(hash, len, &mut stream, &mut channel).await;
                 }
-                self.handle(frame, &mut peer, &answers).await;
+                self.handle(frame, &mut peer, &answers, &mut open).await;
             }
             tokio::select! {
                 Some(frame) = ready.recv() => write(&mut stream, &mut channel, &frame).await?,
@@ -63,7 +69,13 @@ impl Control {
         }
     }
 
-    async fn handle(&self, frame: Frame, peer: &mut Option<SocketAddr>, answers: &mpsc::Sender<Frame>) {
+    async fn handle(
+        &self,
+        frame: Frame,
+        peer: &mut Option<SocketAddr>,
+        answers: &mpsc::Sender<Frame>,
+        open: &mut OpenRequests,
+    ) {
         match frame {
             Frame::Hello(addr) => *peer = Some(addr),
             Frame::Message(bytes) => {
@@ -76,8 +88,9 @@ impl Control {
                 // This is asked only once per connection. So there is room in the queue, or the connection has ended.
                 drop(answers.try_send(Frame::Answer(number, response)));
             }
-            Frame::Request(number, request) => self.pass_on(number, request.signed(), answers).await,
-            Frame::Forward(number, request) => self.pass_on(number, request, answers).await,
+            Frame::Request(number, request) => self.pass_on(number, request.signed(), answers, open).await,
+            Frame::Forward(number, request) => self.pass_on(number, request, answers, open).await,
+            Frame::Abandon(number) => drop(open.remove(&number)),
             Frame::Remove(id) => {
                 let (reply, answer) = oneshot::channel();
                 drop(self.shared.handlers.commands.send(Command::RemoveVoter(id.clone(), reply)).await);
@@ -92,7 +105,7 @@ impl Control {
     }
 
     /// Passes a request to the task that answers it, and sends the answer.
-    async fn pass_on(&self, number: u64, request: ApiRequest, answers: &mpsc::Sender<Frame>) {
+    async fn pass_on(&self, number: u64, request: ApiRequest, answers: &mpsc::Sender<Frame>, open: &mut OpenRequests) {
         let (reply, answer) = oneshot::channel();
         let is_of_run = request.target == RUNS_PATH;
         let to = if is_of_run { &self.shared.handlers.runs } else { &self.shared.handlers.forwarded };
@@ -100,8 +113,11 @@ impl Control {
             return;
         }
         let answers = answers.clone();
+        let (awaited, abandoned) = oneshot::channel();
+        open.retain(|_, awaited| !awaited.is_closed());
+        open.insert(number, awaited);
         tokio::spawn(async move {
-            if let Ok(response) = answer.await {
+            if let Either::Left((Ok(response), _)) = select(answer, abandoned).await {
                 drop(answers.send(Frame::Answer(number, response)).await);
             }
         });

@@ -24,7 +24,7 @@ use crate::guardian::{Cause, Exit, RunKey, Spawn};
 use crate::run::logs::{Live, Logs};
 use crate::run::traces::{Span, Traces};
 use crate::state::Token;
-use crate::task::Start;
+use crate::task::{RunKind, Start};
 
 /// One attempt, from the moment at which its revision and its secrets are known.
 pub(super) struct RunContext<'a> {
@@ -105,6 +105,7 @@ impl RunContext<'_> {
     /// A process with the user, the limits and the grace of the run.
     pub(super) fn spawn(&self, argv: impl IntoIterator<Item = impl Into<OsString>>, dir: &Path) -> Spawn {
         let mut spawn = Spawn::new(RunKey::new(self.start.task.as_str(), self.start.run.uuid()), argv, dir);
+        spawn.second_interrupt = self.start.kind == RunKind::Inspect;
         spawn.launch = self.secrets.launch();
         spawn.grace = self.start.spec.grace;
         spawn.has_successor = self.authority.delegated.has_other_agents();

@@ -211,6 +211,8 @@ impl RequestHandler<'_> {
         }
         let run = slot.trial.as_ref()?.id;
         self.outbox.drop_trial(slot, Outcome::Cancelled(by.to_owned()));
+        // It may have been at the head of a target's queue.
+        self.slots.request_review();
         Some((run, false))
     }
 

@@ -1,0 +1,78 @@
+//! Notices that the caller of an inspection is gone: its connection closed, or its host or its agent stopped responding.
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use actix_web::http::StatusCode;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use crate::agent::handle::{ApiResponse, ClusterSnapshot, Handle};
+use crate::api::handlers::error::error;
+use crate::api::routes::Operation;
+use crate::cluster::member::MemberState;
+
+/// How long an inspection outlives its caller. A client that closed only its sending side still gets a quick plan.
+pub(super) const ABSENCE_MAX: Duration = Duration::from_secs(10);
+
+/// Whether the client of one connection is still there. The connection and its requests share it.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Presence(Rc<Inner>);
+
+#[derive(Debug, Default)]
+struct Inner {
+    closed: CancellationToken,
+    has_timed_out: Cell<bool>,
+    is_watched: Cell<bool>,
+}
+
+impl Presence {
+    pub(super) fn note_closed(&self) {
+        self.0.closed.cancel();
+    }
+
+    /// Records that the client's host has already been silent for [`ABSENCE_MAX`].
+    pub(super) fn note_timed_out(&self) {
+        self.0.has_timed_out.set(true);
+        self.note_closed();
+    }
+
+    /// Whether the kernel must probe the client's host, because the connection has carried an inspection.
+    pub(super) fn is_watched(&self) -> bool {
+        self.0.is_watched.get()
+    }
+
+    /// Starts watching. The future completes when the client has been gone for [`ABSENCE_MAX`].
+    pub(super) fn watch(self) -> impl Future<Output = ()> {
+        self.0.is_watched.set(true);
+        async move {
+            self.0.closed.cancelled().await;
+            if !self.0.has_timed_out.get() {
+                sleep(ABSENCE_MAX).await;
+            }
+        }
+    }
+}
+
+/// Completes when this member has been suspected or down for [`ABSENCE_MAX`]. A dead host closes no connection.
+pub(super) async fn member_gone(handle: &Handle, member: &str) {
+    let is_absent = |cluster: &Arc<ClusterSnapshot>| {
+        cluster.view.members.iter().any(|it| it.id.as_str() == member && it.state != MemberState::Alive)
+    };
+    let mut cluster = handle.snapshots.cluster.clone();
+    while cluster.wait_for(is_absent).await.is_ok() {
+        match timeout(ABSENCE_MAX, cluster.wait_for(|it| !is_absent(it))).await {
+            Ok(Ok(_)) => {}
+            Ok(Err(_)) | Err(_) => return,
+        }
+    }
+    std::future::pending::<()>().await;
+}
+
+/// The response to an inspection whose caller is gone. Usually only the audit trail sees it.
+pub(super) fn abandoned(operation: &Operation, request_id: &str) -> ApiResponse {
+    let why = "the inspection was cancelled because its caller disconnected";
+    error(StatusCode::CONFLICT, operation.route.shape, why, request_id)
+}

@@ -1,0 +1,41 @@
+//! Ends an inspection whose caller is gone. Nobody would read its plan, and it may hold a run slot, a target or a lock.
+
+use std::time::Duration;
+
+use tracing::info;
+
+use super::runs::Runs;
+use super::state::State;
+use super::{CallId, ChangeError, Request, RunMode};
+use crate::task::manual::ManualRun;
+
+/// The longest grace period of an abandoned inspection. It has nothing to save, and only releases its lock.
+const GRACE_MAX: Duration = Duration::from_secs(5);
+const REASON: &str = "cancelled because its caller is gone";
+
+impl Request {
+    /// Whether the request only makes a plan for its caller.
+    pub fn is_inspection(&self) -> bool {
+        match self {
+            Self::Forced(request) => request.is_inspection(),
+            Self::Create { run, .. } | Self::SetEnabled { run, .. } => *run == RunMode::Inspect,
+            Self::PlanRevision { options, .. } => !options.auto_approve,
+            Self::Inspect { .. } | Self::Manual { run: ManualRun::PlanDestroy, .. } => true,
+            _ => false,
+        }
+    }
+}
+
+/// Cancels this caller's inspection, whether it is queued, waiting or running.
+pub(super) fn abandon(caller: CallId, runs: &mut Runs, state: &mut State) {
+    let callers = &mut state.leading.callers;
+    if callers.queued.extract_if(.., |queued| queued.caller == caller).count() > 0 {
+        return state.answer_unchanged(caller, Err(ChangeError::Cancelled(REASON.to_owned())));
+    }
+    let Some(slot) = callers.slot_of(caller).cloned() else { return };
+    let Some((run, _)) = state.tasks.requests().cancel_trial(&slot, REASON) else { return };
+    info!(task = slot.as_str(), %run, "the inspection is {REASON}");
+    if let Some(grace) = runs.get(run).map(|attempt| attempt.grace.min(GRACE_MAX)) {
+        runs.cancel(run, REASON, Some(grace), state);
+    }
+}
