@@ -82,6 +82,8 @@ pub enum Feature {
     DelegatedInspection,
     /// A follower tells the leader that the caller of a forwarded request is gone.
     AbandonedRequests,
+    /// A plan runs beside its task, in a run slot of its own.
+    SpeculativePlans,
     /// Members probe each other, report to the leader and finish voter swaps. This depends on the version of each member.
     Autopilot,
     /// An agent reports the exits of runs that lost their leader. This depends on the version of the leader.
@@ -114,7 +116,11 @@ impl Feature {
             | Self::WholeRevisions
             | Self::Inventory
             | Self::Rollout => 7,
-            Self::AbandonedRequests | Self::Autopilot | Self::ExitReports | Self::OrphanLists => 8,
+            Self::AbandonedRequests
+            | Self::SpeculativePlans
+            | Self::Autopilot
+            | Self::ExitReports
+            | Self::OrphanLists => 8,
         }
     }
 
@@ -143,6 +149,7 @@ impl Feature {
             Self::WholeRevisions => "deploying or rolling back a task",
             Self::RecoveryMark => "marking the end of a recovery",
             Self::AbandonedRequests => "cancelling a forwarded inspection",
+            Self::SpeculativePlans => "a speculative plan",
             Self::DelegatedInspection => "an inspection on another member",
             Self::Autopilot => "autopilot",
             Self::ExitReports => "exit reports",

@@ -64,6 +64,7 @@ mod rollout;
 mod runs;
 mod sequence;
 mod snapshot;
+mod speculation;
 mod state;
 mod successes;
 mod tenure;
@@ -397,14 +398,14 @@ impl Coordinator {
     // Revisions.
 
     /// The task of a run that this leader has given to that process.
-    fn task_of(&self, from: &ExecutorProcess, run: RunId) -> Option<&TaskName> {
+    fn task_of(&self, from: &ExecutorProcess, run: RunId) -> Option<TaskName> {
         self.runs.get(run).filter(|attempt| self.state.recorder.epoch() == Some(attempt.epoch))?;
-        self.runs.task_at(from, run)
+        self.runs.task_at(from, run).map(|slot| task::speculative::task_of(slot).into())
     }
 
     /// What the driver must read before [`Self::order`]. `None`: this leader does not know the run at that process.
     pub fn reads_for(&self, from: &ExecutorProcess, run: RunId, takes_edits: bool) -> Option<RunReads> {
-        Some(revisions::reads(self.task_of(from, run)?, run, takes_edits, &self.state))
+        Some(revisions::reads(&self.task_of(from, run)?, run, takes_edits, &self.state))
     }
 
     /// Tells a run its revision. `copy`: the leader's module. `Err`: the reply to a run that gets none.
@@ -415,7 +416,7 @@ impl Coordinator {
         copy: Option<ModuleCopy>,
         time: Time,
     ) -> Result<(Order, Arc<TaskRevision>), Reply> {
-        let task = self.task_of(from, run).ok_or(Reply::NotLeading)?.clone();
+        let task = self.task_of(from, run).ok_or(Reply::NotLeading)?;
         let state = &mut self.state;
         state.time = time;
         let fit = revisions::take_copy(&task, run, copy, state);
@@ -559,7 +560,7 @@ impl Coordinator {
             let Some(output) = state.tasks.poll_output() else { break };
             match output {
                 task::Output::Start(mut start) => {
-                    self.recovery.close_before_start(&start.task, state);
+                    self.recovery.close_before_start(&start.slot, state);
                     if !plans::handle_start(&mut start, state) {
                         state.tasks.handle_run_finished(start.run, task::Outcome::Unchanged, state.time.moment());
                         continue;

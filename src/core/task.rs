@@ -19,7 +19,7 @@
 //! # Invariants
 //!
 //! - Without a lease nothing starts.
-//! - A task never runs twice at the same time. A run of an earlier lease that is still ending counts.
+//! - A task never runs twice at the same time. A run of an earlier lease that is still ending counts. A [`speculative`] plan does not.
 //! - After a trigger, a run starts with the newest inputs. Many triggers cause one run.
 //! - A cancelled run is not retried, neither by this leader nor by the next. Later triggers run the task.
 //!
@@ -55,6 +55,7 @@ mod skip;
 mod slot;
 mod slots;
 mod sources;
+pub mod speculative;
 pub(crate) mod stale_runs;
 pub mod sync;
 mod tasks;

@@ -14,7 +14,7 @@ use crate::cluster::Now;
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 #[bincode(crate = "quorate_proto::bincode_derive")]
 pub struct RunKey {
-    /// The task's name.
+    /// The task's name, or the slot of a speculative plan.
     pub task: String,
     id: [u8; 16],
 }

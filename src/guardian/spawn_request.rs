@@ -12,6 +12,7 @@ use quorate_proto::Epoch;
 use super::environment::{EPOCH, RUN_ID, TASK};
 use super::launch;
 use super::message::{EncodedSpawn, Ends, Launch, RunKey};
+use crate::task::speculative::task_of;
 
 /// One run to start.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -97,7 +98,7 @@ impl EncodedSpawn {
             .env_clear()
             .envs(self.env.iter().map(|(name, value)| (launch::carried(name), OsStr::from_bytes(value))))
             .env(RUN_ID, self.run.id().to_string())
-            .env(TASK, &self.run.task)
+            .env(TASK, task_of(&self.run.task))
             .env(EPOCH, self.epoch.to_string())
             .process_group(0);
         command

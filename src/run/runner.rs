@@ -3,6 +3,7 @@
 //! | module | what it does for one attempt |
 //! |---|---|
 //! | [`attempt`] | the order for every kind of run: revision, secrets, journal, then one of the next two |
+//! | [`speculative`] | gives a speculative plan a copy of the task directory |
 //! | [`command`] | writes the input and runs the command |
 //! | [`module`] | writes the workspace, and joins the next four |
 //! | [`unsaved_state`], [`state_search`], [`state_migration`] | make sure that Terraform gets the current state, and that it is saved |
@@ -40,6 +41,7 @@ mod revision;
 mod run_context;
 pub(crate) mod run_user;
 mod secrets;
+mod speculative;
 mod standby;
 mod state_access;
 mod state_location;
@@ -86,6 +88,8 @@ use crate::terraform::template::RunTexts;
 /// Executes runs. All runs share it.
 pub(crate) struct Runner {
     pub(crate) me: MemberId,
+    /// The agent's `working_dir`.
+    pub(crate) working_dir: PathBuf,
     pub(crate) processes: Processes,
     pub(crate) authority: Authority,
     pub(crate) environment: Environment,
@@ -101,7 +105,7 @@ impl Runner {
     /// Executes an attempt. The leader stores its end.
     pub(crate) async fn carry_out(&self, start: &Start) -> RunOutcome {
         let attempt = Attempt::new(self, start);
-        self.processes.exits.update(|exits| exits.begin(&start.task, start.run, start.attempt, start.epoch));
+        self.processes.exits.update(|exits| exits.begin(&start.slot, start.run, start.attempt, start.epoch));
         if let Some(success) = success_of(start, Rules::default()) {
             self.processes.prepare_success(success).await;
         }

@@ -234,14 +234,29 @@ pub fn put_state(dir: &Path, content: &[u8]) -> Result<(), DirectoryError> {
 /// Writes the state, and lets the next steps use this copy and no other backend: for a run that changes nothing.
 pub fn lend_state(dir: &Path, content: &[u8], run: &str) -> Result<(), DirectoryError> {
     put_state(dir, content)?;
-    use_file(dir, EARLIER_FILE, run)
+    use_local(dir, "path", EARLIER_FILE, run)
+}
+
+/// Like [`lend_state`], with the copy in a selected workspace of this name, so that `terraform.workspace` keeps its value.
+/// Only for a throwaway directory: [`resume`] does not remove the copy.
+pub fn lend_workspace(dir: &Path, workspace: &str, content: &[u8], run: &str) -> Result<(), DirectoryError> {
+    if workspace == "default" {
+        return lend_state(dir, content, run);
+    }
+    let directory = Directory::open(dir)?;
+    let name = format!("quorate-{run}.tfstate.d");
+    let inside = directory.open_inside(&name).and_then(|all| all.open_inside(workspace));
+    let inside = inside.map_err(|source| DirectoryError::Io { what: "create", path: dir.join(&name), source })?;
+    inside.replace(LOCAL[1], content)?;
+    use_local(dir, "workspace_dir", &name, run)?;
+    Directory::open(&dir.join(DATA_DIR))?.replace(WORKSPACE_FILE, workspace.as_bytes()).map(drop)
 }
 
 /// Writes the state, and lets the next `state push` store it in a new file, which [`take_output`] reads.
 pub fn lend_output(dir: &Path, content: &[u8], run: &str) -> Result<(), DirectoryError> {
     put_state(dir, content)?;
     take_output(dir)?;
-    use_file(dir, &format!("{DATA_DIR}/{}", OUTPUT_FILES[0]), run)
+    use_local(dir, "path", &format!("{DATA_DIR}/{}", OUTPUT_FILES[0]), run)
 }
 
 /// Reads and removes that file. `None`: there is none.
@@ -254,8 +269,9 @@ pub fn take_output(dir: &Path) -> Result<Option<Vec<u8>>, DirectoryError> {
     Ok(content)
 }
 
-fn use_file(dir: &Path, path: &str, run: &str) -> Result<(), DirectoryError> {
-    let body = Map::from_iter([("path".to_owned(), Value::from(path))]);
+/// Lets the next steps use the backend `local`, with this path as its only argument.
+fn use_local(dir: &Path, argument: &str, path: &str, run: &str) -> Result<(), DirectoryError> {
+    let body = Map::from_iter([(argument.to_owned(), Value::from(path))]);
     let copy = Backend { kind: "local".to_owned(), body };
     let directory = Directory::open(dir)?;
     // States in other files would be copied too.

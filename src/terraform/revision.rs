@@ -13,6 +13,7 @@
 //! | `install`, `installed`, `placement`, `manifest`, `lock` | write the directory of a task |
 //! | `sending` | packs a module with those that it calls, for a deployment |
 //! | `capture` | reads it back |
+//! | `scratch` | copies it for a speculative plan |
 //! | `code_in_place` | notices when a linked package is overwritten during a run |
 //! | `data_sources` | finds those that ask a server |
 //! | `providers` | keeps one copy of each provider for all tasks |
@@ -31,6 +32,7 @@ mod pack;
 mod path_uses;
 mod placement;
 mod providers;
+pub mod scratch;
 mod selection;
 mod sending;
 mod sources;

@@ -493,7 +493,7 @@ impl EventLoop {
             Output::Reply(id, reply) => drop(self.calls.remove(&id).map(|caller| caller.send(reply))),
             Output::Run(start) => {
                 let (runner, run) = (self.execution.runner.clone(), start.run);
-                let refusal = self.execution.executes_for_another(&start.task).map(RunEnd::not_begun);
+                let refusal = self.execution.executes_for_another(&start.slot).map(RunEnd::not_begun);
                 self.spawn(async move {
                     if let Err(why) = runner.accept(&start).await {
                         let why = format!("{} refuses the run: {why}", runner.me);

@@ -103,6 +103,7 @@ impl Execution {
         let contents = Arc::new(Contents::new(copies.clone(), peer.replica.clone(), transport.clone()));
         let runner = Arc::new(Runner {
             me: settings.id.clone(),
+            working_dir: settings.runs.working_dir.clone(),
             processes: Processes::new(guardian),
             authority: Authority {
                 own: peer.lease.subscribe(),

@@ -38,7 +38,9 @@ impl Wanted {
     /// not turn a plan into a change.
     pub(super) fn read(query: &str, planned: &str, others: &[&str]) -> ApiResult<Self> {
         let mut pairs = form_pairs(query);
-        pairs.retain(|(key, _)| key != "force" && key != "change_id" && !others.contains(&key.as_str()));
+        pairs.retain(|(key, _)| {
+            !["force", "change_id", "speculative"].contains(&key.as_str()) && !others.contains(&key.as_str())
+        });
         match &pairs[..] {
             [] => Ok(Self::Both),
             [(key, value)] if key == "run" && value == "inspect" => Ok(Self::Plan),
@@ -124,7 +126,11 @@ pub(super) async fn ask(
     source: Source,
     options: DeployOptions,
 ) -> ApiResult<Deployment> {
-    let options = DeployOptions { change_id: call.value("change_id"), ..options };
+    let speculative = call.flag("speculative")?;
+    if speculative && wanted != Wanted::Plan {
+        return Err(ApiError::invalid("a speculative plan is not applied: add run=inspect, or remove speculative"));
+    }
+    let options = DeployOptions { change_id: call.value("change_id"), speculative, ..options };
     for (name, text) in [("message", &options.message), ("commit", &options.commit), ("change_id", &options.change_id)]
     {
         if text.as_ref().is_some_and(|text| text.len() > NOTE_MAX) {

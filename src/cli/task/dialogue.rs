@@ -172,7 +172,8 @@ impl Dialogue<'_> {
     pub(super) fn plan(&self, request: &DeployRequest) -> Report {
         let mut retries = if self.client.can_fail_over() { PLAN_RETRIES } else { 0 };
         loop {
-            let report = self.begin(self.endpoint().with("run", "inspect"), request);
+            let endpoint = self.endpoint().with("run", "inspect").flag("speculative", self.flags.inspect);
+            let report = self.begin(endpoint, request);
             if report.outcome != ChangeOutcome::Unknown || retries == 0 {
                 return report;
             }
@@ -287,6 +288,11 @@ impl Dialogue<'_> {
         };
         let mut endpoint = endpoint.with("change_id", &self.flags.change_id);
         let mut answer = self.send(&endpoint, &request);
+        // An older leader plans in the task's own run slot.
+        if self.flags.inspect && is_refused(&answer, "takes run=inspect") {
+            endpoint = endpoint.without("speculative");
+            answer = self.send(&endpoint, &request);
+        }
         // An older leader records no change ID or no commit, and the user has asked for neither.
         if is_refused(&answer, "takes run=inspect") {
             endpoint = endpoint.without("change_id");
@@ -313,9 +319,11 @@ impl Dialogue<'_> {
             }
             if !std::mem::replace(&mut is_told, true) {
                 let task = clean(self.task);
-                print_stderr(&format!(
-                    "==> Waiting for the present run of '{task}'; `quorate task cancel {task}` ends it"
-                ));
+                print_stderr(&if self.flags.inspect {
+                    format!("==> Waiting for a turn to plan '{task}'")
+                } else {
+                    format!("==> Waiting for the present run of '{task}'; `quorate task cancel {task}` ends it")
+                });
             }
             std::thread::sleep(REPEAT_PAUSE);
         }

@@ -13,6 +13,7 @@ use crate::definition::Query;
 use crate::records;
 use crate::records::applied::Remains;
 use crate::roster::Task;
+use crate::task::speculative::{is_slot, task_of};
 use crate::task::{History, NewQueries, SavedHistory, Seen, SeenByQuery, Start, TaskName, seen};
 
 /// Completes the histories that a new leader has read, and tells the sources which names to expect.
@@ -167,7 +168,9 @@ fn set_inherited(task: &TaskName, baseline: Option<BTreeSet<u64>>, state: &mut S
 pub(super) fn new_queries(state: &State) -> NewQueries {
     let slots = &state.tasks.slots;
     let has_run = |task: &str| slots.history(task).is_some_and(|history| history.count > 0);
-    seen::new_queries(slots.all_specs().map(|spec| (spec, seen_by(&spec.name, state), has_run(&spec.name))))
+    // A speculative slot has no history, so it says nothing about the queries of an existing task.
+    let specs = slots.all_specs().filter(|spec| !(is_slot(&spec.name) && state.roster.has(task_of(&spec.name))));
+    seen::new_queries(specs.map(|spec| (spec, seen_by(&spec.name, state), has_run(&spec.name))))
 }
 
 /// Stores that this task, and each other one with these queries, expects no names in their answers.

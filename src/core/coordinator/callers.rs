@@ -55,6 +55,7 @@ pub(super) enum Purpose {
 /// A trial run for one caller.
 #[derive(Debug)]
 pub(super) struct Trial {
+    /// The task, or the slot of a speculative plan.
     task: TaskName,
     pub(super) purpose: Purpose,
     /// The revision that it tries, if that is not stored.
@@ -98,7 +99,7 @@ impl Trial {
         }
         let (spec, left) = self.repeats.as_mut()?;
         *left = left.checked_sub(1)?;
-        state.tasks.begin_trial(spec.clone(), RunKind::Inspect, None, state.time.moment()).ok()
+        state.tasks.begin_trial_in(self.task.clone(), spec.clone(), RunKind::Inspect, None, state.time.moment()).ok()
     }
 
     /// Whether the run may change resources or a state. No client may then repeat its request by itself.
@@ -181,15 +182,26 @@ pub(super) fn start_trial(
     cx: &mut Context<'_>,
 ) -> Result<Progress, ChangeError> {
     cx.check_triable(&spec)?;
+    start_trial_in(spec.name.clone(), spec, submission, purpose, cx)
+}
+
+/// Starts a trial run in a slot that has no run of a former leader.
+pub(super) fn start_trial_in(
+    slot: TaskName,
+    spec: TaskSpec,
+    submission: Option<Submission>,
+    purpose: Purpose,
+    cx: &mut Context<'_>,
+) -> Result<Progress, ChangeError> {
     let (kind, by) = match &purpose {
         Purpose::Create { by, applies: true } => (RunKind::FirstApply, Some(by.kept())),
         Purpose::Create { by, .. } | Purpose::Enable(by) => (RunKind::Prepare, Some(by.kept())),
         Purpose::Deploy(Step::Validate(_)) => (RunKind::Prepare, None),
         _ => (RunKind::Inspect, None),
     };
-    let mut trial = Trial::new(spec.name.clone(), purpose, submission);
+    let mut trial = Trial::new(slot.clone(), purpose, submission);
     trial.repeats = (kind == RunKind::Inspect && !spec.run.run_on.is_default()).then(|| (spec.clone(), REPEATS_MAX));
-    let run = cx.state.tasks.begin_trial(spec, kind, by, cx.state.time.moment())?;
+    let run = cx.state.tasks.begin_trial_in(slot, spec, kind, by, cx.state.time.moment())?;
     cx.state.watch();
     Ok(Progress::Tries(run, trial))
 }

@@ -16,7 +16,7 @@ use crate::records::plans::{Decision, PlanView};
 use crate::records::{self, APPROVAL, CANCELLATION, Cancellation, DRAINED, Owner, RUN_REQUEST, TASK};
 use crate::roster::Submission;
 use crate::rules::Rule;
-use crate::task::{RunId, Seen, Slot, TaskError, TaskName, Trigger};
+use crate::task::{RunId, Seen, Slot, TaskError, TaskName, Trigger, speculative};
 
 /// Limit of tasks that the API lets grow the store. Each has up to 20 registers besides its logs and its state.
 const TASKS_MAX: usize = 20_000;
@@ -71,7 +71,8 @@ impl<'a> Context<'a> {
         if state.settings.committing_providers.is_empty() {
             return Ok(());
         }
-        let conflict = state.tasks.slots.all_specs().find_map(|other| state.shared_provider([other, spec]));
+        let mut others = state.tasks.slots.all_specs().filter(|other| !speculative::is_slot(&other.name));
+        let conflict = others.find_map(|other| state.shared_provider([other, spec]));
         conflict.map_or(Ok(()), |conflict| Err(ChangeError::Invalid(conflict)))
     }
 
@@ -175,8 +176,9 @@ impl<'a> Context<'a> {
         let state = &mut *self.state;
         let text = format!("cancelled by {by}");
         let grace = force.then_some(Duration::ZERO);
+        let slot = super::speculation::slot_to_cancel(task, state);
         // The next leader does not repeat trial runs, so nothing is stored.
-        if let Some((run, started)) = state.tasks.requests().cancel_trial(task, &text) {
+        if let Some((run, started)) = state.tasks.requests().cancel_trial(&slot, &text) {
             info!(task = task.as_str(), %run, by = %by, "the trial run is cancelled");
             state.events.note_cancel(task, run, &text, &state.tasks);
             let ends_within = started.then(|| self.runs.cancel(run, &text, grace, state));

@@ -76,7 +76,7 @@ impl Delegator {
             member.as_ref().and_then(|id| Some(ExecutorProcess { id: id.clone(), boot: self.members.get(id)?.boot }));
         runs.begin(run, Attempt::new(&start, process.clone(), state));
         let refusal = match (member, process) {
-            _ if self.delegations.has_task(&start.task) => "a run of the task on another member is not over".to_owned(),
+            _ if self.delegations.has_task(&start.slot) => "a run of the task on another member is not over".to_owned(),
             (None, _) => return state.emit(Output::Run(Box::new(start))),
             (Some(member), None) => format!("{member} is not available any more"),
             (Some(member), Some(process)) => {
@@ -84,7 +84,7 @@ impl Delegator {
                 let trigger = start.trigger.as_str();
                 let tried = if start.attempt == 0 { String::new() } else { format!(", retry {}", start.attempt) };
                 info!(task = task.as_str(), %run, %epoch, %member, trigger, "{member} executes the run{tried}");
-                self.delegations.assign(assignment(task, run, start.attempt, process, start.spec.grace));
+                self.delegations.assign(assignment(&start.slot, run, start.attempt, process, start.spec.grace));
                 return state.emit(Output::Assign(Box::new(start), member));
             }
         };

@@ -14,7 +14,7 @@ pub use self::report::{BatchMember, DeployOptions, DeployOutcome, Deployment};
 use super::callers::{Progress, Purpose, start_trial, store_request};
 use super::context::Context;
 use super::state::State;
-use super::{Answer, ChangeError, Plan, definitions};
+use super::{Answer, ChangeError, Plan, definitions, speculation};
 use crate::access::Caller;
 use crate::cluster::Feature;
 use crate::definition::TaskSpec;
@@ -72,6 +72,9 @@ pub(super) fn plan(
         check_definition(&submission.spec, cx)?;
         Step::Show { may_defer }
     };
+    if speculation::applies_to(options, cx.state) {
+        return speculation::start(submission, step, cx);
+    }
     start_step(submission, step, cx)
 }
 

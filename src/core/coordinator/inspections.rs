@@ -8,6 +8,7 @@ use super::runs::Runs;
 use super::state::State;
 use super::{CallId, ChangeError, Request, RunMode};
 use crate::task::manual::ManualRun;
+use crate::task::speculative::task_of;
 
 /// The longest grace period of an abandoned inspection. It has nothing to save, and only releases its lock.
 const GRACE_MAX: Duration = Duration::from_secs(5);
@@ -34,7 +35,7 @@ pub(super) fn abandon(caller: CallId, runs: &mut Runs, state: &mut State) {
     }
     let Some(slot) = callers.slot_of(caller).cloned() else { return };
     let Some((run, _)) = state.tasks.requests().cancel_trial(&slot, REASON) else { return };
-    info!(task = slot.as_str(), %run, "the inspection is {REASON}");
+    info!(task = task_of(&slot), %run, "the inspection is {REASON}");
     if let Some(grace) = runs.get(run).map(|attempt| attempt.grace.min(GRACE_MAX)) {
         runs.cancel(run, REASON, Some(grace), state);
     }

@@ -28,6 +28,7 @@ const CANCEL_PERIOD: Duration = Duration::from_secs(1);
 /// One attempt.
 #[derive(Debug)]
 pub(super) struct Attempt {
+    /// The task, or the slot of a speculative plan.
     pub(super) task: TaskName,
     pub(super) epoch: Epoch,
     /// 0, or the number of the retry.
@@ -79,7 +80,7 @@ struct Ending {
 impl Attempt {
     /// The attempt of this start, with its journal entry. `executor`: `None` if this agent runs it.
     pub(super) fn new(start: &Start, executor: Option<ExecutorProcess>, state: &State) -> Self {
-        let task = &start.task;
+        let task = &start.slot;
         let run = start.run;
         let trigger = start.trigger.as_str().to_owned();
         let at = start.began(state.time.wall).timestamp_micros();

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::callers::{self, Progress};
 use super::context::Context;
-use super::{CallId, ChangeError, Request, changes};
+use super::{CallId, ChangeError, Request, changes, speculation};
 use crate::roster::Source;
 use crate::task::{TaskError, TaskName};
 
@@ -46,7 +46,7 @@ pub(super) fn serve_queued(cx: &mut Context<'_>) {
         if !is_preview(&queued.request) {
             cx.state.tasks.requests().end_retries(&queued.task, cx.state.time.moment());
         }
-        if !cx.state.tasks.slots.has_run(&queued.task) {
+        if has_free_slot(&queued, cx) {
             serve(queued.caller, queued.request, cx);
         } else if queued.deadline <= cx.state.time.now.mono {
             cx.state.answer_unchanged(queued.caller, Err(TaskError::Active(queued.task).into()));
@@ -56,11 +56,21 @@ pub(super) fn serve_queued(cx: &mut Context<'_>) {
     }
 }
 
+fn has_free_slot(queued: &Queued, cx: &Context<'_>) -> bool {
+    if speculation::is_requested(&queued.request, cx.state) {
+        speculation::free_slot(&queued.task, cx).is_some()
+    } else {
+        !cx.state.tasks.slots.has_run(&queued.task)
+    }
+}
+
 /// Whether a request may be only a look, such as the plan for a pull request. That must not cost a run its retries.
 fn is_preview(request: &Request) -> bool {
     match request {
         Request::Forced(request) => is_preview(request),
-        Request::PlanRevision { source, options, .. } => !options.auto_approve && !matches!(source, Source::Earlier(_)),
+        Request::PlanRevision { source, options, .. } => {
+            !options.auto_approve && (options.speculative || !matches!(source, Source::Earlier(_)))
+        }
         _ => false,
     }
 }

@@ -17,6 +17,7 @@ use std::time::Duration;
 use quorate_proto::MemberId;
 
 use crate::definition::run_on::{Executor, RunOn};
+use crate::task::speculative::task_of;
 use crate::task::{RunId, TaskName};
 
 /// How long a task waits for the member that ran it last while that one is full.
@@ -178,7 +179,7 @@ impl Assigner {
     }
 
     fn is_fit(&self, task: &str, member: &MemberId) -> bool {
-        self.unfit.get(member).is_none_or(|tasks| !tasks.contains(task))
+        self.unfit.get(member).is_none_or(|tasks| !tasks.contains(task_of(task)))
     }
 
     /// Whether another member than this one may run the task, and is not known to lack anything for it.
@@ -315,7 +316,7 @@ impl Assigner {
         let candidates = self.candidates(task, run_on, now);
         let has_capacity = |id: &&MemberId| self.members.get(*id).is_some_and(|it| it.executor.capacity > used(id));
         let is_candidate = |id: &&MemberId| candidates.as_ref().is_ok_and(|all| all.contains(id));
-        let home = if run_on.spread { None } else { self.homes.get(task).filter(is_candidate) };
+        let home = if run_on.spread { None } else { self.homes.get(task_of(task)).filter(is_candidate) };
         // A task whose home is present need not wait for other members.
         if let Some(home) = home.filter(has_capacity) {
             return Ok(home.clone());
@@ -333,7 +334,7 @@ impl Assigner {
         }
         let best = candidates?.into_iter().filter(has_capacity).max_by_key(|id| {
             let load = if run_on.spread { self.running(id) } else { 0 };
-            (Reverse(load), score(task, id), Reverse(*id))
+            (Reverse(load), score(task_of(task), id), Reverse(*id))
         });
         best.cloned().ok_or_else(|| NoExecutor::Full("no member that may run it has free capacity".to_owned()))
     }

@@ -64,6 +64,8 @@ pub enum Output {
 pub struct Start {
     /// Name of the task.
     pub task: TaskName,
+    /// The run slot that it occupies: the task name, unless it is a [speculative](super::speculative) plan.
+    pub slot: TaskName,
     /// The id of the run. All its attempts have this id, and they never overlap.
     pub run: RunId,
     /// The epoch under which it was decided. Refuse it if the present lease has another one.
@@ -129,6 +131,11 @@ impl Start {
         fields.extend(self.scheduled_time().map(|time| ("scheduled_time", Field::Text(time))));
         fields.extend(self.inputs.document(&self.spec).0);
         Document(fields)
+    }
+
+    /// Whether it runs beside its task, and so must leave the task's directory, state and records alone.
+    pub fn is_speculative(&self) -> bool {
+        self.slot != self.task
     }
 
     /// Whether it may write the task's state.
@@ -365,6 +372,7 @@ mod tests {
     fn the_document_names_members_only_when_they_are_an_input() {
         let mut start = Start {
             task: "render".into(),
+            slot: "render".into(),
             run: RunId::from_u128(0),
             epoch: Epoch(7),
             trigger: Trigger::TakeOver,

@@ -263,13 +263,14 @@ impl Scheduler {
         if run.kind == RunKind::Terraform {
             inputs.own_outputs = sources.order.outputs(&spec.name).cloned();
         }
-        self.targets.take(&spec.name, run.id);
+        self.targets.take(slot.name(), run.id);
         let executor = executor.and_then(|member| self.assign(slot, run.id, member));
         let run_inputs = RunInputs { spec: spec.clone(), inputs: inputs.clone() };
         slot.begin_attempt(run, basis, run_inputs, sources.version(&spec.name));
         let run = slot.run.as_ref()?;
         Some(Start {
             task: spec.name.clone(),
+            slot: slot.name().clone(),
             run: run.id,
             epoch,
             trigger: run.trigger,
@@ -291,7 +292,10 @@ impl Scheduler {
     /// Gives a run to a member. Returns that member, unless it is this agent.
     fn assign(&mut self, slot: &mut Slot, run: RunId, member: MemberId) -> Option<MemberId> {
         let assigner = self.assigner.as_mut()?;
-        assigner.assign(slot.name(), run, member.clone());
+        // A speculative plan takes no capacity away from applies.
+        if !slot.is_speculative() {
+            assigner.assign(slot.name(), run, member.clone());
+        }
         slot.last_run.home = Some(member.clone());
         (member != *assigner.me()).then_some(member)
     }

@@ -8,6 +8,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
+use super::speculative::task_of;
 use super::{Inputs, TaskName};
 use crate::definition::{Data, Query, TaskSpec};
 
@@ -110,8 +111,8 @@ pub(crate) fn new_queries<'a>(tasks: impl Iterator<Item = (&'a TaskSpec, &'a [(Q
             seen.iter().filter(|(_, names)| !names.is_empty()).map(|(query, _)| query).collect();
         // Any query may stand in for one that was replaced, or for what an older release has not recorded.
         let is_unknown = with_data.iter().any(|old| !queries.contains(old)) || has_run && seen.is_empty();
-        let module =
-            (task.module().is_some() && seen.is_empty()).then(|| (task.name.clone(), task.working_dir.clone()));
+        let module = (task.module().is_some() && seen.is_empty())
+            .then(|| (task_of(&task.name).into(), task.working_dir.clone()));
         for query in queries {
             if is_unknown || with_data.contains(&query) {
                 used.insert(query);

@@ -258,6 +258,11 @@ impl Slot {
         &self.definition.spec.name
     }
 
+    /// Whether the slot exists only for a speculative plan.
+    pub(super) fn is_speculative(&self) -> bool {
+        super::speculative::is_slot(self.name())
+    }
+
     /// Sets the definition of the task.
     pub(super) fn set_spec(&mut self, spec: TaskSpec) {
         if *self.definition.spec != spec {

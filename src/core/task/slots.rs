@@ -285,7 +285,7 @@ impl Slots {
         self.indexes.tried.iter().copied()
     }
 
-    /// The number of current processes.
+    /// The number of processes that count against `max_parallel`.
     pub(super) fn process_count(&self) -> usize {
         self.indexes.started
     }
@@ -423,7 +423,7 @@ impl IndexMut<SlotId> for Slots {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct Keys {
     run: Option<RunId>,
-    is_started: bool,
+    uses_capacity: bool,
     is_tried: bool,
     timer: Option<Timer>,
     tick: Option<DateTime<Local>>,
@@ -436,7 +436,7 @@ impl Keys {
         let is_uninterrupted = !slot.history.newest().is_some_and(RunEvent::is_interrupted);
         Self {
             run: slot.run.as_ref().map(|run| run.id),
-            is_started: slot.is_started(),
+            uses_capacity: slot.is_started() && !slot.is_speculative(),
             is_tried: slot.trial_run().is_some(),
             timer: slot.deadlines().min(),
             tick: slot.schedule.next.into_iter().chain(slot.obstacle_ends).chain(slot.review_at).min(),
@@ -461,7 +461,7 @@ struct Indexes {
 impl Indexes {
     fn add(&mut self, id: SlotId, keys: Keys) {
         self.runs.extend(keys.run.map(|run| (run, id)));
-        self.started += usize::from(keys.is_started);
+        self.started += usize::from(keys.uses_capacity);
         self.tried.extend(keys.is_tried.then_some(id));
         self.timers.extend(keys.timer.map(|timer| (timer, id)));
         self.ticks.extend(keys.tick.map(|tick| (tick, id)));
@@ -472,7 +472,7 @@ impl Indexes {
     }
 
     fn remove(&mut self, id: SlotId, keys: Keys) {
-        self.started -= usize::from(keys.is_started);
+        self.started -= usize::from(keys.uses_capacity);
         self.tried.remove(&id);
         if let Some(run) = keys.run {
             self.runs.remove(&run);

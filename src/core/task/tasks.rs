@@ -236,8 +236,20 @@ impl Tasks {
         by: Option<String>,
         at: Moment,
     ) -> Result<RunId, TaskError> {
-        self.requests().check_free_for_trial(&spec.name)?;
-        let id = self.definitions().slot_for_trial(&spec);
+        self.begin_trial_in(spec.name.clone(), spec, kind, by, at)
+    }
+
+    /// Asks for a trial run in this slot: the task's own, or a [speculative](super::speculative) one.
+    pub(crate) fn begin_trial_in(
+        &mut self,
+        slot: TaskName,
+        spec: TaskSpec,
+        kind: RunKind,
+        by: Option<String>,
+        at: Moment,
+    ) -> Result<RunId, TaskError> {
+        self.requests().check_free_for_trial(&slot)?;
+        let id = self.definitions().slot_for_trial(&TaskSpec { name: slot, ..spec.clone() });
         Ok(self.requests().queue_trial(id, spec, kind, None, by, at))
     }
 

@@ -78,7 +78,7 @@ impl Executor {
             self.runner.accept(&start).await?;
         }
         // The next run of a task can arrive before the answer to the end of its last one.
-        let is_busy = || lock(&self.leases.runs).iter().any(|(run, it)| it.task == start.task && *run != start.run);
+        let is_busy = || lock(&self.leases.runs).iter().any(|(run, it)| it.task == start.slot && *run != start.run);
         let until = clock::now().mono + END_REPORT_TIMEOUT;
         while is_busy() && clock::now().mono < until {
             tokio::time::sleep(RETRY_PAUSE).await;
@@ -89,13 +89,13 @@ impl Executor {
         {
             // The locks are always taken in this order.
             let (mut delegated, mut runs) = (lock(&self.leases.delegated), lock(&self.leases.runs));
-            match delegated.assigned(&start.task, start.run, start.attempt, epoch) {
+            match delegated.assigned(&start.slot, start.run, start.attempt, epoch) {
                 Taken::New => {}
                 Taken::Known => return Ok(()),
                 Taken::Busy(run) => return Err(format!("the run {run} of the same task has not ended there")),
                 Taken::Late => return Err(format!("another agent has led since epoch {epoch}")),
             }
-            let (task, trigger, attempt) = (start.task.clone(), start.trigger.as_str(), start.attempt);
+            let (task, trigger, attempt) = (start.slot.clone(), start.trigger.as_str(), start.attempt);
             let grace = start.spec.grace;
             let run = ExecutorRun { task, trigger, began, attempt, grace, tickets, leader, shipped: 0 };
             runs.insert(start.run, run);
@@ -120,7 +120,7 @@ impl Executor {
     }
 
     async fn make(self: Arc<Self>, start: Start) {
-        let (task, run, attempt, kind) = (start.task.clone(), start.run, start.attempt, start.kind);
+        let (task, run, attempt, kind) = (start.slot.clone(), start.run, start.attempt, start.kind);
         let shipping = tokio::spawn({
             let this = Arc::clone(&self);
             async move { this.ship_log(run).await }

@@ -33,6 +33,7 @@ const CHANGES_TIMEOUT: Duration = Duration::from_secs(1);
 /// A run that this agent executes for a leader.
 #[derive(Debug, Clone)]
 pub(super) struct ExecutorRun {
+    /// The task, or the slot of a speculative plan.
     pub(super) task: TaskName,
     pub(super) trigger: &'static str,
     pub(super) began: i64,

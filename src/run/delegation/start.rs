@@ -12,7 +12,7 @@ use serde_json::Value;
 use crate::definition::spec::{TaskSpec, Work};
 use crate::definition::{Data, Fingerprint, Query};
 use crate::rollout::OutputsByTask;
-use crate::task::{Inputs, Leeway, RunId, RunKind, Start, Trigger};
+use crate::task::{Inputs, Leeway, RunId, RunKind, Start, TaskName, Trigger};
 use crate::terraform;
 use crate::workspace::Workspace;
 
@@ -24,6 +24,9 @@ const INSPECTION: &str = "inspection";
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct StartRecord {
     run: RunId,
+    /// The slot of a speculative plan.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    slot: Option<TaskName>,
     epoch: u64,
     trigger: String,
     /// [`Start::tick`], in seconds since 1970.
@@ -58,6 +61,7 @@ impl StartRecord {
         let spec = TaskSpec::clone(&start.spec);
         Self {
             run: start.run,
+            slot: start.is_speculative().then(|| start.slot.clone()),
             epoch: start.epoch.0,
             trigger: if start.kind == RunKind::Inspect { INSPECTION } else { start.trigger.as_str() }.to_owned(),
             tick: start.tick.map(|tick| tick.timestamp()),
@@ -98,6 +102,7 @@ impl StartRecord {
             self.data.into_iter().map(|(query, data)| (query, Arc::new(data))).collect();
         Ok(Start {
             task: spec.name.clone(),
+            slot: self.slot.unwrap_or_else(|| spec.name.clone()),
             run: self.run,
             epoch: Epoch(self.epoch),
             trigger,

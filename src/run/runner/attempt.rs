@@ -16,7 +16,7 @@ use super::resource_changes::ChangedResources;
 use super::run_context::RunContext;
 use super::stopped::Stopped;
 use super::working_dir::WorkingDir;
-use super::{RunOutcome, Runner};
+use super::{RunOutcome, Runner, speculative};
 use crate::coordinator::{Plan, TrialResult};
 use crate::definition::Fingerprint;
 use crate::definition::spec::Work;
@@ -53,7 +53,7 @@ impl<'a> Attempt<'a> {
         RunOutcome { end: Some(end).filter(|_| !is_lost), found }
     }
 
-    /// Gets the revision and the secrets, and runs with them. They end with this function.
+    /// Runs in the task directory, or in a copy of it.
     async fn attempt(&self) -> Attempted {
         let Self { runner, start, counts, .. } = *self;
         if let (Work::Command { argv }, false) = (&start.spec.work, counts) {
@@ -63,6 +63,21 @@ impl<'a> Attempt<'a> {
                 ..Outcome::Success.into()
             };
         }
+        if !start.is_speculative() {
+            return self.in_directory(start).await;
+        }
+        let in_copy = match speculative::enter(start, &runner.working_dir).await {
+            Ok(in_copy) => in_copy,
+            Err(stopped) => return self.not_started(stopped),
+        };
+        let attempted = Box::pin(self.in_directory(&in_copy)).await;
+        speculative::leave(&in_copy).await;
+        attempted
+    }
+
+    /// Gets the revision and the secrets, and runs with them. They end with this function.
+    async fn in_directory(&self, start: &Start) -> Attempted {
+        let runner = self.runner;
         let (interruption, settings) = (&runner.processes.interruptions.of(start.run), &runner.terraform.settings);
         let _directory = match start.spec.module() {
             Some(_) => match interruption.or(runner.terraform.directories.lock(&start.spec.working_dir)).await {
@@ -85,6 +100,7 @@ impl<'a> Attempt<'a> {
         };
         let run = RunContext {
             start,
+            task_dir: &self.start.spec.working_dir,
             revision,
             secrets,
             interruption,

@@ -5,6 +5,7 @@
 
 use super::run_context::RunContext;
 use super::stopped::{Stopped, blocking};
+use super::working_dir::WorkingDir;
 use crate::definition::review::Approval;
 use crate::task::RunId;
 use crate::terraform::directory::Directory;
@@ -17,6 +18,18 @@ pub(super) async fn note(run: &RunContext<'_>) -> Result<(), Stopped> {
         return Ok(());
     }
     let (dir, id) = (run.dir().to_owned(), run.start.run.to_string());
+    blocking(move || Directory::open(&dir)?.replace(FILE, id.as_bytes()).map(drop)).await
+}
+
+/// Notes a speculative plan in the task directory if a module runs in place, because both then share the module's files.
+pub(super) async fn note_speculative(workspace: &WorkingDir<'_>) -> Result<(), Stopped> {
+    let run = workspace.run;
+    let Some(revision) = &run.revision else { return Ok(()) };
+    let runs_in_place = revision.with_placement(&workspace.program, |it| !it.linked().is_empty()).await;
+    if !runs_in_place.unwrap_or(true) || !is_other_than(run, run.start.run).await {
+        return Ok(());
+    }
+    let (dir, id) = (run.task_dir.to_owned(), run.start.run.to_string());
     blocking(move || Directory::open(&dir)?.replace(FILE, id.as_bytes()).map(drop)).await
 }
 

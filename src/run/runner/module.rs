@@ -43,7 +43,11 @@ impl<'a> ModuleRun<'a> {
         state.env.extend(blocking(move || workspace::by_env(&shared.spec, &own, &shared.settings)).await?);
         state.env.extend(workspace::secret_outputs(&run.start.inputs.outputs).map_err(Stopped::failed)?);
         super::outputs::switch(run).await?;
-        let env = environment.of_terraform(secrets, work, &state.env);
+        let mut env = environment.of_terraform(secrets, work, &state.env);
+        if run.start.is_speculative() {
+            // That directory may be shared with the task's runs, and it names the real backend.
+            env.retain(|(name, _)| name != "TF_DATA_DIR");
+        }
         let program = Program::new(binary.kind, &env);
         let (is_initialised, notes) = loop {
             match (self.write_files(&binary, &program, &state).await?, &run.revision) {
@@ -104,12 +108,15 @@ impl<'a> ModuleRun<'a> {
         let (service, hasher) = (&state.service, InputHasher { run, environment, terraform, state });
         let guard = StateGuard { run, workspace, service };
         let states = StateMigration { run, workspace, access: state };
+        let review = PlanReview { run, env: &workspace.env, service, hasher, guard };
+        if run.start.is_speculative() {
+            return Box::pin(self.speculate(Steps { workspace, states, review, hasher, first_run: None })).await;
+        }
         // Without a record no leader decides who owns a URL. The run that comes second then finds the first one's resources.
         let _turn = match states.own_access().url {
             Some(url) if run.start.workspace.is_none() => Some(run.wait_for(terraform.state_urls.lock(url)).await?),
             _ => None,
         };
-        let review = PlanReview { run, env: &workspace.env, service, hasher, guard };
         let first_run = FirstRun::of(workspace).await?;
         let errored_at = Box::pin(guard.check_state_is_current()).await?;
         let outcome =
@@ -122,6 +129,17 @@ impl<'a> ModuleRun<'a> {
             Err(stopped) => Err(Box::pin(guard.secure_state(errored_at, stopped)).await),
             done => done,
         }
+    }
+
+    /// Plans with a copy of the state. There is nothing to lock, secure or restore.
+    async fn speculate(&self, steps: Steps<'_>) -> Result<(Outcome, Option<TrialResult>), Stopped> {
+        let migration = Box::pin(steps.states.find_state()).await?;
+        super::last_planner::note_speculative(steps.workspace).await?;
+        let outcome = steps.run(migration, self.run.start.kind, None).await;
+        if let Some(revision) = &self.run.revision {
+            revision.end_writing().await;
+        }
+        outcome
     }
 
     async fn with_state(&self, steps: Steps<'_>) -> Result<(Outcome, Option<TrialResult>), Stopped> {

@@ -30,6 +30,8 @@ use crate::task::{RunKind, Start};
 pub(super) struct RunContext<'a> {
     /// With the module and the variables of the revision.
     pub(super) start: &'a Start,
+    /// The task directory. A speculative plan runs in a copy of it.
+    pub(super) task_dir: &'a Path,
     pub(super) revision: Option<Arc<RunRevision>>,
     pub(super) secrets: Arc<RunSecrets>,
     pub(super) interruption: &'a Interruption,
@@ -51,7 +53,7 @@ impl RunContext<'_> {
         self.revision.as_ref()?.deploying()
     }
 
-    /// The directory of the task.
+    /// The directory in which the run works.
     pub(super) fn dir(&self) -> &Path {
         &self.start.spec.working_dir
     }
@@ -104,7 +106,7 @@ impl RunContext<'_> {
 
     /// A process with the user, the limits and the grace of the run.
     pub(super) fn spawn(&self, argv: impl IntoIterator<Item = impl Into<OsString>>, dir: &Path) -> Spawn {
-        let mut spawn = Spawn::new(RunKey::new(self.start.task.as_str(), self.start.run.uuid()), argv, dir);
+        let mut spawn = Spawn::new(RunKey::new(self.start.slot.as_str(), self.start.run.uuid()), argv, dir);
         spawn.second_interrupt = self.start.kind == RunKind::Inspect;
         spawn.launch = self.secrets.launch();
         spawn.grace = self.start.spec.grace;

@@ -30,7 +30,8 @@ pub(super) enum Next {
 impl<'a> StateLock<'a> {
     /// `None`: no lock outlives its run. The cluster takes it over, and the kernel ends that of a file.
     pub(super) fn of(dir: &'a WorkingDir<'a>) -> Option<Self> {
-        (!dir.is_kept() && dir.state.backend.kind != "local").then_some(Self { dir, has_released: false })
+        let uses_file = dir.state.backend.kind == "local" || dir.run.start.is_speculative();
+        (!dir.is_kept() && !uses_file).then_some(Self { dir, has_released: false })
     }
 
     /// Stores who is about to lock.

@@ -65,7 +65,7 @@ impl StateMigration<'_> {
 
     /// Where a backend leads with the directory and the environment of the run.
     pub(super) fn access_of(&self, backend: &Backend) -> Access {
-        let mut access = location::of(backend, self.run.dir(), &self.workspace.env);
+        let mut access = location::of(backend, self.run.task_dir, &self.workspace.env);
         if access.location == Location::Cluster && self.workspace.is_kept() {
             access.url = None;
         }
@@ -74,6 +74,9 @@ impl StateMigration<'_> {
 
     /// Lets the directory forget its earlier backend, and prepares the copy of a state that was found.
     pub(super) async fn bring(&self, found: Option<Found>) -> Result<Migration, Stopped> {
+        if self.run.start.is_speculative() {
+            return self.use_copy(found.map(|(content, _)| content)).await;
+        }
         let own = &self.workspace.state.backend;
         let origin = found.as_ref().map(|(_, origin)| *origin);
         let is_copy = found.is_some() && !self.run.start.writes_state();
@@ -108,6 +111,24 @@ impl StateMigration<'_> {
         }
         self.run.chown_directory().await?;
         Ok(Migration { origin, is_pushed, is_copy, init_needed: true })
+    }
+
+    /// Detaches a speculative plan from the backend, even if there is no state. Terraform would create a workspace there,
+    /// and it writes the state when a plan is interrupted.
+    async fn use_copy(&self, content: Option<Vec<u8>>) -> Result<Migration, Stopped> {
+        let content = match content {
+            Some(content) => self.recoded(content, false).await?,
+            None => Vec::new(),
+        };
+        let (dir, run) = (self.run.dir().to_owned(), run_name(self.run.start));
+        if self.workspace.state.has_workspaces() {
+            let task = self.run.start.task.clone();
+            blocking(move || last_backend::lend_workspace(&dir, &task, &content, &run)).await?;
+        } else {
+            blocking(move || last_backend::lend_state(&dir, &content, &run)).await?;
+        }
+        self.run.chown_directory().await?;
+        Ok(Migration { is_copy: true, init_needed: true, ..Migration::default() })
     }
 
     /// If the backend of the last `init` differs from the task's only in dynamic secrets, it is the same backend. The

@@ -72,7 +72,7 @@ impl RunRecord {
 
     /// Returns the owner of the claimed URL if the leader refuses the record for that reason.
     async fn send(&self, run: &RunContext<'_>, record: Workspace) -> Result<Option<String>, Stopped> {
-        if run.start.workspace.is_none() || record == self.lock().stored {
+        if run.start.workspace.is_none() || run.start.is_speculative() || record == self.lock().stored {
             return Ok(None);
         }
         let owner =

@@ -4,12 +4,14 @@ use std::collections::BTreeMap;
 
 use tracing::warn;
 
+use super::run_context::RunContext;
 use super::state_migration::{Migration, StateMigration, run_name};
 use super::stopped::{Stopped, blocking};
 use super::unsaved_state::StateGuard;
+use crate::definition::address::hide_credentials;
 use crate::hold::{Hold, Reason};
 use crate::state::{StateFile, Summary, rename};
-use crate::task::{RunKind, Start};
+use crate::task::RunKind;
 use crate::terraform::location::TASK_PLACEHOLDER;
 use crate::terraform::{Backend, Chosen, DefaultBackend, StepKind, backend, backend_http, last_backend, location};
 use crate::workspace::Workspace;
@@ -64,8 +66,22 @@ impl<'a> StateSearch<'a> {
                 };
                 self.states.bring(Some((content, place))).await
             }
+            _ if self.states.run.start.is_speculative() => {
+                let content = Box::pin(self.own_content()).await?;
+                self.states.bring(content.map(|content| (content, Place::Own))).await
+            }
             Decision::Use if !self.has_changed_directory => Ok(Migration::default()),
             _ => self.states.bring(None).await,
+        }
+    }
+
+    /// The current state in the run's own backend.
+    async fn own_content(&mut self) -> Result<Option<Vec<u8>>, Stopped> {
+        match self.contents.remove(&Place::Own) {
+            Some(content) => Ok(Some(content)),
+            None if !self.states.workspace.is_kept() => self.content_at(Place::Own).await,
+            None if self.stored.current.is_some() => self.content_at(Place::Cluster).await,
+            None => Ok(None),
         }
     }
 
@@ -148,7 +164,11 @@ impl<'a> StateSearch<'a> {
     /// The state in a place. Of an earlier backend that tasks may have shared, it has only this task's resources.
     async fn content_at(&mut self, place: Place) -> Result<Option<Vec<u8>>, Stopped> {
         let StateMigration { run, workspace, .. } = self.states;
-        let Some(backend) = self.backend_at(place) else { return self.states.content().await.map(Some) };
+        let Some(mut backend) = self.backend_at(place) else { return self.states.content().await.map(Some) };
+        // This backend locks a workspace even to read it.
+        if run.start.is_speculative() && backend.backend.kind == "consul" {
+            backend.backend.body.insert("lock".to_owned(), false.into());
+        }
         if place == Place::Own
             && !backend.has_workspaces()
             && self.is_initialised()
@@ -182,7 +202,13 @@ impl<'a> StateSearch<'a> {
             !(old.env.contains_key(name) || workspace.is_kept() && name.starts_with(backend_http::VARIABLES))
         });
         env.extend(old.env.clone());
-        if let Err(said) = self.states.old_step(StepKind::Init, &env).await? {
+        let init = self.states.old_step(StepKind::Init, &env).await?;
+        // After a failed `init`, later steps only say that the directory is not initialized.
+        let failed = |step, said: &str| match &init {
+            Err(cause) => unreadable(run, old, place, StepKind::Init, &hide_credentials(cause)),
+            Ok(_) => unreadable(run, old, place, step, said),
+        };
+        if let Err(said) = &init {
             let dir = run.dir().to_owned();
             let noted = blocking(move || last_backend::recorded(&dir)).await?;
             let is_guess = matches!(place, Place::Consul | Place::FormerPath);
@@ -198,7 +224,7 @@ impl<'a> StateSearch<'a> {
             }
             // If the backend is noted, only a module or a provider is missing. The run itself reports that.
             if !noted.is_some_and(|noted| last_backend::is_same(&noted, &old.backend)) {
-                return Err(unreadable(run.start, old, place, StepKind::Init, &said));
+                return Err(failed(StepKind::Init, said));
             }
         }
         if old.has_workspaces()
@@ -207,11 +233,11 @@ impl<'a> StateSearch<'a> {
             if said.contains("doesn't exist") || said.contains("does not exist") {
                 return Ok(None);
             }
-            return Err(unreadable(run.start, old, place, StepKind::WorkspaceSelect, &said));
+            return Err(failed(StepKind::WorkspaceSelect, &said));
         }
         match self.states.old_step(StepKind::StatePull, &env).await? {
             Ok(content) => Ok(unless_empty(content)),
-            Err(said) => Err(unreadable(run.start, old, place, StepKind::StatePull, &said)),
+            Err(said) => Err(failed(StepKind::StatePull, &said)),
         }
     }
 
@@ -255,13 +281,16 @@ impl<'a> StateSearch<'a> {
                 Stopped::Failed(format!("{}\n\n{why}", error(Place::Recorded)))
             }
             Failure::Unreadable(place) => Stopped::Failed(error(place)),
-            Failure::InOtherCluster => unseen(start),
+            Failure::InOtherCluster => unseen(self.states.run),
             Failure::MovedAway => lost(&start.task, &self.stored),
         })
     }
 
     async fn place_hold(&self, text: &str, blocks: bool) {
         let StateMigration { run, workspace, access } = self.states;
+        if run.start.is_speculative() {
+            return;
+        }
         let hold = Hold { blocks, ..Hold::new(&run.start.task, Reason::StateNotFound, run.mask().hide_text(text)) };
         StateGuard { run, workspace, service: &access.service }.hold(hold).await;
     }
@@ -306,8 +335,11 @@ fn not_found(task: &str, why: &str) -> String {
     )
 }
 
-fn unreadable(start: &Start, old: &Chosen, place: Place, step: StepKind, said: &str) -> Stopped {
+fn unreadable(run: &RunContext<'_>, old: &Chosen, place: Place, step: StepKind, said: &str) -> Stopped {
+    let error = format!("error tf-{} for '{}': {said}", step.as_str(), run.start.task);
     let way = match place {
+        // This is the plan's first `init`, so the mistake is probably in the module.
+        Place::Own if run.start.is_speculative() => return Stopped::Failed(error),
         Place::Own | Place::Cluster | Place::Recorded => "without that state everything may be created again",
         Place::Consul => "CTS may have left one there, and without it everything would be created again",
         Place::FormerPath => {
@@ -316,21 +348,19 @@ fn unreadable(start: &Start, old: &Chosen, place: Place, step: StepKind, said: &
         Place::Directory => &format!(
             "the last run used it, and without that state everything may be created again. Only if the configured backend \
              already has the right state, remove {}",
-            start.spec.working_dir.join(".terraform").display()
+            run.task_dir.join(".terraform").display()
         ),
     };
     Stopped::Failed(format!(
-        "error tf-{} for '{}': {said}\n\nThe run first reads the state of the task from backend \"{}\": {way}",
-        step.as_str(),
-        start.task,
+        "{error}\n\nThe run first reads the state of the task from backend \"{}\": {way}",
         old.backend.kind
     ))
 }
 
 /// The error for a state that is in a cluster which this agent does not see: it has other data, or the cluster stores no
 /// states any more.
-fn unseen(start: &Start) -> Stopped {
-    let (task, noted) = (&start.task, start.spec.working_dir.join(".terraform"));
+fn unseen(run: &RunContext<'_>) -> Stopped {
+    let (task, noted) = (&run.start.task, run.task_dir.join(".terraform"));
     Stopped::Failed(format!(
         "the last run of task {task} in this directory kept its state in a cluster, and this agent does not see it there. \
          Without that state everything may be created again: save it on an agent of the cluster with `quorate state pull \

@@ -285,7 +285,7 @@ impl WorkingDir<'_> {
         env: &[(String, String)],
         printed: &mut Vec<u8>,
     ) -> Result<ProcessResult, Stopped> {
-        let (run, task, kind, events) = (self.run, &self.run.start.task, step.kind, step.events);
+        let (run, task, kind, events) = (self.run, &self.run.start.slot, step.kind, step.events);
         debug!(task = task.as_str(), step = kind.as_str(), "terraform");
         run.note(kind.as_str());
         if matches!(kind, StepKind::Apply | StepKind::ApplyPlan) {

@@ -15,6 +15,7 @@ fn start(trigger: Trigger, attempt: u32, asked: Option<TriggerTimes>) -> Start {
     Start {
         executor: None,
         task: "edge".into(),
+        slot: "edge".into(),
         run: RunId::from_u128(7),
         epoch: Epoch(3),
         trigger,

@@ -125,7 +125,7 @@ impl World {
     /// Takes an attempt. Returns the call that enters it in the journal, unless it is not needed.
     pub(super) fn prepare(&mut self, life: Life, start: &Start, is_delegated: bool) -> Option<Call> {
         let (run, attempt) = (start.run, start.attempt);
-        self.update_exits(life, |exits| exits.begin(&start.task, run, attempt, start.epoch));
+        self.update_exits(life, |exits| exits.begin(&start.slot, run, attempt, start.epoch));
         self.process(life)?
             .attempts
             .insert(run, Attempt { start: start.clone(), is_delegated, pinned: None, cancelled: None, found: None });

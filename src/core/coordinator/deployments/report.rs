@@ -11,6 +11,8 @@ use crate::roster::{TaskDirectory, TaskRevision};
 pub struct DeployOptions {
     /// Store and apply the revision right after its plan, without a confirmation.
     pub auto_approve: bool,
+    /// Plan beside the task's runs, because the caller only wants to read the plan.
+    pub speculative: bool,
     /// Why the caller makes this change.
     pub message: Option<String>,
     /// The Git commit of the sent files.

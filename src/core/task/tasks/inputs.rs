@@ -143,7 +143,7 @@ impl InputHandler<'_> {
         // The inspection of a task that does not exist yet must not run another task.
         let only_looks = |slot: &Slot| {
             let kind = slot.trial.as_ref().map(|trial| trial.kind).or(slot.run.as_ref().map(|run| run.kind));
-            slot.definition.is_hidden() && kind.is_some_and(|kind| !kind.applies())
+            slot.is_speculative() || slot.definition.is_hidden() && kind.is_some_and(|kind| !kind.applies())
         };
         let linked = self.slots.iter().filter(|slot| !slot.definition.is_removed() && !only_looks(slot));
         let order = &mut self.sources.order;

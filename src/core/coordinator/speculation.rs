@@ -1,0 +1,42 @@
+//! Decides which plans are [speculative](crate::task::speculative), and gives each a slot.
+
+use super::callers::{Progress, Purpose, start_trial_in};
+use super::context::Context;
+use super::deployments::Step;
+use super::state::State;
+use super::{ChangeError, DeployOptions, Request};
+use crate::cluster::Feature;
+use crate::roster::Submission;
+use crate::task::TaskName;
+use crate::task::speculative::slots_of;
+
+/// Whether a plan with these options is speculative. In a cluster with older agents, it takes the task's own slot.
+pub(super) fn applies_to(options: &DeployOptions, state: &State) -> bool {
+    options.speculative && !options.auto_approve && state.view.version.allows(Feature::SpeculativePlans)
+}
+
+/// Whether this request gets a speculative plan.
+pub(super) fn is_requested(request: &Request, state: &State) -> bool {
+    match request {
+        Request::Forced(request) => is_requested(request, state),
+        Request::PlanRevision { options, .. } => applies_to(options, state),
+        _ => false,
+    }
+}
+
+/// A speculative slot that has no run of this leader or of a former one.
+pub(super) fn free_slot(task: &TaskName, cx: &Context<'_>) -> Option<TaskName> {
+    slots_of(task).find(|slot| cx.state.tasks.slots.get(slot).is_none() && !cx.recovery.has(slot))
+}
+
+/// Starts a speculative plan, unless all of the task's speculative slots are taken.
+pub(super) fn start(submission: Submission, step: Step, cx: &mut Context<'_>) -> Result<Progress, ChangeError> {
+    let Some(slot) = free_slot(&submission.spec.name, cx) else { return Ok(Progress::Busy(submission.spec.name)) };
+    start_trial_in(slot, submission.spec.clone(), Some(submission), Purpose::Deploy(step), cx)
+}
+
+/// The slot whose run `task cancel` ends. The task's own run comes before its speculative plans.
+pub(super) fn slot_to_cancel(task: &TaskName, state: &State) -> TaskName {
+    let mut slots = std::iter::once(task.clone()).chain(slots_of(task));
+    slots.find(|slot| state.tasks.slots.has_run(slot)).unwrap_or_else(|| task.clone())
+}

@@ -1,0 +1,27 @@
+//! The run slots of speculative plans.
+//!
+//! A speculative plan shows what a deployment would do, and is never applied. It runs beside its task, in a provisional
+//! slot with a name such as `web@plan-1`. The journal, delegation, targets and the guardian know a run by its slot, so their
+//! rules hold for such a plan, and it never counts as the task's one run. Its inputs, revision and state are the task's.
+
+use super::TaskName;
+
+/// Separates the task from the slot number. No task name contains it.
+const SEPARATOR: &str = "@plan-";
+/// The maximum number of concurrent speculative plans per task.
+const SLOTS_MAX: u8 = 4;
+
+/// The names of a task's speculative slots.
+pub fn slots_of(task: &str) -> impl Iterator<Item = TaskName> {
+    (1..=SLOTS_MAX).map(move |number| format!("{task}{SEPARATOR}{number}").into())
+}
+
+/// Whether this is the name of a speculative slot.
+pub fn is_slot(name: &str) -> bool {
+    name.contains(SEPARATOR)
+}
+
+/// The task that a slot belongs to.
+pub fn task_of(slot: &str) -> &str {
+    slot.split_once(SEPARATOR).map_or(slot, |(task, _)| task)
+}
