@@ -1,6 +1,8 @@
 //! Deployments and roll-backs through a follower. Needs `terraform` or `tofu` on the PATH. Profile `lan`.
 
 mod checkout;
+mod idle_timeout;
+mod inspections;
 mod outcomes;
 mod pipeline;
 mod repository;

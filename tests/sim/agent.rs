@@ -42,6 +42,7 @@ mod reviews;
 mod revisions;
 mod runs;
 mod scenario;
+mod speculative;
 mod state_handler;
 mod stories;
 mod successes;

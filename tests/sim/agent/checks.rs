@@ -122,7 +122,7 @@ impl World {
     pub(super) fn check_spawn(&mut self, life: Life, start: &Start) {
         self.stats.count("processes");
         self.trace(|| format!("n{} spawns {} {}", life.host + 1, start.task, start.run));
-        for other in self.children.values().filter(|child| child.start.task == start.task) {
+        for other in self.children.values().filter(|child| child.start.slot == start.slot) {
             if let Some(stale) = [other.start.run, start.run].into_iter().find(|it| self.blips.overslept.contains(it)) {
                 self.stats.count("stale runs");
                 self.blips.stale.insert(stale);
@@ -132,6 +132,7 @@ impl World {
             return self
                 .fail("overlap", format!("{} of {} begins while {run} lives on n{host}", start.run, start.task));
         }
+        self.check_speculative(start);
         if self.scenario.keeps(&start.task) && start.kind.applies() && self.now < CALM_FROM {
             self.checks.runs.insert(start.run, start.task.clone());
         }

@@ -53,7 +53,7 @@ impl World {
     pub(super) fn plan_site(&mut self, life: Life, start: &Start) -> Option<TrialResult> {
         let (run, text) = (start.run, self.deployments.plan(start));
         let Pinned { order, .. } = self.process(life)?.attempts[&run].pinned.clone()?;
-        if order.deploying == Some(Deploying::Plan) {
+        if order.deploying == Some(Deploying::Plan) && !start.is_speculative() {
             let (fingerprint, text) = (self.fingerprint_of(life, run), text.clone());
             let plan = SavedPlan { task: SITE.into(), run, module: order.id(), fingerprint, text, file: Vec::new() };
             self.process(life)?.saved_plans.keep(plan);

@@ -16,6 +16,7 @@ use quorate_core::definition::{Cron, Data, Instance, TaskSpec};
 use quorate_core::delegation::calls::Call;
 use quorate_core::rollout::wait::{Goal, InstanceName, Question};
 use quorate_core::rollout::{Blocks, Outputs, Target, Window};
+use quorate_core::roster::Source;
 use quorate_core::task::{Outcome, RunId, Start};
 
 use super::checks::Broken;
@@ -123,6 +124,7 @@ impl World {
         if let Some(life) = self.leader().filter(|_| self.rng.percent(15)) {
             let (by, task) = (self.caller(life), CHAIN[0].into());
             self.send_request(life, Request::SetEnabled { by, task, enabled: true, run: RunMode::Inspect });
+            self.speculate(life, CHAIN[0], Source::Files);
         }
     }
 
@@ -193,8 +195,12 @@ impl World {
             }
             // The clock of a leader may be a little fast.
             let decided = self.devices.decided[&(start.run, start.attempt)];
-            if self.devices.last_start.replace(decided).is_some_and(|last| decided < last + MIN_INTERVAL * 98 / 100) {
+            if self.devices.last_start.is_some_and(|last| decided < last + MIN_INTERVAL * 98 / 100) {
                 self.fail("interval", format!("{} of {} starts too early", start.run, start.task));
+            }
+            // The next leader does not know a finished speculative plan.
+            if !start.is_speculative() {
+                self.devices.last_start = Some(decided);
             }
         }
         if start.task == COMMIT && !taken(start).is_some_and(|output| self.devices.outputs.contains(&output)) {

@@ -98,12 +98,12 @@ impl World {
         let (began, asked) = (start.began(self.time(leader.host).wall).timestamp_micros(), self.time(life.host).now);
         let executor = &mut self.process(life).unwrap().executor;
         let Start { run, attempt, epoch, .. } = *start;
-        if executor.is_stopping || executor.runs.assigned(&start.task, run, attempt, epoch) != Taken::New {
+        if executor.is_stopping || executor.runs.assigned(&start.slot, run, attempt, epoch) != Taken::New {
             return false;
         }
         let query = RunQuery {
             run,
-            task: start.task.clone(),
+            task: start.slot.clone(),
             epoch,
             trigger: start.trigger.as_str().to_owned(),
             began,

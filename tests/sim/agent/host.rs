@@ -81,7 +81,7 @@ pub(super) struct Process {
     /// The tasks with a request about their state, and the number of that request.
     pub(super) state_locks: BTreeMap<String, u64>,
     pub(super) watches: bool,
-    answers: BTreeMap<CallId, Then<Result<Answer, ChangeError>>>,
+    pub(super) answers: BTreeMap<CallId, Then<Result<Answer, ChangeError>>>,
     replies: BTreeMap<CallId, Then<Reply>>,
     /// The inputs that wait while the process is stopped.
     pub(super) stopped: Option<Vec<Input>>,

@@ -154,7 +154,9 @@ impl World {
     pub(super) fn deploy(&mut self, life: Life, edition: u64) {
         self.site.submitted.insert(SiteFiles::of(edition));
         let mut spec = task(edition);
-        if self.scenario.name == Scenario::REVISIONS_PLACED.name {
+        if self.scenario.name == Scenario::REVISIONS_PLACED.name
+            || self.scenario.speculates() && edition.is_multiple_of(2)
+        {
             spec.run.run_on.ids.extend([self.hosts[2].id.to_string()]);
         }
         self.submit(life, Source::Sent { spec: spec.into(), module: Some(pack(SITE, None, edition).into()) });
@@ -162,6 +164,7 @@ impl World {
 
     /// Deploys a revision: as a pipeline, or as a person who reads the plan for a while.
     pub(super) fn submit(&mut self, life: Life, source: Source) {
+        self.speculate(life, SITE, source.clone());
         let auto_approve = self.is_calm() || self.rng.percent(50);
         let asked = self.now;
         let sent = if let Source::Sent { spec, .. } = &source { Some(plain_variables(spec)) } else { None };

@@ -110,7 +110,7 @@ impl World {
     /// Executes an attempt under this agent's own lease.
     pub(super) fn execute(&mut self, life: Life, start: &Start) {
         let run = start.run;
-        if self.process(life).unwrap().executor.runs.of_task(&start.task).is_some() {
+        if self.process(life).unwrap().executor.runs.of_task(&start.slot).is_some() {
             let end = RunEnd::not_begun("a delegated run of the task is here".to_owned());
             return self.with_coordinator(life, |coordinator, time| coordinator.handle_run_ended(run, end, None, time));
         }
@@ -190,7 +190,7 @@ impl World {
         if start.task == REVIEWED && start.kind != RunKind::Inspect && !self.begin_reviewed(life, &start) {
             return self.end(life, run, Outcome::Failure("the leader does not answer".to_owned()));
         }
-        if start.task == SITE && !self.choose_site_plan(life, &start) {
+        if start.slot == SITE && !self.choose_site_plan(life, &start) {
             return self.end(life, run, Outcome::Cancelled("its plan is not the one that was shown".to_owned()));
         }
         if start.task == LAB {

@@ -170,6 +170,9 @@ impl Scenario {
     const REVISIONS_DELEGATED: Self = Self { name: "agent-revisions-delegated", ..Self::DELEGATED };
     /// Only one member may run what people deploy, so it makes their plans.
     pub(super) const REVISIONS_PLACED: Self = Self { name: "agent-revisions-placed", ..Self::DELEGATED };
+    /// With speculative plans, on the leader and on another member.
+    const REVISIONS_SPECULATIVE: Self = Self { name: "agent-revisions-speculative", ..Self::DELEGATED };
+    const DEVICES_SPECULATIVE: Self = Self { name: "agent-devices-speculative", ..Self::MIXED };
     const REVISIONS_REPLACED: Self = Self { name: "agent-revisions-replaced", ..Self::REPLACEMENTS };
     /// All machines are lost once, and a new cluster restores a snapshot.
     pub(super) const DISASTER: Self = Self { name: "agent-revisions-disaster", ..Self::MIXED };
@@ -216,6 +219,8 @@ impl Scenario {
         Self::DISASTER,
         Self::REVISIONS_DELEGATED,
         Self::REVISIONS_PLACED,
+        Self::REVISIONS_SPECULATIVE,
+        Self::DEVICES_SPECULATIVE,
         Self::REVISIONS_REPLACED,
         Self::OUTAGES,
         Self::MIXED,
@@ -288,6 +293,10 @@ impl Scenario {
             &["timeouts"]
         } else if self.name == Self::DISASTER.name {
             &["clusters lost", "restores"]
+        } else if self.name == Self::REVISIONS_SPECULATIVE.name {
+            &["applies beside plans", "inspections delegated", "saved plans applied"]
+        } else if self.speculates() {
+            &["speculative plans", "ordered removals"]
         } else if self.name == Self::REVISIONS_PLACED.name {
             &["inspections delegated", "deployments", "saved plans applied"]
         } else if self.has_site() {
@@ -325,7 +334,11 @@ impl Scenario {
     }
 
     pub(super) fn has_devices(&self) -> bool {
-        [Self::DEVICES.name, Self::DEVICES_DELEGATED.name].contains(&self.name)
+        [Self::DEVICES.name, Self::DEVICES_DELEGATED.name, Self::DEVICES_SPECULATIVE.name].contains(&self.name)
+    }
+
+    pub(super) fn speculates(&self) -> bool {
+        [Self::REVISIONS_SPECULATIVE.name, Self::DEVICES_SPECULATIVE.name].contains(&self.name)
     }
 
     pub(super) fn has_holds(&self) -> bool {

@@ -1,0 +1,44 @@
+//! Pull requests: speculative plans, whose callers sometimes give up. All other promises must hold beside them.
+
+use quorate_core::coordinator::{Answer, ChangeError, DeployOptions, Request};
+use quorate_core::roster::Source;
+use quorate_core::task::Start;
+
+use super::scenario::SECOND;
+use super::world::{Life, World};
+
+impl World {
+    /// Requests a speculative plan, in the scenarios that have them.
+    pub(super) fn speculate(&mut self, life: Life, task: &str, source: Source) {
+        if !self.scenario.speculates() || self.is_calm() {
+            return;
+        }
+        let options = DeployOptions { speculative: true, ..DeployOptions::default() };
+        let request = Request::PlanRevision { by: self.caller(life), task: task.into(), source, options };
+        let check = |world: &mut Self, result: Result<Answer, ChangeError>| {
+            if matches!(result, Ok(Answer::Deployment(planned)) if planned.outcome.is_stored()) {
+                world.fail("speculative plan", "its revision was stored".to_owned());
+            }
+        };
+        let id = self.call_id();
+        self.later(life, 0, move |world| {
+            world.process(life).unwrap().answers.insert(id, Box::new(check));
+            world.with_coordinator(life, |coordinator, time| coordinator.handle_request(id, request, time));
+            let patience = world.rng.range(0, 2 * SECOND);
+            world.later(life, patience, move |world| {
+                world.with_coordinator(life, |coordinator, time| coordinator.handle_caller_gone(id, time));
+            });
+        });
+    }
+
+    /// Checks that only plans use speculative slots, and counts the applies that start beside one.
+    pub(super) fn check_speculative(&mut self, start: &Start) {
+        self.stats.add("speculative plans", start.is_speculative().into());
+        if start.is_speculative() && start.writes_state() {
+            self.fail("speculative plan", format!("{} writes the state from {}", start.run, start.slot));
+        }
+        if start.kind.applies() && self.children.values().any(|child| child.start.task == start.task) {
+            self.stats.count("applies beside plans");
+        }
+    }
+}
