@@ -4,7 +4,6 @@ import json
 import os
 import re
 import shutil
-import socket
 import subprocess
 import threading
 import time
@@ -18,6 +17,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any
 
 from balancer.set_servers import servers as in_balancer
+from dns.set_hosts import resolve
 from lib.isolated import REPO, fail, isolate, run, start, wait_until
 
 CONSUL = "http://127.0.0.1:8500/v1"
@@ -34,16 +34,6 @@ def http(url: str, method: str = "GET", body: object = None) -> Any:
 def in_firewall() -> set[str]:
     elements = re.findall(r"([\d.]+) \. (\d+)", run("nft", "list", "set", "inet", "site", "servers"))
     return {f"{address}:{port}" for address, port in elements}
-
-
-def resolve(host: str) -> str | None:
-    """Asks dnsmasq for the address of a host of site.test."""
-    name = b"".join(bytes([len(label)]) + label.encode() for label in (host, "site", "test", ""))
-    with socket.socket(type=socket.SOCK_DGRAM) as client:
-        client.settimeout(5)
-        client.sendto(bytes.fromhex("0001 0100 0001 0000 0000 0000") + name + b"\0\1\0\1", ("127.0.0.1", 53))
-        answer = client.recv(512)
-    return socket.inet_ntoa(answer[-4:]) if answer[7] else None
 
 
 class Hello(BaseHTTPRequestHandler):

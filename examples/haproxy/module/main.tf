@@ -12,7 +12,7 @@ variable "services" {
 }
 
 variable "directory" {
-  description = "The directory of haproxy.cfg and haproxy.pid."
+  description = "The directory of haproxy.cfg and of the master socket haproxy.sock (haproxy -W -S)."
   type        = string
 }
 
@@ -28,19 +28,10 @@ locals {
 resource "terraform_data" "haproxy" {
   triggers_replace = local.config
 
-  # Checks the new file, then replaces the old one. HAProxy's master reloads it without dropping a connection.
+  # The run must not end before HAProxy has switched, because a deployment stops the old servers right afterward.
   provisioner "local-exec" {
-    command = <<-EOT
-      set -eu
-      cd "$DIRECTORY"
-      printf '%s' "$CONFIG" > haproxy.cfg.new
-      haproxy -q -c -f haproxy.cfg.new
-      mv haproxy.cfg.new haproxy.cfg
-      kill -USR2 "$(cat haproxy.pid)"
-    EOT
-    environment = {
-      CONFIG    = local.config
-      DIRECTORY = var.directory
-    }
+    interpreter = ["python3", "${path.module}/reload.py"]
+    command     = var.directory
+    environment = { CONFIG = local.config }
   }
 }

@@ -19,7 +19,7 @@ resource "terraform_data" "hosts" {
   triggers_replace = local.hosts
 
   provisioner "local-exec" {
-    command     = "cd \"$SITE\" && echo \"$HOSTS\" > hosts.new && mv hosts.new hosts && kill -HUP \"$(cat dnsmasq.pid)\""
-    environment = { HOSTS = join("\n", local.hosts) }
+    interpreter = ["python3", "${path.module}/set_hosts.py"]
+    command     = join("\n", local.hosts)
   }
 }

@@ -1,0 +1,1 @@
+"""`testbed.py` queries dnsmasq with the same code as the module."""
