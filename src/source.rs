@@ -18,7 +18,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 
 pub use self::registry::Registry;
-use crate::definition::{Data, Fault, Query};
+use crate::definition::{Data, Fault, PodEndpoints, Query, SourceId};
 use crate::task::Seen;
 
 /// How long a source holds an empty answer back before it asks again: normally, and if it has failed within
@@ -88,6 +88,8 @@ pub enum Update {
         /// When it arrived.
         answered: tokio::time::Instant,
     },
+    /// The pods behind an inventory's instances.
+    Pods(SourceId, PodEndpoints),
     /// The answers so far are no older than a call of [`Source::refresh_queries`].
     Fresh {
         /// What was asked.

@@ -264,9 +264,9 @@ routes! {
         describe("waitForTasks", "Wait until tasks have applied a change; an addition to CTS")
             .about(
                 "Without added and removed: until the tasks have applied what their sources have now. It starts no run, \
-                 and goes on under the next leader. An address needs the role operate. 400: the id is ambiguous. 404: \
-                 there is no task to wait for.")
-            .text("added", "Until this instance passes and the tasks have it: an id, or ADDRESS[:PORT].")
+                 and goes on under the next leader. An address needs the role operate. 400: the ID is ambiguous, or \
+                 the argument cannot identify an instance. 404: there is no task to wait for.")
+            .text("added", "Until this instance passes and the tasks have it: an ID, pod name, allocation ID or ADDRESS[:PORT].")
             .text("removed", "Until no task can still have this instance.")
             .text("task", "A name or pattern; can be repeated. Default: the tasks that instances trigger.")
             .text("timeout", "Default 5m, at least 1s.")

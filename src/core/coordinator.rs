@@ -105,7 +105,7 @@ pub use self::tenure::{SUCCESSOR_WAIT, Tenure};
 use crate::cluster::leadership::{PastLeaders, Released};
 use crate::cluster::{Event, Lease, View};
 use crate::commit::ProposeError;
-use crate::definition::{Data, Fault, Query, TaskSpec};
+use crate::definition::{Data, Fault, PodEndpoints, Query, SourceId, TaskSpec};
 use crate::delegation::calls::{Call, ExecutorProcess, Reply, RunEnd};
 use crate::revision::{Content, ModuleSnapshot, Order};
 use crate::rollout::Blocks;
@@ -272,6 +272,11 @@ impl Coordinator {
     pub fn handle_data(&mut self, query: &Query, data: &Arc<Data>, time: Time) {
         self.state.time = time;
         self.state.tasks.inputs().handle_data(query, data, time.moment());
+    }
+
+    /// The pods behind an inventory's instances. They arrive before the data that lists those instances.
+    pub fn handle_pods(&mut self, source: SourceId, endpoints: PodEndpoints) {
+        self.state.tasks.sources.waits.note_pods(source, endpoints);
     }
 
     /// The data of this query is no older than the [`Output::Refresh`] with this time.

@@ -31,7 +31,7 @@ use self::settings::Kind;
 pub use self::settings::Settings;
 use super::{Health, Resources, Source, Update};
 use crate::clock;
-use crate::definition::{Fault, InventoryQuery, Query};
+use crate::definition::{Fault, InventoryQuery, Query, SourceId};
 use crate::task::Seen;
 
 /// What fetches the instances of an inventory with these settings.
@@ -178,6 +178,9 @@ impl Inventory {
         match result {
             Ok(Listed { answer, watch }) => {
                 state.answered = Some(clock::utc());
+                if state.polls.is_used() {
+                    self.publish_pods(&answer);
+                }
                 self.publish(state.polls.handle_answer(answer, started, self.now()));
                 if state.polls.is_used() {
                     state.watch = watch.map(|watch| self.start_watch(watch));
@@ -210,6 +213,7 @@ impl Inventory {
                 match result {
                     Ok(answer) => {
                         state.answered = Some(clock::utc());
+                        this.publish_pods(&answer);
                         this.publish(state.polls.handle_change(answer, this.now()));
                     }
                     Err(failure) => {
@@ -221,6 +225,13 @@ impl Inventory {
             }
         });
         guard
+    }
+
+    /// Sends the pod names, which can change while the instances stay the same.
+    fn publish_pods(&self, answer: &Answer) {
+        if let Some(endpoints) = answer.pods.clone() {
+            drop(self.updates.send(Update::Pods(SourceId::Inventory(self.name.clone()), endpoints)));
+        }
     }
 
     /// Sends changed answers and the health. The caller holds the state, which keeps them in order.

@@ -6,7 +6,7 @@ use test_support::{ApiSite, stderr, stdout};
 
 const TASKS: &str = r#"
 access {}
-inventory "site" { command = ["echo", "[{\"id\": \"web-1\", \"name\": \"web\", \"address\": \"web.test\"}]"] }
+inventory "site" { command = ["echo", "[{\"id\": \"web-1\", \"name\": \"web\", \"address\": \"web.test\", \"pod\": \"shop-x\", \"meta\": {\"allocation\": \"5f3a\"}}]"] }
 task { name = "fw"  command = ["true"]  condition "services" { inventory = "site"  names = ["web"] } }
 task { name = "commit"  command = ["true"]  after = ["fw"] }
 "#;
@@ -19,7 +19,9 @@ fn a_new_reference_and_an_address_need_their_roles() {
     let (team, _) = site.create(0, &root, &["-role", "admin", "-tasks", "team-*"]);
     let (reader, _) = site.create(0, &root, &["-role", "read"]);
 
-    assert!(site.quorate(0, Some(&reader), &["task", "wait", "-added", "web-1"]).status.success());
+    for name in ["web-1", "shop-x", "5f3a"] {
+        assert!(site.quorate(0, Some(&reader), &["task", "wait", "-added", name]).status.success(), "{name}");
+    }
     for path in ["/v1/wait?removed=10.0.0.9", "/v1/wait?removed=web.test", "/v1/instances/web.test"] {
         assert_eq!(site.call(0, "GET", path, Some(&reader)).0, 403, "{path}");
     }

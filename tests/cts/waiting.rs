@@ -75,6 +75,12 @@ fn a_success_needs_a_fresh_answer_and_a_clear_question() {
     let unknown = quorate(&site, 0, "task wait -json -removed wbe-3");
     let body: Value = serde_json::from_slice(&unknown.stdout).unwrap();
     assert_eq!([&body["done"], &body["seen"]], [true, false]);
+    assert!(stdout(&quorate(&site, 0, "task wait -removed wbe-3")).contains("Did you mean 'web-3'?"));
+    for wrong in ["web-3,web-4", "10.0.0.3/32", "web"] {
+        let refused = quorate(&site, 0, &format!("task wait -removed {wrong}"));
+        assert!(refused.status.code() == Some(11) && stderr(&refused).contains("does not identify"), "{refused:?}");
+        assert_eq!(site[0].call("GET", &format!("/v1/wait?removed={wrong}"), None).0, 400);
+    }
 
     // The loss of the last instance counts only after a second look.
     consul.deregister("web-3");
@@ -96,6 +102,25 @@ fn a_success_needs_a_fresh_answer_and_a_clear_question() {
     }
     assert!(quorate(&site, 0, "task wait -added web.n2.dc1 balancer").status.success());
     assert_eq!(site[0].call("GET", "/v1/wait?remove=web", None).0, 400);
+}
+
+#[test]
+fn an_id_that_equals_its_service_name_stays_valid_across_a_failover() {
+    let consul = Consul::start();
+    consul.register("web", "web", "10.0.0.4");
+    let site = found(3, &consul);
+    let (_, first) = site[2].call("GET", "/v1/wait?removed=web&timeout=1s", None);
+    let first: Value = serde_json::from_str(&first).unwrap();
+    assert_eq!([&first["done"], &first["seen"]], [false, true]);
+    consul.deregister("web");
+    assert!(quorate(&site, 2, "task wait -removed web").status.success());
+
+    site[0].kill();
+    site.wait_leader(1, &[1, 2]);
+    assert!(quorate(&site, 2, "task wait").status.success());
+    let resumed = format!("/v1/wait?removed=web&resume={}", first["id"].as_str().unwrap());
+    assert_eq!(site[2].call("GET", &resumed, None).0, 200);
+    assert_eq!(site[2].call("GET", "/v1/wait?removed=web", None).0, 400);
 }
 
 fn found(agents: usize, consul: &Consul) -> Site {

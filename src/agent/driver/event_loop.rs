@@ -408,6 +408,7 @@ impl EventLoop {
                 tracing::debug!(%query, took = ?answered.elapsed(), "the tasks have new data from {}", query.source());
                 self.coordinator.handle_data(&query, &data, time());
             }
+            Update::Pods(source, endpoints) => self.coordinator.handle_pods(source, endpoints),
             Update::Fresh { query, asked } => self.coordinator.handle_fresh(&query, asked),
             Update::Health => {
                 if let Some(faults) = self.sources.changed_faults() {

@@ -17,6 +17,9 @@ pub struct WaitBody {
     /// With `added` or `removed`: whether a source or a task has the instance, or had it lately.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seen: Option<bool>,
+    /// Advice about a name that matches no instance, such as a close match.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hint: Option<String>,
     /// The tasks that the wait is about, earlier ones first.
     pub tasks: Vec<AwaitedTask>,
     /// Why no leader has answered at the end. `tasks` is from an earlier answer then.

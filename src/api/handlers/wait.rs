@@ -12,8 +12,11 @@ use crate::access::{Need, Role, Scope, check_pattern};
 use crate::agent::handle::{Request, TasksSnapshot};
 use crate::api::bodies::{AwaitedTask, InstanceBody, InstanceTask, ObstacleBody, WaitBody};
 use crate::definition::Presence;
-use crate::rollout::wait::{Goal, InstanceName, Location, Question, Stage, Status, WaitError};
+use crate::rollout::wait::{Goal, Hint, InstanceName, Location, Question, Stage, Status, WaitError};
 use crate::task::TaskName;
+
+/// Ends the ID of a wait whose instance was found, so that the next leader does not take its name for a mistake.
+const SEEN_SUFFIX: &str = "-seen";
 
 /// Says how far a wait has come.
 pub(crate) async fn status(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
@@ -32,7 +35,8 @@ pub(crate) async fn status(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
         done: status.is_done(),
         seen: question.goal.instance().and(Some(status.is_seen)),
         tasks: status.tasks.iter().map(task).collect(),
-        id: question.id,
+        id: question.id + if status.is_seen { SEEN_SUFFIX } else { "" },
+        hint: status.hint.as_ref().map(advice),
         unanswered: None,
     };
     Ok(response(&body))
@@ -63,7 +67,8 @@ pub(crate) async fn locate(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
 
 /// Reads the query. A mistyped parameter is refused, because the caller would get the success of another wait.
 fn question(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult<Question> {
-    let mut question = Question { id: call.id(), goal: Goal::Applied, patterns: Vec::new(), roles: at.roles.clone() };
+    let mut question =
+        Question { id: call.id(), goal: Goal::Applied, patterns: Vec::new(), roles: at.roles.clone(), was_seen: false };
     for (key, value) in form_pairs(call.query) {
         match key.as_str() {
             "added" | "removed" if question.goal != Goal::Applied => {
@@ -75,7 +80,10 @@ fn question(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult<Question> {
                 check_pattern(&value).map_err(ApiError::invalid)?;
                 question.patterns.push(value);
             }
-            "resume" => question.id = value,
+            "resume" => {
+                question.was_seen = value.ends_with(SEEN_SUFFIX);
+                value.strip_suffix(SEEN_SUFFIX).unwrap_or(&value).clone_into(&mut question.id);
+            }
             "timeout" => {}
             _ => {
                 let known = "added, removed, task, timeout and resume";
@@ -84,6 +92,13 @@ fn question(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult<Question> {
         }
     }
     Ok(question)
+}
+
+fn advice(hint: &Hint) -> String {
+    match hint {
+        Hint::CloseMatch(name) => format!("Did you mean '{name}'?"),
+        Hint::Mistake(mistake) => format!("No instance has this ID yet, and {mistake}."),
+    }
 }
 
 fn describe(stage: Stage, goal: &Goal) -> &'static str {
@@ -110,7 +125,7 @@ fn obstacles(task: &TaskName, reports: &TasksSnapshot) -> Vec<ObstacleBody> {
 fn refusal(at: &AtLeader<'_>, call: &Call<'_>, error: &WaitError) -> ApiError {
     match error {
         WaitError::NoMatch(_) | WaitError::NoTask | WaitError::NoInstances => ApiError::not_found(error),
-        WaitError::Ambiguous(..) => ApiError::invalid(error),
+        WaitError::Ambiguous(..) | WaitError::NotAnInstance(..) => ApiError::invalid(error),
         WaitError::TooMany => ApiError::new(StatusCode::SERVICE_UNAVAILABLE, error),
         WaitError::AddressHidden(task) => {
             let need = Need::new(Role::Operate, Scope::Task(task.to_string()));

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+
 use super::answer::Answer;
 use super::forward;
 use crate::agent::handle::ApiRequest;
@@ -29,7 +31,8 @@ pub(super) async fn until_done(context: &ApiContext, operation: &Operation, requ
     let id = call.value("resume").unwrap_or_else(|| call.id());
     let mut last = WaitBody { request_id: call.id(), id, ..WaitBody::default() };
     loop {
-        let answer = forward::resolve(&context.handle, context.follower_requests, operation, request.clone()).await;
+        let answer =
+            forward::resolve(&context.handle, context.follower_requests, operation, resumed(request, &last)).await;
         match serde_json::from_slice::<WaitBody>(&answer.response.body) {
             // A new leader may never have seen an instance that the former one has removed.
             Ok(body) => last = WaitBody { seen: body.seen.max(last.seen), ..body },
@@ -41,4 +44,13 @@ pub(super) async fn until_done(context: &ApiContext, operation: &Operation, requ
         }
         tokio::time::sleep(PAUSE).await;
     }
+}
+
+/// The request for the next question. Once the instance was found, the wait ID tells a new leader so.
+fn resumed(request: &ApiRequest, last: &WaitBody) -> ApiRequest {
+    let mut request = request.clone();
+    if last.seen == Some(true) {
+        request.target = format!("{}&resume={}", request.target, utf8_percent_encode(&last.id, NON_ALPHANUMERIC));
+    }
+    request
 }

@@ -16,7 +16,7 @@ use crate::cli::status::sync;
 use crate::cli::table::WIDTH;
 use crate::clock;
 use crate::definition::duration;
-use crate::rollout::wait::InstanceName;
+use crate::rollout::wait::{InstanceName, Mistake, WaitError};
 
 /// The agent answers after this time at the latest, so that the command can show its progress.
 const STEP: &str = "1s";
@@ -28,7 +28,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(250);
 pub(in crate::cli) struct WaitArgs {
     #[command(flatten)]
     address: Address,
-    /// Wait until this instance passes, and each task that watches it has it: an id, or an address with an optional port
+    /// Wait until this instance passes, and each task that watches it has it: an ID, pod name, allocation ID or address
     #[arg(long, value_name = "INSTANCE", value_parser = InstanceName::parse, conflicts_with = "removed")]
     added: Vec<InstanceName>,
     /// Wait until no task can still have this instance
@@ -48,6 +48,14 @@ pub(in crate::cli) struct WaitArgs {
 /// Waits, and prints the outcome.
 pub(super) fn wait(args: &WaitArgs) -> Result<(), Failure> {
     let body = follow(args)?;
+    // A 0.4.0 leader reports any unknown name as removed.
+    if let Some(name) = args.removed.first().map(ToString::to_string)
+        && body.done
+        && body.seen == Some(false)
+        && let Some(mistake) = Mistake::in_syntax(&name)
+    {
+        return Err(Failure::new(WaitError::NotAnInstance(name, mistake).to_string()));
+    }
     if args.json {
         print_stdout(&pretty(&json!(body)))?;
     } else if body.done {
@@ -109,6 +117,7 @@ fn progress(body: &WaitBody) -> Vec<String> {
         Some(obstacle) => format!("task '{}': {} ({})", task.name, task.text, obstacle.text),
         None => format!("task '{}': {}", task.name, task.text),
     })
+    .chain(body.hint.iter().map(|hint| format!("an unknown instance. {hint}")))
     .collect()
 }
 
@@ -118,7 +127,8 @@ fn success(args: &WaitArgs, body: &WaitBody) -> String {
         (Some(name), _) => format!("Instance '{name}' is added: {tasks}"),
         (_, Some(name)) if body.seen == Some(true) => format!("Instance '{name}' is removed: {tasks}"),
         (_, Some(name)) => {
-            format!("Instance '{name}' was never seen, so check its name. None of these tasks has it: {tasks}")
+            let hint = body.hint.as_ref().map(|hint| format!(" {hint}")).unwrap_or_default();
+            format!("Instance '{name}' was never seen, so check its name.{hint} None of these tasks has it: {tasks}")
         }
         (None, None) => format!("Applied: {tasks}"),
     }

@@ -263,6 +263,11 @@ impl Order {
         Some(wanted.iter().map(|it| (it.instance, is_certain(it))).collect())
     }
 
+    /// All instances that a task in a chain may have, with repetitions.
+    pub fn possible(&self, task: &str) -> impl Iterator<Item = &Instance> {
+        self.links.get(task).into_iter().flat_map(|link| link.progress.possible()).map(|it| it.instance)
+    }
+
     /// The tasks that take outputs.
     pub fn takers(&self) -> impl Iterator<Item = &TaskName> {
         self.links.iter().filter(|(_, link)| !link.place.suppliers.is_empty()).map(|(task, _)| task)

@@ -7,10 +7,16 @@
 //! |---|---|
 //! | `selection` | which tasks a wait is about |
 //! | `instance` | which instances a caller means |
+//! | `lookup` | whether a name is an ID, a pod or an allocation, and what happens if it matches nothing |
+//! | `pods` | which instances a pod has |
+//! | `mistake` | which arguments cannot identify an instance |
 //! | `freshness` | when the sources are read again |
 
 mod freshness;
 mod instance;
+mod lookup;
+mod mistake;
+mod pods;
 mod selection;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,10 +25,13 @@ use std::time::Duration;
 use self::freshness::Freshness;
 pub use self::instance::InstanceName;
 use self::instance::{Departures, Identified};
+pub use self::lookup::Candidates;
+pub use self::mistake::Mistake;
+use self::pods::PodIndex;
 pub use self::selection::select;
 use super::chain::has_instances;
 use crate::access::ScopedRoles;
-use crate::definition::{Data, Instance, Presence, Query, TaskSpec};
+use crate::definition::{Data, Instance, PodEndpoints, Presence, Query, SourceId, TaskSpec};
 use crate::ids::TaskName;
 
 /// A wait is forgotten when its caller has not asked for so long.
@@ -64,6 +73,8 @@ pub struct Question {
     pub patterns: Vec<String>,
     /// The rights of the caller.
     pub roles: ScopedRoles,
+    /// Whether an earlier answer, possibly from another leader, found the instance.
+    pub was_seen: bool,
 }
 
 /// Why a question has no answer. Nothing has changed.
@@ -81,6 +92,9 @@ pub enum WaitError {
     /// The id, and a description of its instances.
     #[error("the id '{0}' is ambiguous: {1}. Name one by its key in `services`, or by ADDRESS:PORT")]
     Ambiguous(String, String),
+    /// The argument matches no instance, and is not the ID of one that is gone.
+    #[error("{0:?} does not identify an instance: {1}")]
+    NotAnInstance(String, Mistake),
     /// The caller has named an address, and may not see the inputs of this task.
     #[error("an address needs the role operate for the task {0}")]
     AddressHidden(TaskName),
@@ -140,6 +154,17 @@ pub struct Status {
     pub tasks: Vec<(TaskName, Stage)>,
     /// A source or a task has the instance, or had it lately.
     pub is_seen: bool,
+    /// Advice about a name that matches nothing.
+    pub hint: Option<Hint>,
+}
+
+/// What may be wrong with a name that matches nothing but is not refused.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Hint {
+    /// A known instance, pod or allocation has this similar name.
+    CloseMatch(String),
+    /// The name is a mistake, unless an instance with this ID appears.
+    Mistake(Mistake),
 }
 
 impl Status {
@@ -166,6 +191,7 @@ pub struct Waits {
     open: BTreeMap<String, Wait>,
     freshness: Freshness,
     departures: Departures,
+    pods: PodIndex,
 }
 
 #[derive(Debug)]
@@ -203,9 +229,15 @@ impl Waits {
         self.freshness.note_fresh(query, asked);
     }
 
+    /// Stores the pods behind an inventory's instances.
+    pub fn note_pods(&mut self, source: SourceId, endpoints: PodEndpoints) {
+        self.pods.update(source, endpoints);
+    }
+
     /// Forgets all other queries.
     pub fn retain(&mut self, watched: &BTreeSet<Query>) {
         self.freshness.retain(watched);
+        self.pods.retain(watched);
     }
 
     /// The queries that the sources must read again, as of the last question.
@@ -213,9 +245,16 @@ impl Waits {
         self.freshness.take_due()
     }
 
-    /// Answers a question. `tasks`: those that [`select`] has found for it.
-    pub fn ask(&mut self, question: &Question, tasks: &[Facts<'_>], now: Duration) -> Result<Status, WaitError> {
-        let identified = match question.goal.instance() {
+    /// Answers a question. `tasks`: those that [`select`] has found for it. `name`: its instance, after [`Self::resolve`].
+    pub fn ask(
+        &mut self,
+        question: &Question,
+        name: Option<&InstanceName>,
+        tasks: &[Facts<'_>],
+        candidates: &Candidates<'_>,
+        now: Duration,
+    ) -> Result<Status, WaitError> {
+        let identified = match name {
             Some(name) => name.identify(tasks, &self.departures, &question.roles)?,
             None => Identified::default(),
         };
@@ -251,12 +290,16 @@ impl Waits {
             stages.extend(stage.map(|stage| (task.spec.name.clone(), stage)));
         }
 
-        if let Some(name) = question.goal.instance()
+        let mut hint = None;
+        if let Some(name) = name
             && stages.iter().all(|(_, stage)| *stage != Stage::Reading)
         {
             name.check_unique(tasks, !is_added, &question.roles)?;
+            if !identified.is_seen() {
+                hint = self.check_unmatched(name, question, candidates)?;
+            }
         }
-        let status = Status { tasks: stages, is_seen: identified.is_seen() };
+        let status = Status { tasks: stages, is_seen: identified.is_seen() || question.was_seen, hint };
         if !status.is_done() {
             self.open.insert(question.id.clone(), wait);
         }
@@ -283,11 +326,12 @@ impl Waits {
     /// Takes the wait of a question out of the open ones, or begins it.
     fn resume(&mut self, question: &Question, is_listed: bool, now: Duration) -> Result<Wait, WaitError> {
         self.open.retain(|_, wait| now < wait.last_asked + IDLE_MAX);
+        let question = Question { was_seen: false, ..question.clone() };
         match self.open.remove(&question.id) {
-            Some(wait) if wait.question == *question => Ok(Wait { last_asked: now, ..wait }),
+            Some(wait) if wait.question == question => Ok(Wait { last_asked: now, ..wait }),
             _ if self.open.len() >= WAITS_MAX => Err(WaitError::TooMany),
             _ => Ok(Wait {
-                question: question.clone(),
+                question,
                 last_asked: now,
                 since: now,
                 was_listed: is_listed,

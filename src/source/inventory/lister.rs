@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use tokio_util::sync::DropGuard;
 
-use crate::definition::{Fault, Instance, duration};
+use crate::definition::{Fault, Instance, PodEndpoints, duration};
 
 /// How many bytes a failure quotes of a program or a server.
 pub(super) const QUOTE_MAX: usize = 512;
@@ -49,6 +49,8 @@ pub type Watch = BoxStream<'static, Result<Answer, Failure>>;
 pub struct Answer {
     /// Sorted by service, node and id.
     pub instances: Vec<Instance>,
+    /// At least one endpoint for each instance, if the source reports pods.
+    pub pods: Option<PodEndpoints>,
     /// The entries that make no instance.
     pub left_out: Vec<LeftOut>,
     /// What an operator should know, although the list counts.

@@ -3,12 +3,13 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Arc;
 
 use serde::de::{Deserialize, Deserializer, Error as _, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
 
 use super::lister::{Answer, CRITICAL, INSTANCES_MAX, PASSING};
-use crate::definition::Instance;
+use crate::definition::{Instance, PodEndpoint};
 use crate::text_file::{self, ReadError};
 
 const STATUSES: [&str; 4] = [PASSING, "warning", CRITICAL, "maintenance"];
@@ -57,11 +58,18 @@ pub(super) fn parse(output: Vec<u8>) -> Result<Answer, OutputError> {
     let text = text(output)?;
     let mut reader = serde_json::Deserializer::from_str(&text);
     let mut warning = None;
-    let instances = reader.deserialize_seq(List { warning: &mut warning })?;
+    let (instances, pods) = reader.deserialize_seq(List { warning: &mut warning })?;
     reader.end()?;
     require_unique("id", instances.iter().map(|instance| instance.id.clone()))?;
     require_unique("key", instances.iter().map(Instance::key))?;
-    Ok(Answer { warnings: warning.into_iter().collect(), ..Answer::new(instances).map_err(serde_json::Error::custom)? })
+    let endpoint =
+        |(it, pod): (&Instance, _)| PodEndpoint { instance: it.id.clone(), pod, is_ready: it.status == PASSING };
+    let pods = pods.iter().any(Option::is_some).then(|| Arc::new(instances.iter().zip(pods).map(endpoint).collect()));
+    Ok(Answer {
+        pods,
+        warnings: warning.into_iter().collect(),
+        ..Answer::new(instances).map_err(serde_json::Error::custom)?
+    })
 }
 
 /// Decodes what should be JSON, and names the formats that people give by mistake.
@@ -105,7 +113,8 @@ struct List<'a> {
 }
 
 impl<'de> Visitor<'de> for List<'_> {
-    type Value = Vec<Instance>;
+    /// The instances, and the pod name of each.
+    type Value = (Vec<Instance>, Vec<Option<String>>);
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a list of instances")
@@ -113,7 +122,8 @@ impl<'de> Visitor<'de> for List<'_> {
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Self::Value, A::Error> {
         let mut all = Vec::new();
-        while let Some(fields) = list.next_element::<Fields>()? {
+        let mut pods = Vec::new();
+        while let Some(mut fields) = list.next_element::<Fields>()? {
             let number = all.len() + 1;
             if number > INSTANCES_MAX {
                 return Err(A::Error::custom(format_args!("it passes the limit of {INSTANCES_MAX} instances")));
@@ -123,9 +133,11 @@ impl<'de> Visitor<'de> for List<'_> {
                     format!("instance {number} has the field {name:?} twice; the last one counts")
                 });
             }
-            all.push(fields.instance().map_err(|why| A::Error::custom(format_args!("instance {number}: {why}")))?);
+            let invalid = |why| A::Error::custom(format_args!("instance {number}: {why}"));
+            pods.push(Some(fields.text("pod").map_err(invalid)?).filter(|pod| !pod.is_empty()));
+            all.push(fields.instance().map_err(invalid)?);
         }
-        Ok(all)
+        Ok((all, pods))
     }
 }
 

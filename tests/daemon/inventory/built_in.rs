@@ -42,6 +42,27 @@ fn kubernetes_is_read_in_pages_and_listed_again_when_its_history_is_gone() {
 }
 
 #[test]
+fn a_pod_name_identifies_an_instance_but_never_reaches_or_triggers_a_task() {
+    let server = Server::start(|path, step| {
+        let target = json!({"kind": "Pod", "name": if step == 0 { "shop-old" } else { "shop-new" }});
+        let endpoint = json!({"addresses": ["10.1.0.1"], "targetRef": target, "conditions": {"ready": step < 2}});
+        let metadata = json!({"name": "web", "labels": {"kubernetes.io/service-name": "web"}});
+        let slice = json!({"metadata": metadata, "ports": [{"port": 80}, {"port": 443}], "endpoints": [endpoint]});
+        (!path.contains("watch=true")).then(|| json!({"metadata": {"resourceVersion": "1"}, "items": [slice]}))
+    });
+    let sandbox = Sandbox::new();
+    let agent = sandbox.start(&config(&format!("kubernetes {{ address = {:?} }}", server.address)));
+    let waits = |words: &[&str]| quorate(&sandbox, &agent, &[&["task", "wait"], words].concat()).status.success();
+    assert!(waits(&["-added=shop-old"]) && !waits(&["-removed=shop-old", "-timeout=1s"]));
+    server.advance();
+    assert!(waits(&["-added=shop-new"]) && waits(&["-removed=shop-old"]));
+    server.advance();
+    assert!(waits(&["-removed=shop-new"]));
+    assert_eq!(runs(&sandbox), [2, 0]);
+    assert!(!std::fs::read_to_string(sandbox.path("inputs")).unwrap().contains("shop-"));
+}
+
+#[test]
 fn nomad_is_watched_with_one_connection_and_a_client_that_hangs_stops_nothing() {
     let server = Server::start(|path, step| {
         let each = |item: fn(String) -> Value| (0..=step).map(|number| item(format!("a{number}"))).collect();

@@ -1,4 +1,4 @@
-//! Finds the instances that a caller means with an id or an address.
+//! Finds the instances that a caller means with an ID, a pod name, an allocation ID or an address.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
@@ -9,24 +9,32 @@ use crate::access::{Role, ScopedRoles};
 use crate::definition::{Instance, Query};
 
 /// So many instances are remembered after they have left their source.
-const DEPARTURES_MAX: usize = 1_024;
+pub(super) const DEPARTURES_MAX: usize = 1_024;
 /// So many instances with one id are named in a refusal.
 const NAMED_MAX: usize = 5;
+/// The `meta` keys that name a workload. They are set by the Nomad inventory, Consul's service mesh and its catalog sync.
+const WORKLOAD_KEYS: [&str; 3] = ["allocation", "pod-name", "external-k8s-ref-name"];
+/// Nomad's service IDs, in Consul too, consist of this prefix, the allocation ID and further parts.
+const NOMAD_PREFIX: &str = "_nomad-task-";
 
-/// The id of an instance, its key in `services`, or `ADDRESS[:PORT]`. An id can look like an address, so all are tried.
+/// An instance ID, a key in `services`, `ADDRESS[:PORT]`, or a workload: a pod or an allocation.
+///
+/// An ID can look like an address, so both are tried.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InstanceName {
     text: String,
     host: String,
     ip: Option<IpAddr>,
     port: Option<u16>,
+    /// Set if the name may be a workload: the instance IDs that inventories report for a pod with this name.
+    pod_instances: Option<BTreeSet<String>>,
 }
 
 /// What is known about the instances with one name.
 #[derive(Debug, Default)]
 pub(super) struct Identified {
     services: BTreeSet<String>,
-    /// The name is that of a machine, which may have instances of further services.
+    /// The name is that of a machine or a workload, which may have instances of further services.
     is_host: bool,
 }
 
@@ -51,14 +59,36 @@ impl InstanceName {
             _ => (text, None),
         };
         if host.is_empty() {
-            return Err(format!("{text:?} names no instance: give its id, or ADDRESS[:PORT]"));
+            return Err(format!("{text:?} names no instance: give an ID, a pod name or ADDRESS[:PORT]"));
         }
-        Ok(Self { text: text.to_owned(), host: host.to_owned(), ip: parse_ip(host), port })
+        Ok(Self { text: text.to_owned(), host: host.to_owned(), ip: parse_ip(host), port, pod_instances: None })
     }
 
     /// Whether the caller means this instance.
     pub fn matches(&self, instance: &Instance) -> bool {
-        self.is_id_of(instance) || self.is_address_of(instance)
+        self.is_id_of(instance) || self.is_address_of(instance) || self.is_workload_of(instance)
+    }
+
+    /// Whether the name could be that of a pod that no inventory has reported to this leader.
+    pub fn may_be_unknown_pod(&self) -> bool {
+        self.pod_instances.as_ref().is_some_and(BTreeSet::is_empty)
+    }
+
+    pub(super) fn is_known_pod(&self) -> bool {
+        self.pod_instances.as_ref().is_some_and(|ids| !ids.is_empty())
+    }
+
+    pub(super) fn is_ip(&self) -> bool {
+        self.ip.is_some()
+    }
+
+    /// The name without the prefix that `kubectl get -o name` prints.
+    pub(super) fn workload(&self) -> &str {
+        self.text.strip_prefix("pod/").unwrap_or(&self.text)
+    }
+
+    pub(super) fn as_workload(&self, pod_instances: BTreeSet<String>) -> Self {
+        Self { pod_instances: Some(pod_instances), ..self.clone() }
     }
 
     /// Looks the name up in these tasks and their sources.
@@ -72,14 +102,14 @@ impl InstanceName {
         let departed = departures.0.iter().filter(|(query, it)| self.matches(it) && is_watched(query));
         let current = tasks.iter().flat_map(|task| task.listed.iter().chain(&task.applied)).copied();
         let found: Vec<&Instance> = current.chain(departed.map(|(_, instance)| instance)).collect();
-        let is_address = self.ip.is_some() || found.iter().any(|it| !self.is_id_of(it));
+        let is_address = self.ip.is_some() || found.iter().any(|it| !self.is_id_of(it) && !self.is_workload_of(it));
         let is_hidden =
             |task: &&Facts<'_>| !task.queries.is_empty() && !roles.allow_task(Role::Operate, &task.spec.name);
         if is_address && let Some(task) = tasks.iter().find(is_hidden) {
             return Err(WaitError::AddressHidden(task.spec.name.clone()));
         }
         let services = found.iter().map(|it| it.name.clone()).collect();
-        Ok(Identified { services, is_host: is_address && self.port.is_none() })
+        Ok(Identified { services, is_host: (is_address || self.pod_instances.is_some()) && self.port.is_none() })
     }
 
     /// Refuses an id that several instances have. `counts_applied`: also those that only a task still has.
@@ -111,8 +141,17 @@ impl InstanceName {
         Err(WaitError::Ambiguous(self.text.clone(), text))
     }
 
-    fn is_id_of(&self, instance: &Instance) -> bool {
+    pub(super) fn is_id_of(&self, instance: &Instance) -> bool {
         self.text.strip_prefix(&instance.id).is_some_and(|rest| rest.is_empty() || self.text == instance.key())
+    }
+
+    fn is_workload_of(&self, instance: &Instance) -> bool {
+        let Some(pod_instances) = &self.pod_instances else { return false };
+        // This also matches the short form that Nomad's CLI prints, which is the first group of the UUID.
+        let after_allocation = instance.id.strip_prefix(NOMAD_PREFIX).and_then(|rest| rest.strip_prefix(&self.text));
+        pod_instances.contains(&instance.id)
+            || after_allocation.is_some_and(|rest| rest.starts_with('-'))
+            || workloads(instance).any(|name| name == self.workload())
     }
 
     fn is_address_of(&self, instance: &Instance) -> bool {
@@ -122,6 +161,11 @@ impl InstanceName {
                 None => instance.address.eq_ignore_ascii_case(&self.host),
             }
     }
+}
+
+/// The pod names and allocation IDs in an instance's metadata.
+pub(super) fn workloads(instance: &Instance) -> impl Iterator<Item = &str> {
+    WORKLOAD_KEYS.iter().filter_map(|key| instance.meta.get(*key)).map(String::as_str)
 }
 
 impl fmt::Display for InstanceName {
@@ -148,6 +192,10 @@ impl Identified {
 }
 
 impl Departures {
+    pub(super) fn iter(&self) -> impl Iterator<Item = &(Query, Instance)> {
+        self.0.iter()
+    }
+
     /// Remembers the instances that an answer has lost.
     pub(super) fn note(&mut self, query: &Query, before: &[Instance], after: &[Instance]) {
         fn place(instance: &Instance) -> (&str, &str, u16) {

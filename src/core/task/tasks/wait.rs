@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::access::{Role, ScopedRoles};
 use crate::definition::{Instance, Presence, Query};
-use crate::rollout::wait::{self, Facts, InstanceName, Location, Question, Status, WaitError};
+use crate::rollout::wait::{self, Candidates, Facts, InstanceName, Location, Question, Status, WaitError};
 use crate::task::holds::Holds;
 use crate::task::slot::{Moment, Slot};
 use crate::task::slots::Slots;
@@ -25,8 +25,19 @@ impl WaitHandler<'_> {
         let specs: Vec<_> = existing.map(|slot| &*slot.definition.spec).collect();
         let status = wait::select(question, &specs).and_then(|selected| {
             let ids = selected.iter().filter_map(|spec| self.slots.named(&spec.name));
-            let facts: Vec<_> = ids.map(|id| self.facts(&self.slots[id], question.goal.instance())).collect();
-            waits.ask(question, &facts, at.mono)
+            let slots: Vec<_> = ids.map(|id| &self.slots[id]).collect();
+            let candidates = question.goal.instance().map(|_| self.candidates(&slots)).unwrap_or_default();
+            let name = question.goal.instance().map(|name| waits.resolve(name, &candidates));
+            let mut facts: Vec<_> = slots.iter().map(|slot| self.facts(slot, name.as_ref())).collect();
+            if name.as_ref().is_some_and(InstanceName::may_be_unknown_pod) {
+                for (facts, slot) in facts.iter_mut().zip(&slots) {
+                    let seems_removed = facts.presence == Presence::Absent && !facts.is_current;
+                    if seems_removed && waits.has_unnamed_pod(&self.candidates(&[slot])) {
+                        facts.presence = Presence::Unknown;
+                    }
+                }
+            }
+            waits.ask(question, name.as_ref(), &facts, &candidates, at.mono)
         });
         self.sources.waits = waits;
         status
@@ -35,8 +46,21 @@ impl WaitHandler<'_> {
     /// Says which of a caller's tasks have an instance.
     pub(crate) fn locate(&self, name: &InstanceName, roles: &ScopedRoles) -> Result<Vec<Location>, WaitError> {
         let visible = self.slots.iter().filter(|it| it.definition.exists() && roles.allow_task(Role::Read, it.name()));
-        let facts: Vec<_> = visible.map(|slot| self.facts(slot, Some(name))).collect();
-        self.sources.waits.locate(name, &facts, roles)
+        let slots: Vec<_> = visible.collect();
+        let name = self.sources.waits.resolve(name, &self.candidates(&slots));
+        let facts: Vec<_> = slots.iter().map(|slot| self.facts(slot, Some(&name))).collect();
+        self.sources.waits.locate(&name, &facts, roles)
+    }
+
+    /// The instances that these tasks may have, and those that their sources list.
+    fn candidates<'a>(&'a self, slots: &[&'a Slot]) -> Candidates<'a> {
+        let queries: BTreeSet<&Query> = slots.iter().flat_map(|slot| slot.definition.queries.iter()).collect();
+        let answers = queries.iter().filter_map(|query| self.sources.newest(query));
+        let mut instances: Vec<_> = answers.flat_map(|answer| answer.data.instances()).collect();
+        for slot in slots {
+            instances.extend(slot.applied().instances().chain(self.sources.order.possible(slot.name())));
+        }
+        Candidates { queries, instances }
     }
 
     /// What a task has applied and what its sources list. With a name, also whether the task has that instance.

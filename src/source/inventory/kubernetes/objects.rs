@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use crate::definition::Instance;
+use crate::definition::{Instance, PodEndpoint};
 use crate::source::inventory::client::nullable;
 use crate::source::inventory::lister::{Answer, Failure, LeftOut, status};
 use crate::source::inventory::settings::Kubernetes;
@@ -73,7 +73,13 @@ impl Objects {
             let ports = if slice.ports.is_empty() { &no_port[..] } else { &slice.ports };
             for endpoint in &slice.endpoints {
                 let Some(address) = endpoint.addresses.first() else { continue };
-                let backend = Backend { service, address, node: &endpoint.node_name, is_ready: endpoint.is_ready() };
+                let backend = Backend {
+                    service,
+                    address,
+                    node: &endpoint.node_name,
+                    is_ready: endpoint.is_ready(),
+                    endpoints: &[endpoint],
+                };
                 for port in ports {
                     found.add(&backend, port, port.number);
                 }
@@ -86,10 +92,12 @@ impl Objects {
         if !self.nodes.is_empty() && self.nodes.values().all(|node| node.address(kind, false).is_none()) {
             return Err(Failure::new(format_args!("no node has an {kind}")).advising("check `node_address`"));
         }
-        let mut with_ready_pod = BTreeSet::new();
+        let mut by_node = BTreeMap::<_, Vec<&Endpoint>>::new();
         for slice in self.slices.values() {
-            let ready = slice.endpoints.iter().filter(|endpoint| endpoint.is_ready());
-            with_ready_pod.extend(ready.filter_map(|endpoint| Some((slice.service()?, endpoint.node_name.as_str()))));
+            let Some(service) = slice.service() else { continue };
+            for endpoint in &slice.endpoints {
+                by_node.entry((service, endpoint.node_name.as_str())).or_default().push(endpoint);
+            }
         }
         for (service, Service { spec, .. }) in &self.services {
             let ports: Vec<&Port> = spec.ports.iter().filter(|port| port.on_nodes != 0).collect();
@@ -103,9 +111,12 @@ impl Objects {
                 } else if let Some(address) =
                     node.address(kind, spec.ip_families.first().is_some_and(|it| it == "IPv6"))
                 {
-                    let forwards = spec.external_traffic_policy != "Local"
-                        || with_ready_pod.contains(&(service.as_str(), name.as_str()));
-                    let backend = Backend { service, address, node: name, is_ready: node.is_ready() && forwards };
+                    let is_local = spec.external_traffic_policy == "Local";
+                    let local = by_node.get(&(service.as_str(), name.as_str())).filter(|_| is_local);
+                    let endpoints = local.map(Vec::as_slice).unwrap_or_default();
+                    let forwards = !is_local || endpoints.iter().any(|it| it.is_ready());
+                    let backend =
+                        Backend { service, address, node: name, is_ready: node.is_ready() && forwards, endpoints };
                     for port in &ports {
                         found.add(&backend, port, port.on_nodes);
                     }
@@ -138,6 +149,8 @@ struct Backend<'a> {
     address: &'a str,
     node: &'a str,
     is_ready: bool,
+    /// The endpoints that it depends on. Empty for a node that forwards to the whole cluster.
+    endpoints: &'a [&'a Endpoint],
 }
 
 /// Collects instances.
@@ -146,6 +159,7 @@ struct Found<'a> {
     namespace: &'a str,
     port_name: Option<&'a str>,
     by_id: BTreeMap<String, Instance>,
+    pods: BTreeSet<PodEndpoint>,
     left_out: BTreeSet<LeftOut>,
     /// The services that have a port with another name.
     with_other_ports: BTreeSet<String>,
@@ -157,9 +171,12 @@ impl Found<'_> {
             self.with_other_ports.insert(backend.service.to_owned());
             return;
         }
-        let Backend { service, address, node, is_ready } = *backend;
+        let Backend { service, address, node, is_ready, endpoints } = *backend;
         let protocol = port.protocol.as_deref().unwrap_or("TCP");
         let id = format!("{service}-{address}-{number}-{}", protocol.to_lowercase());
+        let pods = endpoints.iter().map(|it| (it.pod(), it.is_ready()));
+        let pods = pods.chain(endpoints.is_empty().then_some((None, is_ready)));
+        self.pods.extend(pods.map(|(pod, is_ready)| PodEndpoint { instance: id.clone(), pod, is_ready }));
         // An endpoint that moves is in two slices for a moment.
         if !is_ready && self.by_id.contains_key(&id) {
             return;
@@ -188,7 +205,7 @@ impl Found<'_> {
             self.leave_out(format!("service {service}"), format!("it has no port named {wanted:?}"));
         }
         let left_out = self.left_out.into_iter().collect();
-        Ok(Answer { left_out, ..Answer::new(self.by_id.into_values().collect())? })
+        Ok(Answer { left_out, pods: Some(self.pods.into()), ..Answer::new(self.by_id.into_values().collect())? })
     }
 
     fn leave_out(&mut self, entry: String, reason: String) {
@@ -251,6 +268,13 @@ struct Endpoint {
     conditions: EndpointConditions,
     #[serde(deserialize_with = "nullable")]
     node_name: String,
+    target_ref: Option<TargetRef>,
+}
+
+#[derive(PartialEq, Deserialize)]
+struct TargetRef {
+    kind: Option<String>,
+    name: Option<String>,
 }
 
 #[derive(Default, PartialEq, Deserialize)]
@@ -259,6 +283,10 @@ struct EndpointConditions {
 }
 
 impl Endpoint {
+    fn pod(&self) -> Option<String> {
+        self.target_ref.as_ref().filter(|it| it.kind.as_deref().is_none_or(|kind| kind == "Pod"))?.name.clone()
+    }
+
     fn is_ready(&self) -> bool {
         self.conditions.ready.unwrap_or(true)
     }
@@ -377,12 +405,16 @@ mod tests {
             let expected = [(1, "passing"), (2, second), (3, "critical")];
             let expected = expected.map(|(number, status)| format!("web-10.0.0.{number}-30080-tcp {status}"));
             assert_eq!(listed(&objects, Some("InternalIP")).unwrap(), expected);
+            let settings = Kubernetes { node_address: Some("InternalIP"), ..Kubernetes::default() };
+            let pods = objects.answer(&settings, "shop").unwrap().pods.unwrap();
+            let pods: Vec<_> = pods.iter().map(|it| it.pod.as_deref()).collect();
+            assert_eq!(pods, [(policy == "Local").then_some("web-x"), None, None]);
         }
         assert!(listed(&objects, Some("ExternalIP")).is_err());
     }
 
     fn on_first_node() -> Value {
-        json!([{"addresses": ["10.1.0.1"], "nodeName": "n1"}])
+        json!([{"addresses": ["10.1.0.1"], "nodeName": "n1", "targetRef": {"kind": "Pod", "name": "web-x"}}])
     }
 
     fn slice(name: &str, endpoints: &Value) -> Slice {

@@ -1,8 +1,10 @@
 //! Callers that wait for tasks.
 
+mod names;
+
 use super::*;
 use crate::access::ScopedRoles;
-use crate::rollout::wait::{Goal, InstanceName, Question, Stage, WaitError};
+use crate::rollout::wait::{Goal, InstanceName, Question, Stage, Status, WaitError};
 
 #[test]
 fn a_hundred_callers_share_two_reads_and_none_gets_an_older_one() {
@@ -111,20 +113,26 @@ fn name(text: &str) -> InstanceName {
 
 fn question(goal: Goal, patterns: &[&str]) -> Question {
     let patterns = patterns.iter().map(ToString::to_string).collect();
-    Question { id: "caller".to_owned(), goal, patterns, roles: ScopedRoles::everything() }
+    Question { id: "caller".to_owned(), goal, patterns, roles: ScopedRoles::everything(), was_seen: false }
 }
 
 impl World {
-    /// Asks, with sources that answer at once. Returns the tasks that are not done.
-    fn open(&mut self, question: &Question) -> Vec<String> {
+    /// Asks, with sources that answer at once.
+    fn wait_status(&mut self, question: &Question) -> Result<Status, WaitError> {
         self.pass(1.0);
         let at = self.now;
-        let mut status = self.tasks.waits().ask(question, at).unwrap();
+        let mut status = self.tasks.waits().ask(question, at)?;
         for query in self.tasks.sources.waits.poll_refresh() {
             self.tasks.sources.waits.note_fresh(&query, at.mono);
-            status = self.tasks.waits().ask(question, at).unwrap();
+            status = self.tasks.waits().ask(question, at)?;
         }
         self.pass(1.0);
+        Ok(status)
+    }
+
+    /// The tasks that are not done.
+    fn open(&mut self, question: &Question) -> Vec<String> {
+        let status = self.wait_status(question).unwrap();
         let open = status.tasks.iter().filter(|(_, stage)| *stage != Stage::Done);
         open.map(|(task, stage)| format!("{task} {stage:?}")).collect()
     }

@@ -1,0 +1,81 @@
+//! Looks up a caller's argument among all instances and pods that the selected tasks know.
+
+use std::collections::BTreeSet;
+
+use super::instance::workloads;
+use super::mistake::close_match;
+use super::{Goal, Hint, InstanceName, Mistake, Question, WaitError, Waits};
+use crate::definition::{Instance, Query, SourceId};
+
+/// What a caller's argument can refer to.
+#[derive(Debug, Default)]
+pub struct Candidates<'a> {
+    /// The queries of the selected tasks.
+    pub queries: BTreeSet<&'a Query>,
+    /// The instances that those queries list or that the tasks may still have, with repetitions.
+    pub instances: Vec<&'a Instance>,
+}
+
+impl Candidates<'_> {
+    fn sources(&self) -> BTreeSet<SourceId> {
+        self.queries.iter().map(|query| query.source()).collect()
+    }
+}
+
+impl Waits {
+    /// Lets a name also match the instances of a pod or an allocation, unless it is an instance ID.
+    pub fn resolve(&self, name: &InstanceName, candidates: &Candidates<'_>) -> InstanceName {
+        if name.is_ip() || self.current_and_departed(candidates).any(|it| name.is_id_of(it)) {
+            return name.clone();
+        }
+        let sources = candidates.sources();
+        name.as_workload(sources.iter().flat_map(|source| self.pods.instances_of(name.workload(), source)).collect())
+    }
+
+    /// Whether one of a task's instances came from a pod that this leader never saw. Any unknown name could be that pod.
+    pub fn has_unnamed_pod(&self, task: &Candidates<'_>) -> bool {
+        task.queries.iter().any(|query| {
+            let Some(endpoints) = self.pods.endpoints(&query.source()) else { return false };
+            let named: BTreeSet<&String> = endpoints.map(|it| &it.instance).collect();
+            task.instances.iter().any(|it| query.may_list(&it.name) && !named.contains(&it.id))
+        })
+    }
+
+    /// Refuses a name that matches nothing if it cannot identify an instance. Otherwise returns a hint, if there is one.
+    pub(super) fn check_unmatched(
+        &self,
+        name: &InstanceName,
+        question: &Question,
+        candidates: &Candidates<'_>,
+    ) -> Result<Option<Hint>, WaitError> {
+        if question.was_seen || name.is_known_pod() || name.is_ip() {
+            return Ok(None);
+        }
+        let text = name.to_string();
+        if let Some(mistake) = Mistake::in_syntax(&text) {
+            return Err(WaitError::NotAnInstance(text, mistake));
+        }
+        match candidates.instances.iter().find_map(|it| Mistake::as_group_of(&text, it)) {
+            // An instance that does not pass yet is not listed, and its ID may be the name of its service or node.
+            Some(mistake) if matches!(question.goal, Goal::Added(_)) => Ok(Some(Hint::Mistake(mistake))),
+            Some(mistake) => Err(WaitError::NotAnInstance(text, mistake)),
+            None if matches!(question.goal, Goal::Added(_)) => Ok(None),
+            None => Ok(self.close_match(&text, candidates).map(Hint::CloseMatch)),
+        }
+    }
+
+    fn close_match(&self, text: &str, candidates: &Candidates<'_>) -> Option<String> {
+        let instances = || self.current_and_departed(candidates);
+        let ids: BTreeSet<&str> = instances().map(|it| it.id.as_str()).collect();
+        let sources = candidates.sources();
+        let endpoints = sources.iter().filter_map(|source| self.pods.endpoints(source)).flatten();
+        // An inventory also has pods of services that the caller's tasks do not watch.
+        let pods = endpoints.filter(|it| ids.contains(it.instance.as_str())).filter_map(|it| it.pod.as_deref());
+        close_match(text, ids.iter().copied().chain(pods).chain(instances().flat_map(workloads))).map(str::to_owned)
+    }
+
+    fn current_and_departed<'a>(&'a self, candidates: &'a Candidates<'_>) -> impl Iterator<Item = &'a Instance> {
+        let departed = self.departures.iter().filter(|(query, _)| candidates.queries.contains(query));
+        candidates.instances.iter().copied().chain(departed.map(|(_, instance)| instance))
+    }
+}

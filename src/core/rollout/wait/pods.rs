@@ -1,0 +1,53 @@
+//! Translates pod names to instance IDs.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use super::instance::DEPARTURES_MAX;
+use crate::definition::{PodEndpoint, PodEndpoints, Query, SourceId};
+
+/// The current and recently deleted endpoints of each inventory that reports pods.
+#[derive(Debug, Default)]
+pub(super) struct PodIndex(BTreeMap<SourceId, Endpoints>);
+
+#[derive(Debug, Default)]
+struct Endpoints {
+    current: PodEndpoints,
+    /// Newest first. None of them is ready.
+    former: VecDeque<PodEndpoint>,
+}
+
+impl PodIndex {
+    pub(super) fn update(&mut self, source: SourceId, endpoints: PodEndpoints) {
+        let Endpoints { current, former } = self.0.entry(source).or_default();
+        for old in current.difference(&endpoints) {
+            if !endpoints.contains(&PodEndpoint { is_ready: !old.is_ready, ..old.clone() }) {
+                former.truncate(DEPARTURES_MAX - 1);
+                former.push_front(PodEndpoint { is_ready: false, ..old.clone() });
+            }
+        }
+        *current = endpoints;
+    }
+
+    pub(super) fn retain(&mut self, watched: &BTreeSet<Query>) {
+        self.0.retain(|source, _| watched.iter().any(|query| query.source() == *source));
+    }
+
+    /// The IDs of a pod's instances. An instance that another pod has taken over, such as a reused address, is excluded.
+    pub(super) fn instances_of(&self, pod: &str, source: &SourceId) -> Vec<String> {
+        let Some(endpoints) = self.0.get(source) else { return Vec::new() };
+        let is_served = |id: &str| endpoints.current.iter().any(|it| it.is_ready && it.instance == id);
+        let own = endpoints.all().filter(|it| it.pod.as_deref() == Some(pod));
+        own.filter(|it| it.is_ready || !is_served(&it.instance)).map(|it| it.instance.clone()).collect()
+    }
+
+    /// All known endpoints of a source, or `None` if the source reports no pods.
+    pub(super) fn endpoints(&self, source: &SourceId) -> Option<impl Iterator<Item = &PodEndpoint> + use<'_>> {
+        self.0.get(source).map(Endpoints::all)
+    }
+}
+
+impl Endpoints {
+    fn all(&self) -> impl Iterator<Item = &PodEndpoint> {
+        self.current.iter().chain(&self.former)
+    }
+}

@@ -1,0 +1,119 @@
+//! The names that callers give: pods, allocations and mistakes.
+
+use std::sync::Arc;
+
+use super::*;
+use crate::definition::PodEndpoint;
+use crate::rollout::wait::{Hint, Mistake};
+
+const DONE: [&str; 0] = [];
+
+#[test]
+fn a_pod_is_removed_when_all_its_instances_are_even_if_it_is_already_deleted() {
+    for pods in ["x=a !y=b !y=c", "x=a"] {
+        let mut world = balancer("a:1 b:1 c:1");
+        world.pods("x=a y=b y=c");
+        assert_eq!(world.open(&question(Goal::Added(name("y")), &[])), DONE);
+        world.pods(pods);
+        assert_eq!(world.open(&removed("pod/y")), ["lb StillListed"]);
+        world.register("a:1 c:1");
+        world.apply_all();
+        world.register("a:1");
+        assert_eq!(world.open(&removed("y")), ["lb Applying"]);
+        assert_eq!(world.open(&removed("another")), DONE);
+        world.apply_all();
+        assert_eq!(world.open(&removed("y")), DONE);
+    }
+}
+
+#[test]
+fn a_pod_does_not_wait_for_an_instance_that_another_pod_serves() {
+    let mut world = balancer("a:1");
+    world.pods("x=a y=a");
+    assert_eq!(world.open(&removed("x")), ["lb StillListed"]);
+    world.pods("!x=a y=a");
+    assert_eq!(world.open(&removed("x")), DONE);
+}
+
+#[test]
+fn an_instance_whose_pod_the_leader_never_saw_may_belong_to_any_unknown_pod() {
+    let mut world = balancer("a:1 b:1");
+    world.pods("x=a");
+    world.register("a:1");
+    assert_eq!(world.open(&removed("y")), ["lb Applying"]);
+    world.apply_all();
+    assert_eq!(world.open(&removed("y")), DONE);
+}
+
+#[test]
+fn an_allocation_is_found_in_the_service_ids_that_nomad_registers() {
+    let id = "5f3a9c1e-77b0-4c2d-8e41-0a6d2b9f3c55";
+    let mut world = balancer(&format!("_nomad-task-{id}-group-web-web-http:1 _nomad-task-{id}-group-web-web-tls:2"));
+    for text in [id, &id[..8]] {
+        assert_eq!(world.open(&removed(text)), ["lb StillListed"]);
+    }
+    assert_eq!(world.open(&removed("5f")), DONE);
+}
+
+#[test]
+fn a_mistake_is_refused_unless_it_is_a_current_or_recent_id() {
+    for (text, mistake) in [("a,b", Mistake::List), ("10.0.0.1/32", Mistake::Address), ("web", Mistake::Service)] {
+        let mut world = balancer("a:1");
+        assert_eq!(world.wait_status(&removed(text)), Err(WaitError::NotAnInstance(text.to_owned(), mistake)));
+        assert_eq!(world.open(&Question { was_seen: true, ..removed(text) }), DONE);
+        world.register(&format!("a:1 {text}:2"));
+        assert_eq!(world.open(&removed(text)), ["lb StillListed"]);
+        world.register("a:1");
+        world.apply_all();
+        world.pods(&format!("{text}=a"));
+        assert_eq!(world.open(&removed(text)), DONE, "the ID also wins over a pod name");
+    }
+}
+
+#[test]
+fn a_service_or_node_name_is_refused_while_a_device_has_its_instances() {
+    for (text, mistake) in [("web", Mistake::Service), ("n1", Mistake::Node)] {
+        let mut world = balancer("a:1");
+        let instance = Instance { node: "n1".to_owned(), ..listed("a:1").instances()[0].clone() };
+        world.data(&service("web"), Data::Services(vec![instance].into()));
+        world.apply_all();
+        let added = world.wait_status(&question(Goal::Added(name(text)), &[])).unwrap();
+        assert_eq!((added.is_done(), added.hint), (false, Some(Hint::Mistake(mistake))));
+        world.register("");
+        assert_eq!(world.wait_status(&removed(text)), Err(WaitError::NotAnInstance(text.to_owned(), mistake)));
+        world.apply_all();
+        assert_eq!(world.open(&removed(text)), DONE);
+    }
+}
+
+#[test]
+fn only_pods_of_the_selected_tasks_are_suggested() {
+    let mut world = balancer("a:1");
+    world.pods("shop-1=a vault-1=unwatched");
+    assert_eq!(world.wait_status(&removed("shop1")).unwrap().hint, Some(Hint::CloseMatch("shop-1".to_owned())));
+    assert_eq!(world.wait_status(&removed("vault1")).unwrap().hint, None);
+}
+
+fn balancer(instances: &str) -> World {
+    let mut world = chain(&["lb"]);
+    world.register(instances);
+    world.apply_all();
+    world
+}
+
+fn removed(text: &str) -> Question {
+    question(Goal::Removed(name(text)), &[])
+}
+
+impl World {
+    /// Reports endpoints, each written as `pod=instance`. A leading `!` marks one that is not ready.
+    fn pods(&mut self, text: &str) {
+        let endpoint = |(pod, instance): (&str, &str)| PodEndpoint {
+            instance: instance.to_owned(),
+            pod: Some(pod.trim_start_matches('!').to_owned()),
+            is_ready: !pod.starts_with('!'),
+        };
+        let endpoints = text.split(' ').filter_map(|word| word.split_once('=')).map(endpoint).collect();
+        self.tasks.sources.waits.note_pods(service("web").source(), Arc::new(endpoints));
+    }
+}
