@@ -32,6 +32,11 @@ fn site_example() {
 }
 
 #[test]
+fn pipeline() {
+    passes("scripts/pipeline-test");
+}
+
+#[test]
 fn inventories() {
     passes("scripts/inventory-test http-sd");
 }
