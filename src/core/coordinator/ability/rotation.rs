@@ -68,7 +68,7 @@ impl Rotation {
             return Duration::ZERO;
         }
         let failures = &self.own.failures;
-        if self.has_symptoms_of(record) {
+        if record.hit_limit == failures.hit_limit && self.has_symptoms_of(record) {
             let is_inherited = self.longest_healthy < ONSET && !failures.is_empty();
             let weight = if is_inherited { INHERITED_WEIGHT } else { 0 };
             return backoff(repeats.saturating_add(weight), failures.hit_limit);
