@@ -574,8 +574,8 @@ impl World {
         }
     }
 
-    fn carry_out(&mut self, life: Life, output: Output) {
-        self.trace(|| match &output {
+    fn trace_output(&self, life: Life, output: &Output) {
+        self.trace(|| match output {
             Output::Propose(_, entries) => {
                 let keys: Vec<_> = entries.iter().filter(|it| it.value.is_some()).map(|it| &it.key).collect();
                 // With the hash, two traces are equal only if they have stored the same bytes.
@@ -589,6 +589,10 @@ impl World {
             Output::Lease(_) | Output::Publish | Output::Watch(_) => String::new(),
             other => format!("n{} {other:?}", life.host + 1),
         });
+    }
+
+    fn carry_out(&mut self, life: Life, output: Output) {
+        self.trace_output(life, &output);
         match &output {
             Output::Run(start) => self.check_start(life, start, &self.hosts[life.host].id.clone()),
             Output::Assign(start, member) => self.check_start(life, start, member),
