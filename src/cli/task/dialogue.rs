@@ -25,8 +25,10 @@ use crate::cli::pause::Force;
 /// The pause before a request for a busy task is repeated.
 const REPEAT_PAUSE: Duration = Duration::from_millis(250);
 
-/// How often a plan is requested again after its response was lost.
+/// How often a plan is requested again after its response was lost, or a change of leader interrupted it.
 const PLAN_RETRIES: usize = 2;
+/// How leaders report an interrupted plan. Its error code is that of any failed plan.
+const INTERRUPTED: &str = "error: it was interrupted: ";
 
 /// Part of the error from a 0.4 leader, which does not record task directories.
 const NO_DIRECTORIES: &str = "unknown field `directory`";
@@ -170,11 +172,12 @@ impl Dialogue<'_> {
 
     /// Asks for the plan. Nothing changes, so the request can be repeated.
     pub(super) fn plan(&self, request: &DeployRequest) -> Report {
-        let mut retries = if self.client.can_fail_over() { PLAN_RETRIES } else { 0 };
+        let mut retries = if self.flags.inspect || self.client.can_fail_over() { PLAN_RETRIES } else { 0 };
         loop {
             let endpoint = self.endpoint().with("run", "inspect").flag("speculative", self.flags.inspect);
             let report = self.begin(endpoint, request);
-            if report.outcome != ChangeOutcome::Unknown || retries == 0 {
+            let was_interrupted = report.json["error"]["message"].as_str().is_some_and(|it| it.contains(INTERRUPTED));
+            if retries == 0 || !(was_interrupted || report.outcome == ChangeOutcome::Unknown) {
                 return report;
             }
             retries -= 1;

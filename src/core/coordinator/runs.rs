@@ -20,7 +20,7 @@ use crate::delegation::exits::Receipt;
 use crate::journal::{self, Begun, JournalEntry, Placed, RunInputs};
 use crate::records::plans::Basis;
 use crate::records::{self, Owner, PLAN};
-use crate::task::{Outcome, Run, RunId, RunKind, Slot, Start, TaskName, Trigger};
+use crate::task::{Outcome, Run, RunId, RunKind, Slot, Start, TaskName, Trigger, speculative};
 
 /// Interval at which the request to end a run on another member is repeated.
 const CANCEL_PERIOD: Duration = Duration::from_secs(1);
@@ -222,6 +222,11 @@ impl Runs {
     /// Whether no run under this agent's own lease has a process or an end that is not stored.
     pub(super) fn none_here(&self) -> bool {
         self.here().next().is_none() && !self.ending.iter().any(|ending| ending.is_here)
+    }
+
+    /// Whether this agent executes speculative plans, and no other run.
+    pub(super) fn only_speculative_here(&self) -> bool {
+        self.here().next().is_some() && self.here().all(|attempt| speculative::is_slot(&attempt.task))
     }
 
     pub(super) fn longest_grace_here(&self) -> Duration {

@@ -534,7 +534,10 @@ impl Leading {
         }
         match self.hand_over {
             Some(HandOver::Runs(_)) if runs.none_here() => self.hand_over = Some(HandOver::Writes(now + WRITES_WAIT)),
-            Some(HandOver::Runs(Some(stop_at))) if now >= stop_at => self.stop_runs("leadership is handed over", state),
+            // No apply starts during a transfer, so waiting for a speculative plan would block production.
+            Some(HandOver::Runs(Some(stop_at))) if now >= stop_at || runs.only_speculative_here() => {
+                self.stop_runs("leadership is handed over", state);
+            }
             _ => {}
         }
         let is_stored = self.lease.is_some() && state.recorder.is_idle() && !load.writes_logs;

@@ -152,6 +152,24 @@ fn a_plan_runs_beside_applies_with_a_state_in_consul() {
 }
 
 #[test]
+fn a_leadership_transfer_does_not_wait_for_a_plan_and_the_next_leader_repeats_it() {
+    let mut site = Site::new(3, "calm", "1h", Vec::new());
+    site.found();
+    site.wait_all_informed(0);
+    for agent in 0..3 {
+        fs::create_dir_all(site[agent].dir.join("tasks/lb")).unwrap();
+        fs::write(site[agent].dir.join("tasks/lb/note"), "kept").unwrap();
+    }
+    let pipeline = Pipeline { site, server: Server::start(), last: 0 };
+    let plan = pipeline.hang("pull", pipeline.deploy("-inspect", "pull", "grace = \"10m\""));
+    run(pipeline.command(&["step-down"]));
+    pipeline.site[1].wait_leading();
+    pipeline.server.release("pull");
+    assert!(succeed(plan).contains("2 to add"));
+    pipeline.site.end();
+}
+
+#[test]
 fn a_plan_holds_its_target_until_it_is_cancelled_or_its_caller_is_gone() {
     let pipeline = Pipeline::start(1, "target \"device\" {}");
     let target = "targets = [\"device\"]";

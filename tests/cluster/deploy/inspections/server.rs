@@ -40,7 +40,8 @@ impl Server {
 
     pub(super) fn release(&self, name: &str) {
         for stream in self.shared.lock().unwrap().held.remove(name).unwrap() {
-            respond(stream, 200, EMPTY_STATE).unwrap();
+            // An interrupted Terraform has closed its connection.
+            drop(respond(stream, 200, EMPTY_STATE));
         }
     }
 
