@@ -6,6 +6,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use crate::api::bodies::TaskDirectoryBody;
+use crate::cli::output::print_stderr;
+
+const UNREADABLE: &str = "==> Warning: `git` cannot read this checkout, so renamed or deleted tasks may not be listed\n    \
+                          Install Git. If another user owns the checkout, add it to Git's `safe.directory`";
 
 /// The commit that is checked out at `dir`. It ends in `-dirty` if anything at or below these paths differs from it.
 pub(super) fn commit(dir: &Path, paths: &BTreeSet<PathBuf>) -> Option<String> {
@@ -31,13 +35,21 @@ pub(super) fn ignored(dir: &Path, files: &[String]) -> Vec<String> {
 /// Identifies the task directory at this absolute path. It may not exist, because Git removes empty directories.
 pub(super) fn task_directory(dir: &Path) -> TaskDirectoryBody {
     let existing = dir.ancestors().find(|it| it.is_dir()).unwrap_or(dir);
-    let (mut path, remote) = match git(existing, &["rev-parse", "--show-prefix"], "") {
-        Some(prefix) => (PathBuf::from(prefix.trim_end_matches(['\n', '/'])), remote(existing)),
-        None => (existing.canonicalize().unwrap_or_else(|_| existing.to_owned()), None),
+    let (mut path, remote) = if let Some(prefix) = git(existing, &["rev-parse", "--show-prefix"], "") {
+        (PathBuf::from(prefix.trim_end_matches(['\n', '/'])), remote(existing))
+    } else {
+        if is_in_checkout(existing) {
+            print_stderr(UNREADABLE);
+        }
+        (existing.canonicalize().unwrap_or_else(|_| existing.to_owned()), None)
     };
     path.extend(dir.components().skip(existing.components().count()));
     let path = if path.as_os_str().is_empty() { ".".to_owned() } else { path.display().to_string() };
     TaskDirectoryBody { path, remote }
+}
+
+fn is_in_checkout(dir: &Path) -> bool {
+    dir.ancestors().any(|it| it.join(".git").exists())
 }
 
 /// The normalized URL of the remote `origin`, or else of the first remote.
@@ -60,7 +72,7 @@ fn normalize_url(url: &str) -> String {
         let rest = rest[..query.unwrap_or(rest.len())].rsplit('@').next().unwrap_or_default();
         let (host, path) = rest.split_once(if after_scheme.is_some() { '/' } else { ':' }).unwrap_or((rest, ""));
         let host = host.rsplit_once(':').filter(|(_, port)| !port.ends_with(']')).map_or(host, |(host, _)| host);
-        format!("{}/{}", host.to_ascii_lowercase(), path.trim_start_matches('/'))
+        format!("{host}/{}", path.trim_start_matches('/')).to_ascii_lowercase()
     };
     place.trim_end_matches("/.").trim_end_matches('/').trim_end_matches(".git").trim_end_matches('/').to_owned()
 }
@@ -69,6 +81,10 @@ fn normalize_url(url: &str) -> String {
 fn git(dir: &Path, arguments: &[&str], input: &str) -> Option<String> {
     let mut command = Command::new("git");
     command.arg("--no-optional-locks").args(arguments).current_dir(dir);
+    // Git hooks set this, and Git would then take `dir` for the top of the repository.
+    if is_in_checkout(dir) && std::env::var_os("GIT_WORK_TREE").is_none() {
+        command.env_remove("GIT_DIR");
+    }
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().ok()?;
     let mut stdin = child.stdin.take()?;
     let output = std::thread::scope(|scope| {
@@ -86,7 +102,7 @@ mod tests {
     fn every_url_of_a_repository_gives_the_same_remote_without_credentials() {
         for url in [
             "https://git.example.com/net/edge",
-            "https://ci:secret@Git.Example.com:8443/net/edge.git/",
+            "https://ci:secret@Git.Example.com:8443/Net/Edge.git/",
             "https://me@example.com:se#c/ret@git.example.com/net/edge.git",
             "https://git.example.com/net/edge.git?token=sec@ret",
             "ssh://git@git.example.com:2222/net/edge.git",
