@@ -61,13 +61,13 @@ fn packed_code(packed: &[u8]) -> io::Result<BTreeMap<String, (u8, bool, blake3::
     Ok(files.into_iter().filter(|(path, _)| !unused.contains(path)).map(describe).collect())
 }
 
-/// Whether this is the name of a dotfile or a backup, such as `main.tf.bak`, `push.sh-old2` or `main.tf.2026-01-31`.
+/// Whether this is the name of a dotfile, a saved plan or a backup, such as `main.tf.bak`, `push.sh-old2` or `main.tf.2026-01-31`.
 fn is_stray(name: &str) -> bool {
     static BACKUP: LazyLock<Option<Regex>> = LazyLock::new(|| {
         let suffixes = "bak|bk|bkp|backup|copy|old|orig|rej|save|tmp|rpmnew|rpmsave|dpkg-dist";
         Regex::new(&format!(r"(?i-u)\.((\w+[_-])?({suffixes})|(tf|tofu|sh|py)[._-]\d)[\d._-]*$")).ok()
     });
-    name.starts_with('.') || BACKUP.as_ref().is_some_and(|backup| backup.is_match(name))
+    name.starts_with('.') || name.ends_with("tfplan") || BACKUP.as_ref().is_some_and(|backup| backup.is_match(name))
 }
 
 /// Whether a text has this file name as a word. `var.env` does not mention `.env`, but `.env.$STAGE` mentions `.env.prod`.
@@ -124,7 +124,7 @@ mod tests {
 
     #[test]
     fn backups_and_dotfiles_are_code_only_if_the_module_mentions_them() {
-        let unused = "main.tf.bak main.tf.ORIG main.tf.2026-01-31 push.sh-old2 .gitlab-ci.yml .terraform.lock.hcl \
+        let unused = "tfplan main.tf.bak main.tf.ORIG main.tf.2026-01-31 push.sh-old2 .gitlab-ci.yml .terraform.lock.hcl \
                       .github/workflows/ci.yml .tool-versions .gitignore";
         let used = "push.sh lib/helper.py run-backup old.tf .banner acl/.extra .env .site.prod .hooks/after .token";
         for dir in ["", ".infra/edge"] {
