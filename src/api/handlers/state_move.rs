@@ -43,7 +43,12 @@ pub(crate) async fn move_to(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
     match current {
         Some((summary, content)) => states.move_in_cluster(&summary, &content, &to).await?,
         None if exists => drop(manual::run(at, call, &to, ManualRun::MoveState { from: from.into() }).await?),
-        None => return Err(missing(&from)),
+        None => {
+            return Err(ApiError::not_found(format!(
+                "the cluster stores no state of '{from}': see `quorate state list`. If it is in another backend, such as \
+                 Consul, first add '{to}' with `enabled = false`"
+            )));
+        }
     }
     let warning = (!exists).then(|| format!("the state is moved, but there is no task '{to}' yet"));
     Ok(json(StatusCode::OK, &StatePushed { request_id: call.id(), warning }))

@@ -105,3 +105,23 @@ fn the_listed_commands_work_before_and_after_a_rename_is_deployed() {
     assert_eq!(checkout.json(0, &format!("{PLAN} -json"))["missing_tasks"], json!([]));
     checkout.site.end();
 }
+
+#[test]
+fn the_listed_commands_move_a_state_in_another_backend() {
+    let checkout = Checkout::found("driver \"terraform\" {\n backend \"local\" { workspace_dir = \"DIR/states\" }\n}");
+    let define = |more: &str| checkout.write("tasks/it.hcl", &format!(r#"task {{ module = "./m" {more} }}"#));
+    checkout.write("m/main.tf", &module("rule"));
+    define(r#"name = "a""#);
+    deploy(&checkout, 0);
+    define(r#"name = "b""#);
+    let missing = checkout.json(0, &format!("{PLAN} -json"))["missing_tasks"][0].take();
+    assert!(missing["move_note"].as_str().unwrap().contains("`enabled = false`"), "{missing}");
+    define(r#"name = "b" enabled = false"#);
+    deploy(&checkout, 0);
+    for advice in missing["move"].as_array().unwrap() {
+        checkout.shell(0, &format!("echo yes | {}", advice.as_str().unwrap()));
+    }
+    checkout.shell(0, "quorate task run -wait b");
+    assert_eq!(checkout.lines("device").len(), 1);
+    checkout.site.end();
+}

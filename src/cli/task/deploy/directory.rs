@@ -2,6 +2,7 @@
 //!
 //! The first pass plans or validates all tasks, and changes nothing. The second deploys them, earlier tasks first.
 
+use std::cell::LazyCell;
 use std::collections::BTreeSet;
 use std::path::Path;
 
@@ -11,9 +12,9 @@ use super::git;
 use super::missing::{self, MissingTask, Successor};
 use super::sent::SentTask;
 use crate::api::bodies::{
-    BatchBody, ChangeOutcome, ClusterTaskBody, ClusterTasksBody, DeployRequest, TaskDirectoryBody,
+    BatchBody, ChangeOutcome, ClusterTaskBody, ClusterTasksBody, DeployRequest, States, TaskDirectoryBody,
 };
-use crate::api::endpoints::GET_CLUSTER_TASKS;
+use crate::api::endpoints::{GET_CLUSTER_TASKS, GET_STATES};
 use crate::cli::client::Client;
 use crate::cli::color::clean;
 use crate::cli::env::Environment;
@@ -227,8 +228,11 @@ impl Directory<'_> {
             _ => Successor::Unknown,
         };
         let defined: Vec<&str> = self.tasks.iter().map(|task| task.spec.name.as_str()).collect();
-        let missing = missing::find(&self.known, &self.identity, &defined, successor);
-        self.flags.say(&missing::describe(&missing, successor))?;
+        // Without an answer, the advice is that for another backend, which works with any state.
+        let states = LazyCell::new(|| self.client.fetch::<States>(GET_STATES).map(|it| it.states).unwrap_or_default());
+        let stores_state = |task: &str| states.iter().any(|it| it.task == task && it.current.is_some());
+        let missing = missing::find(&self.known, &self.identity, &defined, successor, stores_state);
+        self.flags.say(&missing::describe(&missing))?;
         Ok(missing)
     }
 

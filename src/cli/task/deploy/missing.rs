@@ -12,6 +12,8 @@ pub(super) struct MissingTask {
     /// Gives its resources to the renamed task. Empty if it has no Terraform state.
     #[serde(rename = "move")]
     move_state: Vec<String>,
+    /// What to do or check before those commands.
+    move_note: String,
     /// Deletes it with its resources. Empty if it has no Terraform state.
     destroy: Vec<String>,
     /// Deletes it and keeps its resources.
@@ -30,62 +32,82 @@ pub(super) enum Successor<'a> {
 }
 
 /// Finds the cluster's tasks that came from `directory` and are not among the names `defined` there.
+/// `stores_state` tells whether a task's state is in the cluster, and not in another backend.
 pub(super) fn find(
     known: &[ClusterTaskBody],
     directory: &TaskDirectoryBody,
     defined: &[&str],
     successor: Successor<'_>,
+    stores_state: impl Fn(&str) -> bool,
 ) -> Vec<MissingTask> {
     let from_here = known.iter().filter(|task| task.directory.as_ref() == Some(directory));
-    from_here.filter(|task| !defined.contains(&task.name.as_str())).map(|it| MissingTask::new(it, successor)).collect()
+    let missing = from_here.filter(|task| !defined.contains(&task.name.as_str()));
+    missing.map(|task| MissingTask::new(task, successor, stores_state(&task.name))).collect()
 }
 
 impl MissingTask {
-    fn new(task: &ClusterTaskBody, successor: Successor<'_>) -> Self {
+    fn new(task: &ClusterTaskBody, successor: Successor<'_>, is_state_stored: bool) -> Self {
         let name = clean(&task.name);
-        let (move_state, destroy) = match task.revision {
-            Some(_) => (move_commands(&name, successor), vec![format!("quorate task destroy -delete {name}")]),
-            None => (Vec::new(), Vec::new()),
+        let ((move_note, move_state), destroy) = match task.revision {
+            Some(_) => {
+                (move_advice(&name, successor, is_state_stored), vec![format!("quorate task destroy -delete {name}")])
+            }
+            None => Default::default(),
         };
-        Self { move_state, destroy, delete: vec![format!("quorate task delete {name}")], task: name }
+        Self { move_state, move_note, destroy, delete: vec![format!("quorate task delete {name}")], task: name }
     }
 }
 
-fn move_commands(old: &str, successor: Successor<'_>) -> Vec<String> {
+/// The note and the commands for moving a state to the renamed task.
+fn move_advice(old: &str, successor: Successor<'_>, is_state_stored: bool) -> (String, Vec<String>) {
     let new = match successor {
         Successor::Unknown => "NEW",
         Successor::Planned(name) | Successor::Applied(name) => name,
     };
-    let mut commands = vec![
+    let (note, preparation) = match successor {
+        // `state move` never overwrites a state that has resources.
+        Successor::Applied(_) => (
+            format!(
+                "If it was renamed to '{new}', check the device. If both tasks manage the same objects, destroying either\n\
+                 removes them, so only delete '{old}'. If there are duplicates, destroy them and move its state"
+            ),
+            Some("destroy"),
+        ),
+        _ if is_state_stored => (format!("If it was renamed to '{new}', move its state before you deploy"), None),
+        // Only a run of the new task can reach another backend. `disable` fails first if that task does not exist.
+        _ => (
+            format!("If it was renamed to '{new}', first deploy '{new}' with `enabled = false`, then move its state"),
+            Some("disable"),
+        ),
+    };
+    let mut commands = Vec::from_iter(preparation.map(|verb| format!("quorate task {verb} {new}")));
+    commands.extend([
         format!("quorate task disable {old}"),
         format!("quorate state move {old} {new}"),
         format!("quorate task delete {old}"),
-    ];
-    // `state move` never overwrites a state that has resources.
-    if matches!(successor, Successor::Applied(_)) {
-        commands.insert(0, format!("quorate task destroy {new}"));
-        commands.push(format!("quorate task enable {new}"));
+    ]);
+    commands.extend(preparation.map(|_| format!("quorate task enable {new}")));
+    match successor {
+        Successor::Unknown => (
+            format!("{note}\n(replace NEW with the name; if that task has created duplicates, destroy them first)"),
+            commands,
+        ),
+        _ => (note, commands),
     }
-    commands
 }
 
 /// Formats one warning for each missing task.
-pub(super) fn describe(missing: &[MissingTask], successor: Successor<'_>) -> String {
-    let renamed = match successor {
-        Successor::Unknown => "If it was renamed to NEW, move its state (destroy any duplicates of NEW first)".into(),
-        Successor::Planned(new) => format!("If it was renamed to '{new}', move its state before you deploy"),
-        Successor::Applied(new) => format!("If it was renamed to '{new}', destroy the duplicates and move its state"),
-    };
+pub(super) fn describe(missing: &[MissingTask]) -> String {
     let mut lines = Vec::new();
-    for MissingTask { task, move_state, destroy, delete } in missing {
+    for MissingTask { task, move_state, move_note, destroy, delete } in missing {
         lines.push(format!("==> Warning: '{task}' is no longer in this directory, but still exists in the cluster\n"));
         let choices = [
-            (renamed.as_str(), move_state),
+            (move_note.as_str(), move_state),
             ("To destroy its resources and delete it", destroy),
             ("To delete it without destroying anything", delete),
         ];
         for (purpose, commands) in choices.iter().filter(|(_, commands)| !commands.is_empty()) {
-            lines.push(format!("    {purpose}:\n"));
+            lines.push(format!("    {}:\n", purpose.replace('\n', "\n    ")));
             lines.extend(commands.iter().map(|command| format!("      {command}\n")));
         }
     }
