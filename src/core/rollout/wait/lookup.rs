@@ -10,6 +10,8 @@ use crate::definition::{Instance, Query, SourceId};
 /// What a caller's argument can refer to.
 #[derive(Debug, Default)]
 pub struct Candidates<'a> {
+    /// The names of the selected tasks.
+    pub tasks: Vec<&'a str>,
     /// The queries of the selected tasks.
     pub queries: BTreeSet<&'a Query>,
     /// The instances that those queries list or that the tasks may still have, with repetitions.
@@ -55,7 +57,12 @@ impl Waits {
         if let Some(mistake) = Mistake::in_syntax(&text) {
             return Err(WaitError::NotAnInstance(text, mistake));
         }
-        match candidates.instances.iter().find_map(|it| Mistake::as_group_of(&text, it)) {
+        // A task is often named after its service, which is also Consul's default instance ID.
+        let is_task = question.patterns.is_empty()
+            && candidates.tasks.contains(&text.as_str())
+            && !candidates.queries.iter().any(|query| query.may_list(&text));
+        let group = candidates.instances.iter().find_map(|it| Mistake::as_group_of(&text, it));
+        match group.or(is_task.then_some(Mistake::Task)) {
             // An instance that does not pass yet is not listed, and its ID may be the name of its service or node.
             Some(mistake) if matches!(question.goal, Goal::Added(_)) => Ok(Some(Hint::Mistake(mistake))),
             Some(mistake) => Err(WaitError::NotAnInstance(text, mistake)),

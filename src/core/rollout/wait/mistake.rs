@@ -30,6 +30,12 @@ pub enum Mistake {
     /// The name of a node that has instances.
     #[error("it is a node that still has instances. Use an instance ID, or an address for all instances there")]
     Node,
+    /// Such as `web-1:80`, where `web-1` is the ID, service or node of an instance with that port.
+    #[error("only an address takes a port. Use an instance ID, or ADDRESS:PORT")]
+    NameWithPort,
+    /// The name of a task, which takes the instance's place if an unquoted variable is empty.
+    #[error("it is a task. Check that the variable for the instance is set")]
+    Task,
 }
 
 impl Mistake {
@@ -48,8 +54,13 @@ impl Mistake {
 
     /// The mistake of naming a group to which `instance` belongs.
     pub(super) fn as_group_of(text: &str, instance: &Instance) -> Option<Self> {
-        if instance.name.eq_ignore_ascii_case(text) {
+        let names = [&instance.id, &instance.name, &instance.node];
+        let is_own_port =
+            |(name, port): (&str, &str)| port.parse() == Ok(instance.port) && names.iter().any(|it| *it == name);
+        if instance.name.eq_ignore_ascii_case(text.strip_suffix(".service.consul").unwrap_or(text)) {
             Some(Self::Service)
+        } else if text.rsplit_once(':').is_some_and(is_own_port) {
+            Some(Self::NameWithPort)
         } else {
             instance.node.eq_ignore_ascii_case(text).then_some(Self::Node)
         }

@@ -60,7 +60,7 @@ impl WaitHandler<'_> {
         for slot in slots {
             instances.extend(slot.applied().instances().chain(self.sources.order.possible(slot.name())));
         }
-        Candidates { queries, instances }
+        Candidates { tasks: slots.iter().map(|slot| slot.name().as_str()).collect(), queries, instances }
     }
 
     /// What a task has applied and what its sources list. With a name, also whether the task has that instance.

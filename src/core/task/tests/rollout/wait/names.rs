@@ -57,7 +57,9 @@ fn an_allocation_is_found_in_the_service_ids_that_nomad_registers() {
 
 #[test]
 fn a_mistake_is_refused_unless_it_is_a_current_or_recent_id() {
-    for (text, mistake) in [("a,b", Mistake::List), ("10.0.0.1/32", Mistake::Address), ("web", Mistake::Service)] {
+    for (text, mistake) in
+        [("a,b", Mistake::List), ("10.0.0.1/32", Mistake::Address), ("web", Mistake::Service), ("lb", Mistake::Task)]
+    {
         let mut world = balancer("a:1");
         assert_eq!(world.wait_status(&removed(text)), Err(WaitError::NotAnInstance(text.to_owned(), mistake)));
         assert_eq!(world.open(&Question { was_seen: true, ..removed(text) }), DONE);
@@ -72,7 +74,12 @@ fn a_mistake_is_refused_unless_it_is_a_current_or_recent_id() {
 
 #[test]
 fn a_service_or_node_name_is_refused_while_a_device_has_its_instances() {
-    for (text, mistake) in [("web", Mistake::Service), ("n1", Mistake::Node)] {
+    for (text, mistake) in [
+        ("web", Mistake::Service),
+        ("web.service.consul", Mistake::Service),
+        ("n1", Mistake::Node),
+        ("a:1", Mistake::NameWithPort),
+    ] {
         let mut world = balancer("a:1");
         let instance = Instance { node: "n1".to_owned(), ..listed("a:1").instances()[0].clone() };
         world.data(&service("web"), Data::Services(vec![instance].into()));
