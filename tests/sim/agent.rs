@@ -172,8 +172,9 @@ fn a_run_of_the_agent_is_a_function_of_its_seed() {
 /// Where the search for a broken promise begins. For a rare case that is a seed known to show it, which only saves time.
 fn first_seed_without(rule: Rule, scenario: &Scenario) -> u64 {
     match rule {
-        Rule::LateSuccess if scenario.name == Scenario::ONE_FAULT_SINGLE.name => 1_451,
-        Rule::OneDeploymentWins => 63,
+        Rule::LateSuccess if scenario.name == Scenario::ONE_FAULT_SINGLE.name => 2_141,
+        Rule::StaleRunIsRepaired if scenario.name == Scenario::BLIPS_DELEGATED.name => 139,
+        Rule::OneDeploymentWins => 112,
         Rule::DeploymentAppliesPlan => 40,
         _ => 1,
     }
