@@ -181,6 +181,13 @@ fn first_seed_without(rule: Rule, scenario: &Scenario) -> u64 {
 }
 
 #[test]
+fn a_leader_that_is_cut_off_as_a_delegated_run_starts_or_ends_delays_no_task() {
+    for seed in [1_060, 1_273, 1_474] {
+        assert_eq!(run(&Scenario::BLIPS_DELEGATED, Rules::default(), seed, false).result, Ok(()), "seed {seed}");
+    }
+}
+
+#[test]
 fn removing_any_rule_of_the_agent_breaks_a_promise() {
     let mutations: [(Rule, &Scenario, &[&str]); _] = [
         (Rule::OneOrder, &Scenario::STALLS, &["linearizable", "overlap", "one event"]),

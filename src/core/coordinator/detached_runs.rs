@@ -55,7 +55,7 @@ pub(super) fn handle_report(
                 if exit.has_succeeded {
                     state.successes.note(Success { run, ticket: exit.ticket }, false, state.time.wall);
                 }
-                recovery.handle_exit(task, run, agent, state);
+                recovery.handle_exit(task, run, agent, exit, state);
             }
             Some(_) => {}
         }

@@ -26,6 +26,7 @@ use crate::cluster::leadership::{PastLeaders, Released};
 use crate::cluster::member::MemberState;
 use crate::definition::spec::Executor;
 use crate::delegation::calls::ExecutorProcess;
+use crate::delegation::exits::Exit;
 use crate::delegation::{self, Inherited};
 use crate::hold::Hold;
 use crate::journal::{self, EndedProcesses, Journal, JournalEntry};
@@ -310,9 +311,12 @@ impl Recovery {
         self.end_wait(by, state, |run| run.placed.is_none() && run.epoch == epoch);
     }
 
-    /// Closes a former leader's own run, whose exit that agent reports. The agent has already reported a lost apply, if any.
-    pub(super) fn handle_exit(&mut self, task: &TaskName, run: RunId, by: &MemberId, state: &mut State) {
-        let is_it = |it: &FormerRun| it.run.run == run && it.run.agent == *by && it.run.placed.is_none();
+    /// Closes a former leader's run, whose exit its agent reports. The agent has already reported a lost apply, if any.
+    /// A delegated run is adopted instead, unless it never got permission to start a process.
+    pub(super) fn handle_exit(&mut self, task: &TaskName, run: RunId, by: &MemberId, exit: Exit, state: &mut State) {
+        let is_it = |it: &FormerRun| {
+            it.run.run == run && it.run.agent == *by && (it.run.placed.is_none() || exit.ago.is_none())
+        };
         if self.former.get(task).is_some_and(is_it)
             && let Some(it) = self.former.remove(task)
         {

@@ -282,7 +282,13 @@ impl DelegatedLeases {
     pub(super) async fn send_call(&self, run: RunId, call: &Call, limit: Duration) -> Option<Reply> {
         let leader = self.transport.views.borrow().leader.clone();
         let to = leader.or_else(|| self.giver(run))?;
-        self.transport.call_leader(&to, call, limit).await
+        let mut views = self.transport.views.clone();
+        tokio::select! {
+            biased;
+            reply = self.transport.call_leader(&to, call, limit) => reply,
+            // A leader that is cut off never answers, and its successor waits for this call.
+            Ok(_) = views.wait_for(|view| view.leader.as_ref().is_some_and(|leader| *leader != to)) => None,
+        }
     }
 }
 

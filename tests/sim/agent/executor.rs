@@ -1,6 +1,8 @@
 //! The messages of a member that executes runs for the leader. The real `DelegatedRuns` keeps its authority.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
 use quorate_core::delegation::calls::{Call, Reply, RunEnd, RunQuery};
 use quorate_core::delegation::exits::Receipt;
@@ -15,6 +17,8 @@ use crate::leadership::clock::Real;
 
 /// The time after which a call counts as unanswered.
 const TIMEOUT: Real = 1_500 * MS;
+
+type PendingCall = Rc<Cell<Option<Then<Option<Reply>>>>>;
 
 pub(super) struct Executor {
     pub(super) runs: DelegatedRuns,
@@ -39,7 +43,7 @@ impl Executor {
 impl World {
     /// Lets `serve` run on another process. `then` gets its answer, or nothing after the timeout.
     fn exchange<T: 'static>(&mut self, from: Life, to: Option<Life>, serve: Then<Then<T>>, then: Then<Option<T>>) {
-        let then = std::rc::Rc::new(std::cell::Cell::new(Some(then)));
+        let then = Rc::new(Cell::new(Some(then)));
         let late = then.clone();
         self.later(from, TIMEOUT, move |world| {
             if let Some(then) = late.take() {
@@ -193,7 +197,26 @@ impl World {
             }
         };
         let leader = self.known_leader(life);
-        self.call_leader(life, leader, call, Box::new(then));
+        let pending: PendingCall = Rc::new(Cell::new(Some(Box::new(then))));
+        self.give_up_at_new_leader(life, leader, pending.clone());
+        let answer = move |world: &mut Self, reply| {
+            if let Some(then) = pending.take() {
+                then(world, reply);
+            }
+        };
+        self.call_leader(life, leader, call, Box::new(answer));
+    }
+
+    /// Ends a call without a reply once another agent leads, as `Leases::send_call` does.
+    fn give_up_at_new_leader(&mut self, life: Life, called: Option<Life>, pending: PendingCall) {
+        self.later(life, 20 * MS, move |world| {
+            let Some(then) = pending.take() else { return };
+            if world.known_leader(life).is_some_and(|leader| Some(leader) != called) {
+                return then(world, None);
+            }
+            pending.set(Some(then));
+            world.give_up_at_new_leader(life, called, pending);
+        });
     }
 }
 
