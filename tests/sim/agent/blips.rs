@@ -54,8 +54,8 @@ pub(super) struct Blips {
     pub(super) paused: Option<usize>,
     /// The runs of paused machines. Only they may overlap with others.
     pub(super) overslept: BTreeSet<RunId>,
-    /// Those of them that have a successor.
-    pub(super) stale: BTreeSet<RunId>,
+    /// Those of them that have a successor, and since when.
+    pub(super) stale: BTreeMap<RunId, Real>,
 }
 
 pub(super) fn tasks() -> Vec<TaskSpec> {
@@ -137,8 +137,9 @@ impl World {
             self.run_until(self.now + 10 * MS)?;
             let at = self.now;
             let broken = |invariant, text| Err(Violation { invariant, text, at });
-            let stale = self.children.values().find(|child| self.blips.stale.contains(&child.start.run));
-            if let Some(child) = stale.filter(|_| at > healed + KILLED_WITHIN) {
+            let is_overdue =
+                |run| self.blips.stale.get(&run).is_some_and(|since| at > healed.max(*since) + KILLED_WITHIN);
+            if let Some(child) = self.children.values().find(|child| is_overdue(child.start.run)) {
                 return broken("stale run", format!("{} of {} is still alive", child.start.run, child.start.task));
             }
             for task in [MODULE, POOL] {

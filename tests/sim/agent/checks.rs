@@ -125,7 +125,7 @@ impl World {
         for other in self.children.values().filter(|child| child.start.slot == start.slot) {
             if let Some(stale) = [other.start.run, start.run].into_iter().find(|it| self.blips.overslept.contains(it)) {
                 self.stats.count("stale runs");
-                self.blips.stale.insert(stale);
+                self.blips.stale.entry(stale).or_insert(self.now);
                 continue;
             }
             let (run, host) = (other.start.run, other.life.host + 1);

@@ -130,7 +130,10 @@ impl World {
                 if let StateAnswer::Content { content, .. } = answer {
                     apply.state = State::decode(&content);
                 }
-                if let Some(lacking) = self.checks.resources.difference(&apply.state.resources).next().copied() {
+                // A stale run can wake up to an answer from before its pause. Its write is fenced.
+                if let Some(lacking) = self.checks.resources.difference(&apply.state.resources).next().copied()
+                    && !self.blips.stale.contains_key(&child.start.run)
+                {
                     return self.fail("state", format!("an apply begins without the resource {lacking}"));
                 }
                 apply.state.serial += 1;
