@@ -98,7 +98,7 @@ pub use self::renames::StatesRead;
 pub use self::revisions::RunReads;
 use self::runs::Runs;
 use self::sequence::Sequence;
-pub use self::snapshot::{ExecutorView, Snapshot};
+pub use self::snapshot::Snapshot;
 use self::state::State;
 pub use self::successes::success_of;
 pub use self::tenure::{SUCCESSOR_WAIT, Tenure};
@@ -111,8 +111,9 @@ use crate::revision::{Content, ModuleSnapshot, Order};
 use crate::rollout::Blocks;
 use crate::roster::{ModuleCopies, ModuleCopy, Roster, TaskRevision};
 use crate::rules::Rule;
+pub use crate::task::ExecutorView;
 pub use crate::task::NewQueries;
-use crate::task::{self, MemberInput, RunId, Slot, TaskName};
+use crate::task::{self, MemberInput, RunId, TaskName};
 
 /// The state machine of one agent. It passes each input to the machine that decides about it, and queues their outputs.
 #[derive(Debug)]
@@ -249,7 +250,7 @@ impl Coordinator {
     pub fn handle_abilities(&mut self, reports: &BTreeMap<MemberId, AbilityReport>, time: Time) {
         self.state.time = time;
         let unfit = reports.iter().map(|(id, report)| (id.clone(), report.tasks_to_avoid()));
-        self.state.tasks.scheduler.handle_unfit_executors(unfit.collect());
+        self.state.tasks.executors().set_unfit(unfit.collect());
         self.tenure.handle_abilities(reports, &mut self.state);
     }
 
@@ -276,12 +277,12 @@ impl Coordinator {
 
     /// The pods behind an inventory's instances. They arrive before the data that lists those instances.
     pub fn handle_pods(&mut self, source: SourceId, endpoints: PodEndpoints) {
-        self.state.tasks.sources.waits.note_pods(source, endpoints);
+        self.state.tasks.waits().note_pods(source, endpoints);
     }
 
     /// The data of this query is no older than the [`Output::Refresh`] with this time.
     pub fn handle_fresh(&mut self, query: &Query, asked: Duration) {
-        self.state.tasks.sources.waits.note_fresh(query, asked);
+        self.state.tasks.waits().note_fresh(query, asked);
     }
 
     /// The queries that fail at the moment, and why, for people.
@@ -427,8 +428,8 @@ impl Coordinator {
         let fit = revisions::take_copy(&task, run, copy, state);
         let is_served = fit == revisions::RunFit::HasWanted;
         definitions::apply_roster_changes(is_served.then_some(&task), &mut self.runs, &self.recovery, state);
-        if is_served && let Some(slot) = state.tasks.slots.with_run_mut(run) {
-            slot.note_uses_present_revision();
+        if is_served {
+            state.tasks.run(run).note_uses_present_revision();
         }
         if state.leading.revisions.of_run(run).is_none() && !definitions::runs_own_files(state) {
             return Err(Reply::Refused("the task was changed or deleted before its run began".to_owned()));
@@ -557,7 +558,7 @@ impl Coordinator {
                 definitions::apply_roster_changes(None, &mut self.runs, &self.recovery, state);
             }
             // No other run may start between the plan of a deployment and its apply.
-            if !(state.leading.callers.has_deployment() && state.tasks.outbox.has_trial_result()) {
+            if !(state.leading.callers.has_deployment() && state.tasks.has_trial_result()) {
                 turns::serve_queued(&mut Context::new(&self.tenure, &self.recovery, &mut self.runs, state));
                 state.tasks.settle(state.time.moment());
             }
@@ -570,7 +571,7 @@ impl Coordinator {
                         state.tasks.handle_run_finished(start.run, task::Outcome::Unchanged, state.time.moment());
                         continue;
                     }
-                    start.tick = state.tasks.slots.with_run(start.run).and_then(Slot::served_tick);
+                    start.tick = state.tasks.view().served_tick(start.run);
                     start.workspace = workspaces::for_run(&start.spec, state);
                     applied::record_start(&start, state);
                     revisions::begin(&start, state);
@@ -660,7 +661,7 @@ impl Coordinator {
 
     /// Whether this run has a process, another attempt, or an end that is not reported yet.
     pub fn is_open(&self, run: RunId) -> bool {
-        self.runs.has(run) || self.state.tasks.slots.is_open(run)
+        self.runs.has(run) || self.state.tasks.view().is_open(run)
     }
 
     /// The approved plan that a current run must apply. `Err`: this leader does not know the run at that process.

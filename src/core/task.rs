@@ -14,7 +14,7 @@
 //! | [`guards`], [`skip`], [`comparison`] | from the inputs and those two values: whether a run is refused, or needless, and "in sync" |
 //! | [`timers`] | which timers and ticks are due |
 //! | [`scheduler`] | which ready task starts, and where |
-//! | [`tasks`] | owns these parts, and has one handler for each kind of input |
+//! | [`tasks`] | owns these parts, and has one read-only view and one handler for each kind of input |
 //!
 //! # Invariants
 //!
@@ -34,8 +34,9 @@ mod attempts;
 mod comparison;
 mod document;
 pub mod drift;
+mod executor_view;
 mod gate;
-pub(crate) mod guards;
+mod guards;
 mod history;
 mod holds;
 mod input_changes;
@@ -70,7 +71,7 @@ pub use applied::{Applied, Difference, LastSuccess, RevisionKey};
 pub use assigner::{Assigner, NoExecutor};
 pub use attempts::Attempts;
 pub use document::Document;
-pub(crate) use history::History;
+pub use executor_view::ExecutorView;
 pub use history::{CancelledRun, SavedHistory};
 pub use input_changes::{Cause, Change, ChangedKind, InputChange, InputChanges, InputHashes};
 pub use log_bounds::LogBounds;
@@ -82,5 +83,4 @@ pub use run_kind::RunKind;
 pub use scheduler::Settings;
 pub use seen::{NewQueries, Seen, SeenByQuery};
 pub use slot::Moment;
-pub(crate) use slot::{Run, Slot};
 pub use tasks::{AdoptedRun, Cancelling, TaskError, Tasks, Unfinished};

@@ -14,7 +14,7 @@ use crate::records;
 use crate::records::applied::Remains;
 use crate::roster::Task;
 use crate::task::speculative::{is_slot, task_of};
-use crate::task::{History, NewQueries, SavedHistory, Seen, SeenByQuery, Start, TaskName, seen};
+use crate::task::{NewQueries, SavedHistory, Seen, SeenByQuery, Start, TaskName, seen};
 
 /// Completes the histories that a new leader has read, and tells the sources which names to expect.
 pub(super) fn take_over(remains: Remains, histories: &mut BTreeMap<TaskName, SavedHistory>, state: &mut State) {
@@ -44,14 +44,14 @@ pub(super) fn record_start(start: &Start, state: &mut State) {
 
 /// Stores the inputs of an apply that has just succeeded, for the first run on another agent.
 pub(super) fn record_success(task: &TaskName, state: &mut State) {
-    if let Some(history) = state.tasks.slots.history(task) {
+    if let Some(history) = state.tasks.view().history(task) {
         state.recorder.write(records::applied::whole_inputs(task, history, &state.view.version));
     }
 }
 
 /// Stores the changed history of a task, and tells its new events. A task that has applied needs no inherited baseline.
 pub(super) fn record_history(task: &TaskName, state: &mut State) {
-    let Some(history) = state.tasks.slots.history(task) else { return };
+    let Some(history) = state.tasks.view().history(task) else { return };
     if !may_write(task, state) || history.count == 0 {
         return;
     }
@@ -66,7 +66,7 @@ pub(super) fn record_history(task: &TaskName, state: &mut State) {
 /// Stores since when a task is behind.
 pub(super) fn record_sync(task: &TaskName, state: &mut State) {
     if may_write(task, state)
-        && let Some(history) = state.tasks.slots.history(task)
+        && let Some(history) = state.tasks.view().history(task)
     {
         state.recorder.write([records::applied::sync(task, history)]);
     }
@@ -74,7 +74,7 @@ pub(super) fn record_sync(task: &TaskName, state: &mut State) {
 
 /// Stores the changed progress of the tasks in chains. That must happen before any process starts.
 pub(super) fn record_progress(state: &mut State) {
-    while let Some((task, progress)) = state.tasks.sources.order.poll_unsaved() {
+    while let Some((task, progress)) = state.tasks.poll_unsaved_progress() {
         let entry = records::applied::progress(&task, progress);
         if may_write(&task, state) {
             state.recorder.write([entry]);
@@ -91,7 +91,7 @@ fn may_write(task: &str, state: &State) -> bool {
 
 /// Keeps every leader from skipping the next run of a task, even with the inputs of its last success.
 pub(super) fn forbid_skip(task: &TaskName, state: &mut State) {
-    if state.tasks.slots.history_mut(task).is_some_and(History::forget_fingerprint) {
+    if state.tasks.histories().forbid_skip(task) {
         record_history(task, state);
     }
 }
@@ -115,7 +115,7 @@ pub(super) fn forget_task(task: &TaskName, state: &mut State) {
 
 /// Stores the baseline of a module whose task is about to be removed.
 pub(super) fn keep_baseline(task: &TaskName, state: &mut State) {
-    if state.tasks.slots.spec(task).is_some_and(|spec| spec.module().is_some()) {
+    if state.tasks.view().spec(task).is_some_and(|spec| spec.module().is_some()) {
         set_inherited(task, baseline(task, state), state);
     }
 }
@@ -126,7 +126,7 @@ pub(super) fn pass_on_baseline(former: &TaskName, to: Option<&TaskName>, state: 
     if baseline.is_some() {
         state.recorder.write([records::applied::forget_instances(former)]);
     }
-    state.tasks.slots.edit_history(former, |history| history.last_success_mut().instances = None);
+    state.tasks.histories().forget_instances(former);
     set_inherited(former, None, state);
     if let Some(to) = to {
         set_inherited(to, baseline, state);
@@ -143,7 +143,7 @@ pub(super) fn note_state_replaced(task: &TaskName, state: &mut State) {
 
 /// The baseline of the state under this name, unless it is empty. Without a task there is only an inherited one.
 fn baseline(task: &str, state: &State) -> Option<BTreeSet<u64>> {
-    let baseline = match state.tasks.slots.history(task) {
+    let baseline = match state.tasks.view().history(task) {
         Some(history) => history.last_success.baseline(),
         None => inherited(task, state),
     };
@@ -151,14 +151,14 @@ fn baseline(task: &str, state: &State) -> Option<BTreeSet<u64>> {
 }
 
 fn inherited<'a>(task: &str, state: &'a State) -> Option<&'a BTreeSet<u64>> {
-    state.tasks.slots.history_of_name(task)?.last_success.inherited.as_ref()
+    state.tasks.view().history_of_name(task)?.last_success.inherited.as_ref()
 }
 
 /// Replaces and stores the inherited baseline under a name.
 fn set_inherited(task: &TaskName, baseline: Option<BTreeSet<u64>>, state: &mut State) {
     if baseline.is_some() || inherited(task, state).is_some() {
         state.recorder.write([records::applied::inherited(task, baseline.as_ref())]);
-        state.tasks.slots.edit_history(task, |history| history.last_success_mut().inherited = baseline);
+        state.tasks.histories().set_inherited(task, baseline);
     }
 }
 
@@ -166,16 +166,16 @@ fn set_inherited(task: &TaskName, baseline: Option<BTreeSet<u64>>, state: &mut S
 
 /// The queries for which no task has made anything.
 pub(super) fn new_queries(state: &State) -> NewQueries {
-    let slots = &state.tasks.slots;
-    let has_run = |task: &str| slots.history(task).is_some_and(|history| history.count > 0);
+    let tasks = state.tasks.view();
+    let has_run = |task: &str| tasks.history(task).is_some_and(|history| history.count > 0);
     // A speculative slot has no history, so it says nothing about the queries of an existing task.
-    let specs = slots.all_specs().filter(|spec| !(is_slot(&spec.name) && state.roster.has(task_of(&spec.name))));
+    let specs = tasks.all_specs().filter(|spec| !(is_slot(&spec.name) && state.roster.has(task_of(&spec.name))));
     seen::new_queries(specs.map(|spec| (spec, seen_by(&spec.name, state), has_run(&spec.name))))
 }
 
 /// Stores that this task, and each other one with these queries, expects no names in their answers.
 pub(super) fn expect_nothing(task: &TaskName, queries: &[Query], state: &mut State) {
-    for name in state.tasks.slots.names_with_history() {
+    for name in state.tasks.view().names_with_history() {
         let mut names = seen_by(&name, state).to_vec();
         if name == *task {
             names.retain(|(query, _)| !queries.contains(query));
@@ -190,13 +190,13 @@ pub(super) fn expect_nothing(task: &TaskName, queries: &[Query], state: &mut Sta
 }
 
 fn seen_by<'a>(task: &str, state: &'a State) -> &'a [(Query, Seen)] {
-    state.tasks.slots.history_of_name(task).map_or(&[], |history| &history.attempts.newest.seen)
+    state.tasks.view().history_of_name(task).map_or(&[], |history| &history.attempts.newest.seen)
 }
 
 /// Replaces and stores the names that the newest attempt of a task has seen.
 fn set_seen(task: &TaskName, names: SeenByQuery, state: &mut State) {
     if seen_by(task, state) != names {
         state.recorder.write([records::applied::seen(task, &names)]);
-        state.tasks.slots.edit_history(task, |history| history.attempts_mut().newest.seen = names);
+        state.tasks.histories().set_seen(task, names);
     }
 }

@@ -16,7 +16,7 @@ use crate::access::Caller;
 use crate::definition::TaskSpec;
 use crate::records::{ACCEPTED, RUN_REQUEST, RunRequest};
 use crate::roster::Submission;
-use crate::task::{Outcome, RunId, RunKind, Slot, TaskError, TaskName};
+use crate::task::{Outcome, RunId, RunKind, TaskError, TaskName};
 
 /// An inspection is repeated at most so often, if members refuse it or are lost.
 const REPEATS_MAX: u8 = 8;
@@ -249,7 +249,7 @@ pub(super) fn handle_tried(run: RunId, outcome: Outcome, found: Option<TrialResu
 
 /// Removes a task that existed only for its trial run, and ends the watches that only this run needed.
 fn clean_up_trial(task: &TaskName, cx: &mut Context<'_>) {
-    if cx.state.tasks.slots.is_provisional(task) {
+    if cx.state.tasks.view().is_provisional(task) {
         cx.state.tasks.definitions().remove(task, cx.state.time.moment());
         // The files of another agent may have a task of this name, whose events stay.
         if !cx.state.roster.is_known(task) {
@@ -265,14 +265,9 @@ pub(super) fn store_request(task: &TaskName, ticket: u64, by: &Caller, cx: &mut 
     let by = Some(by.kept());
     state.leading.entry(task).requests.insert(ticket);
     state.recorder.write([RUN_REQUEST.put(task, &RunRequest { ticket, by })]);
-    state.recorder.write(
-        state
-            .tasks
-            .slots
-            .get(task)
-            .and_then(Slot::accepted_if_guarded)
-            .map(|loss| ACCEPTED.put(task, &(ticket, loss.clone()))),
-    );
+    state
+        .recorder
+        .write(state.tasks.view().accepted_loss(task).map(|loss| ACCEPTED.put(task, &(ticket, loss.clone()))));
     cx.waive(task, ticket);
 }
 
@@ -325,12 +320,11 @@ pub(super) fn answer_stuck(state: &mut State) {
 impl Waiter {
     /// Says why its run may not start for hours, if that is so.
     fn lasting_wait(&self, state: &State) -> Option<String> {
-        let obstacle = state.tasks.slots.get(&self.task).and_then(Slot::stuck_at).map(ToString::to_string);
+        let obstacle = state.tasks.view().stuck_at(&self.task).map(ToString::to_string);
         if obstacle.is_some() || self.deployment.is_none() {
             return obstacle;
         }
-        let no_executor = state.tasks.slots.get(&self.task).and_then(Slot::lacks_executor).map(ToString::to_string);
-        no_executor.or_else(|| state.tasks.gate().waits_for_idle_task(&self.task))
+        state.tasks.view().why_stalled(&self.task)
     }
 
     /// Tells the caller what has become of its run.

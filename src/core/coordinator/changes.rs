@@ -13,7 +13,7 @@ use crate::cluster::Feature;
 use crate::definition::TaskSpec;
 use crate::roster::Source;
 use crate::rules::Rule;
-use crate::task::{RunKind, Slot, TaskError, TaskName};
+use crate::task::{RunKind, TaskError, TaskName};
 
 /// Takes the first step of a request, as the leader. After an error nothing has changed.
 pub(super) fn serve(request: Request, cx: &mut Context<'_>) -> Result<Progress, ChangeError> {
@@ -61,7 +61,7 @@ pub(super) fn serve(request: Request, cx: &mut Context<'_>) -> Result<Progress, 
             for change in &changes {
                 cx.state.change_holds(&task, change);
             }
-            Ok(Unchanged(Answer::Held(cx.state.tasks.holds.why_held(&task))))
+            Ok(Unchanged(Answer::Held(cx.state.tasks.view().why_held(&task))))
         }
         Request::AcceptHidden { by, task } => cx.accept_hidden(&task, &by).map(done),
         Request::ShowOutputs { task } => {
@@ -86,7 +86,7 @@ fn create(spec: TaskSpec, run: RunMode, by: Caller, cx: &mut Context<'_>) -> Res
         RunMode::Now if spec.enabled => Purpose::Create { by, applies: true },
         _ if spec.module().is_some() => Purpose::Create { by, applies: false },
         // Another definition is tried under this name, or its process has not ended.
-        _ if cx.state.tasks.slots.spec(&spec.name).is_some() => return Err(TaskError::Active(spec.name).into()),
+        _ if cx.state.tasks.view().spec(&spec.name).is_some() => return Err(TaskError::Active(spec.name).into()),
         _ => return cx.create(&submission).map(|()| Progress::Changed(Answer::Done)),
     };
     start_trial(submission.spec.clone(), Some(submission), purpose, cx)
@@ -110,7 +110,7 @@ fn set_enabled(
         RunMode::Inspect => return start_trial(spec, None, Purpose::ShowPlan, cx),
         RunMode::Later if needs_check => return start_trial(spec, None, Purpose::Enable(by), cx),
         // The answer would wait for a run that may hang.
-        RunMode::Now if enabled && cx.state.tasks.slots.get(&task).and_then(Slot::own_run).is_some() => {
+        RunMode::Now if enabled && cx.state.tasks.view().has_own_run(&task) => {
             return Err(TaskError::Active(task).into());
         }
         RunMode::Now if enabled && cx.tenure.is_handing_over() => return Err(ChangeError::NotLeading),
@@ -168,9 +168,7 @@ fn admit(request: &Request, force: bool, state: &State) -> Result<(), ChangeErro
             super::rollout::check_definition(spec, state)?;
             state.admit(spec, RunKind::FirstApply, force)
         }
-        Request::Run { task, .. } if state.tasks.slots.get(task).is_some_and(|slot| slot.advises("run")) => {
-            admit_decision(task, state)
-        }
+        Request::Run { task, .. } if state.tasks.view().advises(task, "run") => admit_decision(task, state),
         Request::Run { task, .. } => ask(task, RunKind::Apply),
 
         Request::Manual {

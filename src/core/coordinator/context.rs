@@ -16,7 +16,7 @@ use crate::records::plans::{Decision, PlanView};
 use crate::records::{self, APPROVAL, CANCELLATION, Cancellation, DRAINED, Owner, RUN_REQUEST, TASK};
 use crate::roster::Submission;
 use crate::rules::Rule;
-use crate::task::{RunId, Seen, Slot, TaskError, TaskName, Trigger, speculative};
+use crate::task::{RunId, Seen, TaskError, TaskName, Trigger, speculative};
 
 /// Limit of tasks that the API lets grow the store. Each has up to 20 registers besides its logs and its state.
 const TASKS_MAX: usize = 20_000;
@@ -55,11 +55,11 @@ impl<'a> Context<'a> {
         state.check_decodable(&spec.name)?;
         state.check_storable(spec)?;
         super::rollout::check_definition(spec, state)?;
-        if state.tasks.slots.being_removed().any(|removed| removed.name == spec.name) {
+        if state.tasks.view().being_removed().any(|removed| removed.name == spec.name) {
             return Err(ChangeError::Exists(spec.name.clone()));
         }
         state.roster.check_free(&spec.name)?;
-        if state.tasks.slots.all_specs().count() >= TASKS_MAX {
+        if state.tasks.view().all_specs().count() >= TASKS_MAX {
             return Err(ChangeError::Conflict(format!("there are {TASKS_MAX} tasks, which is the limit: delete some")));
         }
         self.check_providers(spec)
@@ -71,7 +71,7 @@ impl<'a> Context<'a> {
         if state.settings.committing_providers.is_empty() {
             return Ok(());
         }
-        let mut others = state.tasks.slots.all_specs().filter(|other| !speculative::is_slot(&other.name));
+        let mut others = state.tasks.view().all_specs().filter(|other| !speculative::is_slot(&other.name));
         let conflict = others.find_map(|other| state.shared_provider([other, spec]));
         conflict.map_or(Ok(()), |conflict| Err(ChangeError::Invalid(conflict)))
     }
@@ -94,7 +94,7 @@ impl<'a> Context<'a> {
         self.state.roster.submit(submission, &definitions::leader(self.state))?;
         info!(task = task.as_str(), by = submission.revision.by, "task created through the API");
         definitions::store(&task, self.state);
-        if self.state.tasks.slots.is_provisional(&task) {
+        if self.state.tasks.view().is_provisional(&task) {
             self.state.tasks.definitions().confirm(&task);
             super::revisions::note_outcomes_in_history(&task, self.state);
             definitions::store(&task, self.state);
@@ -105,7 +105,7 @@ impl<'a> Context<'a> {
             self.state.watch();
         }
         super::desired::note_created(&task, self.state);
-        self.state.events.note_holds(&task, &[], self.state.tasks.holds.of(&task));
+        self.state.events.note_holds(&task, &[], self.state.tasks.view().holds_of(&task));
         self.catch_up_later(&task);
         Ok(())
     }
@@ -121,7 +121,7 @@ impl<'a> Context<'a> {
                 self.state.watch();
             }
             Err(_) if self.state.leading.is_undecodable(task) => self.state.recorder.write([TASK.delete(task)]),
-            Err(_) if self.state.tasks.slots.being_removed().any(|removed| removed.name == *task) => return Ok(()),
+            Err(_) if self.state.tasks.view().being_removed().any(|removed| removed.name == *task) => return Ok(()),
             Err(error) => return Err(error.into()),
         }
         info!(task = task.as_str(), by = by.kept(), "task deleted through the API");
@@ -148,7 +148,7 @@ impl<'a> Context<'a> {
     /// Triggers a task that is created or enabled in a pause or outside of its window, so that it runs afterwards if it needs to.
     fn catch_up_later(&mut self, task: &TaskName) {
         let is_closed =
-            self.state.tasks.slots.spec(task).is_some_and(|it| super::rollout::waits_for_window(it, self.state));
+            self.state.tasks.view().spec(task).is_some_and(|it| super::rollout::waits_for_window(it, self.state));
         if self.state.leading.pause.current().is_some() || is_closed && !self.force {
             self.state.expect_edited_state(task);
             self.state.trigger_changed(&[task]);
@@ -158,7 +158,7 @@ impl<'a> Context<'a> {
     /// Lets the next answers for a task count although they lack something: rights were taken from Consul's token on purpose.
     pub(super) fn accept_hidden(&mut self, task: &TaskName, by: &Caller) -> Result<(), ChangeError> {
         let mut queries = self.task(task)?.queries();
-        queries.retain(|query| self.state.tasks.sources.is_hidden(query));
+        queries.retain(|query| self.state.tasks.view().is_hidden(query));
         if queries.is_empty() {
             return Err(ChangeError::Conflict(format!(
                 "no answer for task '{task}' is held back for lack of rights, so there is nothing to accept"
@@ -224,8 +224,8 @@ impl<'a> Context<'a> {
             plans::check_guards(&spec, state)?;
         }
         if approved
-            && (state.tasks.slots.has_run(task)
-                || state.tasks.slots.get(task).is_some_and(Slot::is_busy) && !plans::is_current(&spec, state))
+            && (state.tasks.view().has_run(task)
+                || state.tasks.view().is_busy(task) && !plans::is_current(&spec, state))
         {
             return Err(ChangeError::Conflict(format!(
                 "task '{task}' has a current or waiting run, which may make a new plan: check again (quorate task plan {task})"
@@ -243,7 +243,7 @@ impl<'a> Context<'a> {
     /// Sets and stores whether a member gets new runs.
     pub(super) fn drain(&mut self, member: &MemberId, drained: bool, by: &Caller) -> Result<(), ChangeError> {
         let state = &mut *self.state;
-        if state.tasks.scheduler.assigner().is_none() {
+        if !state.tasks.view().delegates() {
             let text = "the leader alone executes runs here, so no member can be drained: set executors = \"members\" in the \
                         `cluster` block of all agents, or let the leader step down";
             return Err(ChangeError::Invalid(text.to_owned()));
@@ -252,7 +252,7 @@ impl<'a> Context<'a> {
             return Err(ChangeError::Invalid(format!("there is no member {member}")));
         }
         info!(%member, drained, %by, "the member {}", if drained { "takes no new runs" } else { "takes runs again" });
-        state.tasks.scheduler.drain(member, drained);
+        state.tasks.executors().drain(member, drained);
         let member = member.as_str();
         let is_stored = drained && state.settings.rules.keep(Rule::DrainOutlivesLeader);
         state.recorder.write([if is_stored { DRAINED.put(member, &by.kept()) } else { DRAINED.delete(member) }]);
@@ -262,7 +262,7 @@ impl<'a> Context<'a> {
     /// The inputs of a run that would start now.
     pub(super) fn inputs(&self, task: &TaskName) -> Result<InputsView, ChangeError> {
         let spec = self.task(task)?;
-        let inputs = self.state.tasks.sources.inputs_for(&spec);
+        let inputs = self.state.tasks.view().inputs_for(&spec);
         let missing = spec.queries().into_iter().filter(|query| !inputs.data.contains_key(query));
         Ok(InputsView {
             missing: missing.map(|query| query.to_string()).collect(),

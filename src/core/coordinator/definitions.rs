@@ -213,7 +213,7 @@ pub(super) fn apply_roster_changes(
     }
     let mut decided = Vec::new();
     for task in &difference.added {
-        state.events.note_holds(task, &[], state.tasks.holds.of(task));
+        state.events.note_holds(task, &[], state.tasks.view().holds_of(task));
         runs.disown(task, state);
     }
     if !new.is_empty() {
@@ -292,7 +292,7 @@ fn compare(changes: &[Change], state: &State) -> Difference {
             continue;
         };
         let scheduled =
-            state.tasks.slots.spec(name).map(|it| TaskSpec { enabled: before.record.is_enabled(), ..it.clone() });
+            state.tasks.view().spec(name).map(|it| TaskSpec { enabled: before.record.is_enabled(), ..it.clone() });
         match before.wanted() {
             None => difference.added.push(name.clone()),
             Some(was) if was.number != is.number || scheduled != Some(spec) => difference.changed.push(name.clone()),

@@ -102,11 +102,11 @@ impl Delegator {
         state: &mut State,
     ) {
         if let Some(own) = runs.get(run).filter(|it| it.executor.is_none() && it.number == attempt) {
-            state.tasks.scheduler.handle_refusal(&own.task, &state.settings.me, why.clone(), state.time.moment());
+            state.tasks.executors().handle_refusal(&own.task, &state.settings.me, why.clone(), state.time.moment());
             return runs.end(run, RunEnd::not_begun(why), state);
         }
         let Some(it) = self.delegations.executor(run).filter(|it| it.attempt == attempt) else { return };
-        state.tasks.scheduler.handle_refusal(&it.task, &it.executor, why.clone(), state.time.moment());
+        state.tasks.executors().handle_refusal(&it.task, &it.executor, why.clone(), state.time.moment());
         debug!(%run, refused = why, "the run is withdrawn; it may have begun even so");
         self.withdraw(run, why, runs, state);
     }
@@ -184,7 +184,7 @@ impl Delegator {
 
     /// Gives the scheduler the present list of executors.
     fn report_members(&self, state: &mut State) {
-        state.tasks.scheduler.handle_executors(self.members());
+        state.tasks.executors().set_members(self.members());
     }
 
     /// Says which of these runs may go on (D5). An undecided one is neither extended nor stopped.
@@ -400,20 +400,20 @@ impl Delegator {
 
 /// Decides what the executor of this attempt may do by itself.
 fn leeway(start: &Start, state: &State) -> Leeway {
-    let Some(assigner) = state.tasks.scheduler.assigner() else { return Leeway::default() };
-    let member = start.executor.as_ref().unwrap_or(assigner.me());
+    let tasks = state.tasks.view();
     // A trial run is not repeated elsewhere, so a refusal would only hide its real error from the caller.
-    if start.kind.is_trial() {
+    if !tasks.delegates() || start.kind.is_trial() {
         return Leeway::default();
     }
-    let may_refuse = assigner.has_substitute(&start.task, &start.spec.run.run_on, member, state.time.now.mono);
+    let member = start.executor.as_ref().unwrap_or(&state.settings.me);
+    let may_refuse = tasks.has_substitute(&start.spec, member, state.time.now.mono);
     Leeway { may_refuse, variants: state.roster.variants(&start.task) }
 }
 
 /// Cancels an adopted run again if its cancellation is stored. The former leader may not have reached the executor.
 fn repeat_cancellation(task: &TaskName, run: RunId, runs: &mut Runs, state: &mut State) {
     let cancelled =
-        state.tasks.slots.history(task).and_then(|kept| kept.cancelled.as_ref()).filter(|it| it.event.id == run);
+        state.tasks.view().history(task).and_then(|kept| kept.cancelled.as_ref()).filter(|it| it.event.id == run);
     if let Some(by) = cancelled.and_then(|it| it.event.error.clone())
         && state.tasks.requests().cancel(task, &by, state.time.moment()).is_ok()
     {

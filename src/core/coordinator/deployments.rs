@@ -92,7 +92,7 @@ pub(super) fn confirm(
 }
 
 fn start_step(submission: Submission, step: Step, cx: &mut Context<'_>) -> Result<Progress, ChangeError> {
-    if cx.state.tasks.slots.has_run(&submission.spec.name) {
+    if cx.state.tasks.view().has_run(&submission.spec.name) {
         return Ok(Progress::Busy(submission.spec.name));
     }
     start_trial(submission.spec.clone(), Some(submission), Purpose::Deploy(step), cx)
@@ -241,7 +241,7 @@ fn check_storable(submission: &Submission, cx: &Context<'_>) -> Result<(), Chang
 fn check_keeps_window(earlier: &TaskSpec, state: &State) -> Result<(), ChangeError> {
     let task = &earlier.name;
     let now = state.time.wall.to_utc();
-    let closed = |spec: &TaskSpec| state.tasks.scheduler.blocks().hours(&spec.run.rollout).closed(now);
+    let closed = |spec: &TaskSpec| state.tasks.view().closed_window(spec, now);
     let Some(present) = state.roster.task(task).as_ref().and_then(closed) else { return Ok(()) };
     let never = DateTime::<Utc>::MAX_UTC;
     let opens = closed(earlier).map_or(now, |closed| closed.until.unwrap_or(never));
@@ -283,11 +283,10 @@ fn store_and_run(
     let to = roster.revision(task).cloned().ok_or_else(|| TaskError::Unknown(task.clone()))?;
     let spec = roster.spec_of(&to);
     let not_run = reason_not_to_run(&spec);
-    let is_advised =
-        ["rollback", "deploy"].iter().any(|verb| cx.state.tasks.slots.get(task).is_some_and(|slot| slot.advises(verb)));
+    let is_advised = ["rollback", "deploy"].iter().any(|verb| cx.state.tasks.view().advises(task, verb));
     if not_run.is_none() && !is_advised {
         // A new revision may be what ends another obstacle, so only a pause refuses it. Advice works also in a pause.
-        let refusals = cx.state.tasks.gate().refusals(&spec, RunKind::Apply, cx.force, at);
+        let refusals = cx.state.tasks.view().refusals(&spec, RunKind::Apply, cx.force, at);
         if let Some(pause) = refusals.iter().find(|it| it.kind == ObstacleKind::Paused) {
             return Err(ChangeError::stopped(task, pause));
         }

@@ -41,7 +41,7 @@ pub(super) fn take_over(state: &mut State) {
 fn last_applied_number(name: &TaskName, state: &State) -> Option<u64> {
     let task = state.roster.before_changes(name).cloned().unwrap_or_else(|| state.roster.entry(name));
     let stored = task.wanted()?;
-    let mut events = state.tasks.slots.history(name).into_iter().flat_map(|history| &history.events);
+    let mut events = state.tasks.view().history(name).into_iter().flat_map(|history| &history.events);
     let success = events.find(|event| event.result == RunResult::Success);
     match success.and_then(|event| task.numbered(number_of_event(event, &task)?)) {
         Some(applied) if !applied.does_the_same_as(stored) => Some(applied.number),

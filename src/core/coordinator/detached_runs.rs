@@ -21,15 +21,16 @@ use crate::task::{RunId, TaskName};
 
 /// Remembers a run that this leader stops waiting for, although nobody saw it exit.
 pub(super) fn write_off(task: &TaskName, entry: &JournalEntry, state: &mut State) {
-    let Some(history) = state.tasks.slots.history_mut(task) else { return };
-    history.attempts_mut().stale.write_off(WrittenOff {
+    let run = WrittenOff {
         run: entry.run,
         agent: entry.agent.clone(),
         epoch: entry.epoch,
         boot: entry.placed.as_ref().map(|placed| placed.boot),
         changes_resources: entry.changes_resources(),
-    });
-    store(task, state);
+    };
+    if state.tasks.histories().write_off(task, run) {
+        store(task, state);
+    }
 }
 
 /// Stores the exits that an agent reports, and replies with its runs that must be killed.
@@ -68,7 +69,7 @@ pub(super) fn handle_death_notice(agent: &MemberId, is_meant: impl Fn(&WrittenOf
     if !state.is_recovered {
         return;
     }
-    for task in state.tasks.slots.names_with_history() {
+    for task in state.tasks.view().names_with_history() {
         let found = written_off(&task, state).find(|it| it.agent == *agent && is_meant(it)).map(|it| it.run);
         if let Some(run) = found {
             handle_late_exit(&task, run, agent, Some(Duration::ZERO), state);
@@ -77,17 +78,16 @@ pub(super) fn handle_death_notice(agent: &MemberId, is_meant: impl Fn(&WrittenOf
 }
 
 fn written_off<'a>(task: &str, state: &'a State) -> impl Iterator<Item = &'a WrittenOff> + use<'a> {
-    state.tasks.slots.history(task).into_iter().flat_map(|history| &history.attempts.stale.written_off)
+    state.tasks.view().history(task).into_iter().flat_map(|history| &history.attempts.stale.written_off)
 }
 
 fn handle_late_exit(task: &TaskName, run: RunId, agent: &MemberId, ago: Option<Duration>, state: &mut State) {
     let at = state.time.moment();
     let ago = ago.filter(|_| state.settings.rules.keep(Rule::StaleRunIsRepaired));
     let exited = ago.and_then(|ago| at.wall.checked_sub_signed(TimeDelta::from_std(ago).ok()?));
-    if state.tasks.slots.get_mut(task).is_some_and(|slot| slot.handle_late_exit(run, exited, at)) {
+    if state.tasks.histories().handle_late_exit(task, run, exited, at) {
         warn!(task = task.as_str(), %run, member = %agent, "a stale run outlived a later apply, so the task is out of sync");
         state.end_cancellation(task);
-        state.tasks.slots.request_review_of(task);
     } else {
         info!(task = task.as_str(), %run, member = %agent, "a run that was assumed to have exited has done so, and was not stale");
     }
@@ -106,13 +106,13 @@ pub(super) fn as_lost_apply(task: &str, hold: &Hold, state: &State) -> Option<Ho
     if hold.reason != Reason::UnsavedState || !state.settings.rules.keep(Rule::LaterApplyEndsHold) {
         return None;
     }
-    state.tasks.slots.history(task)?.success_after(hold.run?)?;
+    state.tasks.view().history(task)?.success_after(hold.run?)?;
     Some(Hold::superseded_apply(task, hold.run?, hold.agent.as_ref()?))
 }
 
 /// Turns the unsaved states that were reported during an apply into lost applies, now that it has succeeded.
 pub(super) fn handle_success(task: &TaskName, state: &mut State) {
-    let unsaved = state.tasks.holds.of(task).iter().filter(|hold| hold.reason == Reason::UnsavedState);
+    let unsaved = state.tasks.view().holds_of(task).iter().filter(|hold| hold.reason == Reason::UnsavedState);
     let lost: Option<Vec<Hold>> = unsaved.map(|hold| as_lost_apply(task, hold, state)).collect();
     let Some(lost) = lost.filter(|lost| !lost.is_empty()) else { return };
     for change in lost.into_iter().map(Change::Place).chain([Change::Release(Reason::UnsavedState)]) {

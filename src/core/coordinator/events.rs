@@ -25,7 +25,7 @@ use crate::records::plans::PlanView;
 use crate::task::drift::DriftState;
 use crate::task::report::{ActiveRun, EVENTS_SHOWN, RunEvent, RunResult};
 use crate::task::sync::Behind;
-use crate::task::{Outcome, RunId, SavedHistory, Slot, TaskName, TaskReport, Tasks, Trigger};
+use crate::task::{Outcome, RunId, SavedHistory, TaskName, TaskReport, Tasks, Trigger};
 
 /// Limit of the ends that a new leader tells again.
 const REPEATED_MAX: usize = 500;
@@ -202,11 +202,7 @@ impl Events {
             return;
         }
         // The end of one of Terraform's own commands is no event of the task.
-        let Some(run) = tasks
-            .slots
-            .get(task)
-            .and_then(Slot::active_run)
-            .filter(|run| run.id == id && run.trigger != Trigger::Terraform)
+        let Some(run) = tasks.view().active_run(task).filter(|run| run.id == id && run.trigger != Trigger::Terraform)
         else {
             return;
         };
@@ -278,7 +274,7 @@ impl Events {
     pub(super) fn take(&mut self, tasks: &Tasks, now: DateTime<Local>) -> Vec<TaskEvent> {
         for run in std::mem::take(&mut self.doubtful) {
             if self.open.contains_key(&run)
-                && !tasks.slots.is_open(run)
+                && !tasks.view().is_open(run)
                 && let Some((open, epoch)) = self.open.remove(&run).zip(self.epoch)
             {
                 self.noted.push(open.end(epoch, now));

@@ -21,16 +21,16 @@ pub(super) fn advice(revision: &TaskRevision, agent: &MemberId, outcome: &Outcom
         return None;
     }
     let task = &revision.spec.name;
-    let run_on = &revision.spec.run.run_on;
     let is_candidate = revision.number > state.roster.entry(task).record.current;
     let retry =
         if is_candidate { "`quorate reload` on the leader".to_owned() } else { format!("`quorate task run {task}`") };
-    let commands = match state.tasks.scheduler.assigner() {
-        Some(assigner) if assigner.has_substitute(task, run_on, agent, state.time.now.mono) => {
-            format!("`quorate drain {agent}`, then {retry}")
-        }
-        None if has_successor(state) => format!("`quorate step-down`, then {retry}"),
-        _ => return None,
+    let tasks = state.tasks.view();
+    let commands = if tasks.has_substitute(&revision.spec, agent, state.time.now.mono) {
+        format!("`quorate drain {agent}`, then {retry}")
+    } else if !tasks.delegates() && has_successor(state) {
+        format!("`quorate step-down`, then {retry}")
+    } else {
+        return None;
     };
     Some(format!(
         "`init` has failed on {agent}. If only that agent cannot fetch the module or its providers, run {commands}"

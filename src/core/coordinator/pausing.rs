@@ -153,7 +153,7 @@ impl Pausing {
     fn set(pause: Option<Pause>, state: &mut State) {
         state.leading.pause.current = pause.map(Arc::new);
         state.is_outdated = true;
-        state.tasks.holds.set_pause(state.leading.pause.current.as_deref().map(Pause::obstacle));
+        state.tasks.obstacles().set_pause(state.leading.pause.current.as_deref().map(Pause::obstacle));
         Self::schedule(true, state);
     }
 }

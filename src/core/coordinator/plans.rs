@@ -18,7 +18,7 @@ use crate::records::PLAN_BASIS;
 use crate::records::plans::{self, Basis, PlanView, Record};
 use crate::rules::Rule;
 use crate::task::report::RunResult;
-use crate::task::{Inputs, Outcome, RunId, RunKind, Start, TaskName, Trigger, guards};
+use crate::task::{Inputs, Outcome, RunId, RunKind, Start, TaskName, Trigger};
 
 /// The plan that a run must apply.
 #[derive(Debug, Clone)]
@@ -90,7 +90,7 @@ fn compare(task: &TaskName, now: &Basis, state: &State) -> Comparison {
 
 /// Whether the plan of a task is known to be for its present revision, inputs and state.
 pub(super) fn is_current(spec: &TaskSpec, state: &State) -> bool {
-    let now = |plan: &Arc<PlanView>| basis_of(plan.id, spec, &state.tasks.sources.inputs_for(spec));
+    let now = |plan: &Arc<PlanView>| basis_of(plan.id, spec, &state.tasks.view().inputs_for(spec));
     state.leading.plan(&spec.name).is_some_and(|plan| compare(&spec.name, &now(plan), state) == Comparison::Same)
 }
 
@@ -113,7 +113,7 @@ pub(super) fn handle_start(start: &mut Start, state: &mut State) -> bool {
         None => !matches!(start.trigger, Trigger::TakeOver | Trigger::Reload),
         Some(decision) => !decision.approved && start.trigger.is_of_condition(),
     };
-    let newest = state.tasks.slots.history(&start.task).and_then(|kept| kept.events.front());
+    let newest = state.tasks.view().history(&start.task).and_then(|kept| kept.events.front());
     let is_repeat =
         start.tickets.is_empty() && start.attempt == 0 && newest.is_some_and(|it| it.result == RunResult::Planned);
     !(comparison == Comparison::Same && may_stay && is_repeat)
@@ -152,8 +152,7 @@ pub(super) fn approved(task: &TaskName, now: Option<&Basis>, state: &State) -> O
 /// Refuses an approval that would overrule the guards of a task for other inputs than those of its plan.
 pub(super) fn check_guards(spec: &TaskSpec, state: &State) -> Result<(), ChangeError> {
     let task = &spec.name;
-    let refusal = state.tasks.slots.get(task).and_then(|slot| guards::refusal(slot, &state.tasks.sources));
-    let Some(guard) = refusal else { return Ok(()) };
+    let Some(guard) = state.tasks.view().guard_refusal(task) else { return Ok(()) };
     if is_current(spec, state) {
         return Ok(());
     }
@@ -164,10 +163,7 @@ pub(super) fn check_guards(spec: &TaskSpec, state: &State) -> Result<(), ChangeE
 
 /// Marks the last success and the plans of a task as outdated, because a person is about to change or delete its state.
 pub(super) fn note_state_replaced(task: &TaskName, state: &mut State) {
-    if let Some(history) = state.tasks.slots.history_mut(task) {
-        history.note_state_edited();
-        state.tasks.slots.request_review_of(task);
-    }
+    state.tasks.histories().note_state_edited(task);
     super::deployments::note_state_replaced(task, state);
     if state.leading.is_undecodable(task) {
         return;
@@ -204,7 +200,7 @@ pub(super) fn take_over(state: &mut State) {
 /// Deletes the plan that an ended attempt leaves outdated. Returns `false` if that is the attempt's own plan, because a
 /// reload has changed `approval` or `policy` meanwhile.
 pub(super) fn handle_end(task: &TaskName, review: &Review, outcome: &Outcome, state: &mut State) -> bool {
-    let is_other = state.tasks.slots.spec(task).is_some_and(|spec| spec.run.review != *review);
+    let is_other = state.tasks.view().spec(task).is_some_and(|spec| spec.run.review != *review);
     let is_void = is_other && matches!(outcome, Outcome::Planned(_));
     // A run with a review deletes the earlier plan itself.
     if is_void || review.is_off() && !matches!(outcome, Outcome::Interrupted(_) | Outcome::Planned(_)) {
@@ -243,7 +239,7 @@ fn basis<'a>(task: &TaskName, state: &'a State) -> Option<&'a Basis> {
 }
 
 fn present_review(task: &TaskName, state: &State) -> Review {
-    state.tasks.slots.spec(task).map(|spec| spec.run.review.clone()).unwrap_or_default()
+    state.tasks.view().spec(task).map(|spec| spec.run.review.clone()).unwrap_or_default()
 }
 
 fn record_basis(task: &TaskName, basis: Basis, state: &mut State) {

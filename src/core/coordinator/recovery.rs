@@ -38,7 +38,7 @@ use crate::rollout::Progress;
 use crate::roster::ModuleCopies;
 use crate::rules::Rule;
 use crate::task::report::{RunEvent, RunResult};
-use crate::task::{self, Accepted, Run, RunId, SavedHistory, TaskName, Trigger};
+use crate::task::{self, Accepted, RunId, SavedHistory, TaskName, Trigger};
 use crate::workspace::Workspace;
 
 /// Limit of remembered processes that have ended.
@@ -165,7 +165,7 @@ impl Recovery {
         super::workspaces::take_over(stored.workspaces, &mut holds, state);
         if reads_holds {
             for (task, holds) in holds {
-                state.tasks.handle_holds(&task, &holds, at);
+                state.tasks.obstacles().set_holds(&task, &holds, at);
             }
         }
         // Before the first task is written, because a cluster with one is not new.
@@ -231,7 +231,7 @@ impl Recovery {
         let unfinished = self.note_former_runs(epoch, journal, state);
         definitions::end_take_over(runs, self, state);
         let since = self.since;
-        let tasks = state.tasks.slots.all_specs().count();
+        let tasks = state.tasks.view().all_specs().count();
         state.emit(Output::TookOver { epoch, since, tasks, unfinished: unfinished.len() });
         renames::read_states(state);
         state.stop_undecodable();
@@ -260,8 +260,7 @@ impl Recovery {
             }
             let until = ends.get(&task).copied().unwrap_or(self.since);
             // A restore brings a deleted task back without a note in the journal.
-            let is_of_deleted_task =
-                run.is_of_deleted_task() || state.tasks.slots.run(run.run).is_some_and(Run::is_of_deleted_task);
+            let is_of_deleted_task = run.is_of_deleted_task() || state.tasks.view().is_of_deleted_task(run.run);
             let is_its_own = state.roster.is_known(&task) && !is_of_deleted_task;
             state.leading.entry(&task).lacks_former_end = is_its_own;
             self.former.insert(task, FormerRun { run, until });
@@ -300,7 +299,7 @@ impl Recovery {
         let can_go_on = is_its_own
             && !is_inspection(entered)
             && entered.epoch >= state.view.restored
-            && !state.tasks.slots.has_run(task)
+            && !state.tasks.view().has_run(task)
             && !state.leading.is_undecodable(task);
         if is_it && can_go_on { self.former.remove(task) } else { None }
     }

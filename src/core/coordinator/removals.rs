@@ -75,7 +75,7 @@ impl Removal {
         let is_removed = self.voter.as_ref().is_none_or(|voter| !view.voter_set.contains(voter));
         let waits = self.rounds < ROUNDS_FOR_REPLACEMENT && Tolerance::replacement(&view, member).is_some();
         if is_removed && self.rounds >= ROUNDS_MIN && !waits {
-            state.tasks.scheduler.drain(member, false);
+            state.tasks.executors().drain(member, false);
             // This write follows that of the voters, so the answer waits for both.
             state.recorder.write([DRAINED.delete(member.as_str())]);
             state.answer(self.caller, Ok(Answer::Done));

@@ -26,7 +26,7 @@ const READING: &str = "the leader reads the state of a removed task with the sam
 
 /// Notes the tasks that these new ones may continue. `stored`: the histories, at a take-over.
 pub(super) fn note_added(added: &[TaskName], stored: Option<&BTreeMap<TaskName, SavedHistory>>, state: &mut State) {
-    let history = |name: &TaskName| stored.and_then(|all| all.get(name)).or_else(|| state.tasks.slots.history(name));
+    let history = |name: &TaskName| stored.and_then(|all| all.get(name)).or_else(|| state.tasks.view().history(name));
     if added.is_empty() || !state.settings.rules.keep(Rule::RenameWaits) {
         return;
     }
@@ -127,7 +127,7 @@ pub(super) fn read_states(state: &mut State) {
         state.emit(Output::ReadStates(epoch, tasks));
     }
     for task in &blocked {
-        state.tasks.holds.place(task, ObstacleKind::RenameCheck.by_itself(READING));
+        state.tasks.obstacles().place(task, ObstacleKind::RenameCheck.by_itself(READING));
     }
 }
 
@@ -168,7 +168,8 @@ pub(super) fn decide(read: &StatesRead, may_run: impl Fn(&TaskName) -> bool, sta
             may_run(&it.name) || stored(&it.name).unwrap_or(it.has_applied) || is_elsewhere && it.has_applied
         };
         rename.from.retain(|former| !state.roster.has(&former.name) && has_resources(former));
-        let is_dismissed = rename.is_held && !state.tasks.holds.of(&task).iter().any(|it| it.reason == Reason::Renamed);
+        let is_dismissed =
+            rename.is_held && !state.tasks.view().holds_of(&task).iter().any(|it| it.reason == Reason::Renamed);
         if is_dismissed || !rename.is_held && stored(&task) == Some(true) {
             rename.from.clear();
         }
@@ -187,7 +188,7 @@ pub(super) fn note_state_gone(former: &TaskName, to: Option<&TaskName>, cx: &mut
     definitions::apply_roster_changes(None, cx.runs, cx.recovery, cx.state);
     let state = &mut *cx.state;
     if let Some(to) = to {
-        let lost = state.tasks.holds.of(former).iter().filter(|hold| hold.reason == Reason::LostApply);
+        let lost = state.tasks.view().holds_of(former).iter().filter(|hold| hold.reason == Reason::LostApply);
         for hold in lost.map(|hold| Hold { command: dismiss_command(to), ..hold.clone() }).collect::<Vec<_>>() {
             state.change_holds(to, &Change::Place(hold));
         }
@@ -218,7 +219,7 @@ fn hold_or_release(task: &TaskName, mut rename: Rename, state: &mut State) {
         state.change_holds(task, &Change::Place(hold(task, &rename.from, state)));
         state.leading.entry(task).rename = Some(rename);
     }
-    state.tasks.holds.lift(task, ObstacleKind::RenameCheck);
+    state.tasks.obstacles().lift(task, ObstacleKind::RenameCheck);
 }
 
 /// The hold of a task that may continue one of these removed ones, with the commands that a person can choose from.

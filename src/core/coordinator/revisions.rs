@@ -101,7 +101,7 @@ pub(super) fn adopt_run(task: &TaskName, run: RunId, number: Option<u64>, state:
         state.tasks.definitions().handle_reload([task], state.time.moment());
     }
     if let Some(revision) = number.map_or_else(|| stored.wanted(), |number| stored.numbered(number)).cloned() {
-        note_module(run, if revision.is_draft() { None } else { revision.id() }, state);
+        state.tasks.run(run).note_module(if revision.is_draft() { None } else { revision.id() });
         note_number(run, Some(revision.number), state);
         state.leading.revisions.used.insert(
             run,
@@ -112,16 +112,7 @@ pub(super) fn adopt_run(task: &TaskName, run: RunId, number: Option<u64>, state:
 
 /// Notes the number of the revision that an attempt uses, for the report and the event of its run.
 fn note_number(run: RunId, number: Option<u64>, state: &mut State) {
-    if let Some(run) = state.tasks.slots.run_mut(run) {
-        state.is_outdated |= run.set_revision_number(number);
-    }
-}
-
-/// Notes the module that an attempt uses, for the event of its run. `None`: it has a draft.
-pub(super) fn note_module(run: RunId, module: Option<RevisionId>, state: &mut State) {
-    if let Some(slot) = state.tasks.slots.with_run_mut(run) {
-        slot.note_revision(module);
-    }
+    state.is_outdated |= state.tasks.run(run).set_revision_number(number);
 }
 
 /// The task and its last agent, if it has run before the cluster stored modules.
@@ -269,7 +260,7 @@ pub(super) fn order(task: &TaskName, run: RunId, state: &mut State) -> Option<(O
     let deploying = used.deploying;
     let module = ModuleSnapshot::clone(revision.module.as_ref()?);
     let is_kept = used.owner.is_some() || state.leading.callers.submission(run).is_some();
-    note_module(run, module.is_validated.then(|| module.id()), state);
+    state.tasks.run(run).note_module(module.is_validated.then(|| module.id()));
     note_number(run, is_kept.then_some(revision.number), state);
     let current = state.roster.entry(task).current().and_then(|current| current.module.as_deref().cloned());
     let order = if module.is_validated {
@@ -335,7 +326,7 @@ pub(super) fn note_outcome(run: RunId, attempt: &Attempt, outcome: &Outcome, sta
         return;
     }
     // A run is also skipped if the same plan waits for approval, or was rejected.
-    let last_event = state.tasks.slots.history(task).and_then(|history| history.events.front());
+    let last_event = state.tasks.view().history(task).and_then(|history| history.events.front());
     let was_applied = last_event.is_some_and(|event| event.result == RunResult::Success);
     let outcome = match outcome {
         Outcome::Success => RevisionOutcome::Succeeded,
@@ -359,7 +350,7 @@ pub(super) fn number_of_event(event: &RunEvent, task: &Task) -> Option<u64> {
 /// those under an earlier release, and the one that has created the task.
 pub(super) fn note_outcomes_in_history(name: &TaskName, state: &mut State) {
     let task = state.roster.entry(name);
-    for event in state.tasks.slots.history(name).into_iter().flat_map(|history| &history.events) {
+    for event in state.tasks.view().history(name).into_iter().flat_map(|history| &history.events) {
         let outcome = match event.result {
             _ if event.has_trigger(Trigger::Destroy) => continue,
             RunResult::Success => RevisionOutcome::Succeeded,
@@ -379,14 +370,12 @@ pub(super) fn end(task: &TaskName, run: RunId, agent: &MemberId, outcome: &Outco
         && kind != RunKind::Inspect
         && matches!(outcome, Outcome::Failure(_) | Outcome::TimedOut(_))
         && owner.is_some_and(|id| state.roster.id(task) == Some(id))
-        && (!state.tasks.slots.is_open(run) || attempt >= CANDIDATE_RETRIES)
+        && (!state.tasks.view().is_open(run) || attempt >= CANDIDATE_RETRIES)
     {
         let mut why = format!("`quorate task logs -run {run} {task}` has the error");
         if let Some(advice) = first_init::advice(&revision, agent, outcome, state) {
             why = format!("{why}. {advice}");
-            if let Some(slot) = state.tasks.slots.get_mut(task) {
-                slot.set_advice(run, advice);
-            }
+            state.tasks.histories().set_advice(task, run, advice);
         }
         state.roster.reject(task, revision.number, why, state.time.wall.timestamp());
         if callers::rejected_revision(task, state) == Some(revision.number) {

@@ -35,7 +35,7 @@ pub(super) fn take_over(mut stored: BTreeMap<TaskName, Progress>, journal: &Jour
         progress.note_journal(journal.0.get(task).map(|entry| entry.run));
     }
     state.tasks.take_over().restore_rollout(Order::new(stored, epoch, state.view.restored, rules), targets);
-    for spec in state.tasks.slots.specs().collect::<Vec<_>>() {
+    for spec in state.tasks.view().specs().collect::<Vec<_>>() {
         state
             .tasks
             .requests()
@@ -46,7 +46,7 @@ pub(super) fn take_over(mut stored: BTreeMap<TaskName, Progress>, journal: &Jour
 /// Answers a caller that waits, and has the sources read again for it.
 pub(super) fn ask_wait(question: &Question, state: &mut State) -> Answer {
     let status = state.tasks.waits().ask(question, state.time.moment());
-    let queries = state.tasks.sources.waits.poll_refresh();
+    let queries = state.tasks.waits().poll_refresh();
     if !queries.is_empty() {
         state.emit(Output::Refresh(queries, state.time.now.mono));
     }
@@ -56,10 +56,10 @@ pub(super) fn ask_wait(question: &Question, state: &mut State) -> Answer {
 /// The outputs of a task as people may see them. The secrets in `unmarked` stay, so that the API can hide them in other texts.
 pub(super) fn outputs(task: &TaskSpec, state: &State) -> Result<Outputs, ChangeError> {
     let name = &task.name;
-    let why = match state.tasks.sources.order.outputs(name) {
+    let why = match state.tasks.view().outputs_of(name) {
         Some(outputs) => return Ok(Outputs { unmarked: outputs.unmarked.clone(), ..outputs.hidden() }),
         None if task.module().is_none() => "runs a command, and only a module has outputs",
-        None if state.tasks.sources.order.exports(name) => "has no outputs yet: its next successful run stores them",
+        None if state.tasks.view().exports_outputs(name) => "has no outputs yet: its next successful run stores them",
         None => "does not store its outputs: set `outputs = true` in it",
     };
     Err(ChangeError::Conflict(format!("task '{name}' {why}")))
@@ -67,7 +67,7 @@ pub(super) fn outputs(task: &TaskSpec, state: &State) -> Result<Outputs, ChangeE
 
 /// Whether a closed window, and nothing else, would refuse the first run of a task that is created or enabled.
 pub(super) fn waits_for_window(spec: &TaskSpec, state: &State) -> bool {
-    let refusals = || state.tasks.gate().refusals(spec, RunKind::FirstApply, false, state.time.moment());
+    let refusals = || state.tasks.view().refusals(spec, RunKind::FirstApply, false, state.time.moment());
     spec.run.rollout.windows().next().is_some() && refusals().iter().map(|it| it.kind).eq([ObstacleKind::Window])
 }
 
@@ -90,7 +90,7 @@ pub(super) fn postpone_first_run(mut request: Request, state: &State) -> Request
 
 /// Refuses a new or changed task that names something unknown, or closes a cycle.
 pub(super) fn check_definition(spec: &TaskSpec, state: &State) -> Result<(), ChangeError> {
-    let missing = state.tasks.scheduler.blocks().missing(&spec.run.rollout);
+    let missing = state.tasks.view().missing_blocks(spec);
     if !missing.is_empty() {
         let name = &spec.name;
         let missing = missing.join(" and ");
@@ -101,14 +101,14 @@ pub(super) fn check_definition(spec: &TaskSpec, state: &State) -> Result<(), Cha
     if spec.depends_on().next().is_none() && !state.roster.has(&spec.name) {
         return Ok(());
     }
-    let others = state.tasks.slots.all_specs().filter(|other| state.roster.has(&other.name));
+    let others = state.tasks.view().all_specs().filter(|other| state.roster.has(&other.name));
     Ok(Chains::new(others.chain([spec])).check_change(spec)?)
 }
 
 /// Refuses the deletion of a task that others name.
 pub(super) fn check_removal(task: &TaskName, state: &State) -> Result<(), ChangeError> {
     let naming =
-        state.tasks.slots.all_specs().filter(|it| it.depends_on().next().is_some() && state.roster.has(&it.name));
+        state.tasks.view().all_specs().filter(|it| it.depends_on().next().is_some() && state.roster.has(&it.name));
     Ok(Chains::new(naming).check_removal(task)?)
 }
 

@@ -20,7 +20,7 @@ use crate::delegation::exits::Receipt;
 use crate::journal::{self, Begun, JournalEntry, Placed, RunInputs};
 use crate::records::plans::Basis;
 use crate::records::{self, Owner, PLAN};
-use crate::task::{Outcome, Run, RunId, RunKind, Slot, Start, TaskName, Trigger, speculative};
+use crate::task::{Outcome, RunId, RunKind, Start, TaskName, Trigger, speculative};
 
 /// Interval at which the request to end a run on another member is repeated.
 const CANCEL_PERIOD: Duration = Duration::from_secs(1);
@@ -88,7 +88,7 @@ impl Attempt {
         let entry = JournalEntry {
             begun: Some(Begun { trigger, at, only_looks: !start.kind.applies() }),
             inputs: executor.is_some().then(|| RunInputs {
-                instances: state.tasks.slots.run(run).and_then(Run::instances).cloned(),
+                instances: state.tasks.view().instances_of(run).cloned(),
                 ..RunInputs::new(run, start.attempt, start.inputs.hash(&start.spec))
             }),
             targets: start.spec.run.rollout.targets.clone(),
@@ -122,7 +122,7 @@ impl Attempt {
     /// Whether the task for which it was started is still there. That of a first apply is provisional.
     fn has_its_task(&self, state: &State) -> bool {
         if self.kind == RunKind::FirstApply {
-            state.tasks.slots.is_provisional(&self.task)
+            state.tasks.view().is_provisional(&self.task)
         } else {
             state.roster.has(&self.task)
         }
@@ -136,7 +136,7 @@ impl Attempt {
         let is_taken = end.outcome == WireOutcome::Success
             && self.success.is_some()
             && state.is_recovered
-            && state.tasks.slots.history(&self.task).is_some_and(|it| it.ends_with_success_of(run));
+            && state.tasks.view().history(&self.task).is_some_and(|it| it.ends_with_success_of(run));
         let journalled = if is_ours || is_taken { Ok(()) } else { Err(ProposeError::NotLeader) };
         let outcome = journal::outcome(end.outcome.clone().into(), journalled);
         let keeps_fingerprint = match &self.basis {
@@ -147,9 +147,7 @@ impl Attempt {
         };
         let fingerprint = if keeps_fingerprint { end.fingerprint } else { None };
         let agent = self.agent(state);
-        if let Some(slot) = state.tasks.slots.with_run_mut(run) {
-            slot.note_process_end(agent, end.exit_code, fingerprint, state.time.wall);
-        }
+        state.tasks.run(run).note_process_end(agent, end.exit_code, fingerprint, state.time.wall);
         outcome
     }
 
@@ -157,11 +155,11 @@ impl Attempt {
     fn record_end(&self, outcome: &Outcome, was_stopped: bool, state: &mut State) {
         if self.is_entered {
             // After a failed attempt the next leader makes the next attempt. After a check it has nothing to do.
-            let interrupted = (was_stopped || state.tasks.slots.is_open(self.entry.run)) && self.kind.applies();
+            let interrupted = (was_stopped || state.tasks.view().is_open(self.entry.run)) && self.kind.applies();
             state.record_run(&self.task, &self.entry.clone().ended(interrupted));
         }
         let exists = state.roster.has(&self.task);
-        if !exists && !state.tasks.slots.is_provisional(&self.task) {
+        if !exists && !state.tasks.view().is_provisional(&self.task) {
             state.forget_task(&self.task);
             state.recorder.write(records::forget(Owner::Run, &self.task));
         }
@@ -178,7 +176,7 @@ impl Attempt {
 
     /// What becomes of the run's log after this attempt.
     fn log_end(&self, outcome: &Outcome, state: &State) -> LogEnd {
-        let is_open = state.tasks.slots.is_open(self.entry.run);
+        let is_open = state.tasks.view().is_open(self.entry.run);
         match self.is_entered {
             true if self.has_its_task(state) && self.kind.keeps_log(outcome) => {
                 LogEnd::Store { epoch: self.epoch, is_over: !is_open }
@@ -286,17 +284,15 @@ impl Runs {
                 plans::keep(&task, &record, self.get(run).and_then(|attempt| attempt.basis.clone()), state);
             }
             Call::ForgetPlan { .. } => {
-                if plans::approved(&task, None, state).is_some()
-                    && let Some(run) = state.tasks.slots.run_mut(run)
-                {
-                    run.use_approval();
+                if plans::approved(&task, None, state).is_some() {
+                    state.tasks.run(run).use_approval();
                 }
                 plans::forget(&task, state);
             }
             Call::KeepRevision { revision, content, .. } => {
                 let kind = self.get(run).map_or(RunKind::Inspect, |attempt| attempt.kind);
                 match revisions::keep(&task, run, kind, (&revision, &content), state) {
-                    Ok(revision) => revisions::note_module(run, Some(revision), state),
+                    Ok(revision) => state.tasks.run(run).note_module(Some(revision)),
                     Err(why) => return state.emit(Output::Reply(id, Reply::Refused(why.to_string()))),
                 }
             }
@@ -310,7 +306,7 @@ impl Runs {
                 }
             }
             Call::Outputs { outputs, .. } => match serde_json::from_slice(&outputs) {
-                Ok(outputs) => state.tasks.sources.order.note_outputs(&task, run, outputs),
+                Ok(outputs) => state.tasks.run(run).note_outputs(&task, outputs),
                 Err(_) => {
                     return state.emit(Output::Reply(id, Reply::Refused("the outputs cannot be read".to_owned())));
                 }
@@ -320,9 +316,7 @@ impl Runs {
             }
             Call::Changes { changes, .. } => {
                 // They are written with the end of the run.
-                if let Some(run) = state.tasks.slots.run_mut(run) {
-                    run.add_resources(changes);
-                }
+                state.tasks.run(run).add_resources(changes);
                 return state.emit(Output::Reply(id, Reply::Done));
             }
             _ => self.enter(run, state),
@@ -338,7 +332,7 @@ impl Runs {
         attempt.entry.revision = state.leading.revisions.of_run(run).map(|it| it.number);
         attempt.is_entered = true;
         super::deployments::note_entered(&attempt.task, run, state);
-        state.tasks.scheduler.note_begun(run, state.time.moment());
+        state.tasks.run(run).note_begun(state.time.moment());
         state.record_run(&attempt.task, &attempt.entry);
         state.events.note_start(&attempt.task, run, &state.tasks);
     }
@@ -414,7 +408,7 @@ impl Runs {
         }
         state.events.note_attempt(run, &outcome, end.exit_code);
         state.tasks.handle_run_finished(run, outcome.clone(), state.time.moment());
-        if is_ours && state.tasks.slots.get(&attempt.task).and_then(Slot::pending_trigger) == Some(Trigger::Reload) {
+        if is_ours && state.tasks.view().pending_trigger(&attempt.task) == Some(Trigger::Reload) {
             state.end_cancellation(&attempt.task);
         }
         revisions::note_outcome(run, &attempt, &outcome, state);

@@ -30,8 +30,8 @@ impl Sequence {
             }
             Mode::Once | Mode::Inspect(_) => state.roster.tasks().into(),
         };
-        let chains = Chains::new(state.tasks.slots.all_specs());
-        let rank = |task: &TaskSpec| state.tasks.slots.spec(&task.name).map(|spec| chains.rank(spec));
+        let chains = Chains::new(state.tasks.view().all_specs());
+        let rank = |task: &TaskSpec| state.tasks.view().spec(&task.name).map(|spec| chains.rank(spec));
         self.tasks.make_contiguous().sort_by_cached_key(rank);
         if self.tasks.is_empty() {
             info!("no tasks configured");

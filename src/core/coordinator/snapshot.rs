@@ -3,13 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use quorate_proto::MemberId;
-
 use crate::definition::TaskSpec;
 use crate::records::Pause;
 use crate::records::plans::PlanView;
 use crate::roster::{Differs, LastChanges, TasksByName};
-use crate::task::{Assigner, RunId, TaskName, TaskReport};
+use crate::task::{ExecutorView, RunId, TaskName, TaskReport};
 
 /// The tasks after some decision, all of whose writes are committed.
 #[derive(Debug, Clone, Default)]
@@ -34,45 +32,4 @@ pub struct Snapshot {
     pub revisions: Arc<TasksByName>,
     /// Members that execute runs, sorted by id; empty if only the leader executes runs.
     pub executors: Vec<ExecutorView>,
-}
-
-/// A member that executes runs, as the leader sees it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ExecutorView {
-    /// The member.
-    pub id: MemberId,
-    /// Its configured `labels`.
-    pub labels: BTreeMap<String, String>,
-    /// Its configured `capacity`, the number of simultaneous runs.
-    pub capacity: usize,
-    /// The number of its current runs.
-    pub running: usize,
-    /// It gets no new runs.
-    pub drained: bool,
-    /// It is available. An unavailable member is listed only if it is drained.
-    pub here: bool,
-}
-
-impl ExecutorView {
-    /// The members that this assigner knows.
-    pub(super) fn all(assigner: &Assigner) -> Vec<Self> {
-        let away = |id: &MemberId| Self {
-            id: id.clone(),
-            labels: BTreeMap::new(),
-            capacity: 0,
-            running: 0,
-            drained: true,
-            here: false,
-        };
-        let here = assigner.load().map(|(id, candidate, running)| Self {
-            id: id.clone(),
-            labels: candidate.executor.labels.clone(),
-            capacity: candidate.executor.capacity,
-            running,
-            drained: candidate.drained,
-            here: true,
-        });
-        let all = assigner.drained().iter().map(away).chain(here);
-        all.map(|it| (it.id.clone(), it)).collect::<BTreeMap<_, _>>().into_values().collect()
-    }
 }

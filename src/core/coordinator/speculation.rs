@@ -26,7 +26,7 @@ pub(super) fn is_requested(request: &Request, state: &State) -> bool {
 
 /// A speculative slot that has no run of this leader or of a former one.
 pub(super) fn free_slot(task: &TaskName, cx: &Context<'_>) -> Option<TaskName> {
-    slots_of(task).find(|slot| cx.state.tasks.slots.get(slot).is_none() && !cx.recovery.has(slot))
+    slots_of(task).find(|slot| cx.state.tasks.view().spec(slot).is_none() && !cx.recovery.has(slot))
 }
 
 /// Starts a speculative plan, unless all of the task's speculative slots are taken.
@@ -38,5 +38,5 @@ pub(super) fn start(submission: Submission, step: Step, cx: &mut Context<'_>) ->
 /// The slot whose run `task cancel` ends. The task's own run comes before its speculative plans.
 pub(super) fn slot_to_cancel(task: &TaskName, state: &State) -> TaskName {
     let mut slots = std::iter::once(task.clone()).chain(slots_of(task));
-    slots.find(|slot| state.tasks.slots.has_run(slot)).unwrap_or_else(|| task.clone())
+    slots.find(|slot| state.tasks.view().has_run(slot)).unwrap_or_else(|| task.clone())
 }

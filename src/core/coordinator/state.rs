@@ -11,7 +11,7 @@ use super::events::{Events, Happened};
 use super::leader_state::LeaderState;
 use super::recorder::{Held, Recorder};
 use super::successes::Successes;
-use super::{Answer, CallId, ChangeError, ExecutorView, Mode, Output, Settings, Snapshot, Time};
+use super::{Answer, CallId, ChangeError, Mode, Output, Settings, Snapshot, Time};
 use crate::cluster::view::MemberChange;
 use crate::cluster::{Feature, View};
 use crate::definition::spec::Work;
@@ -23,7 +23,7 @@ use crate::records::{self, Owner};
 use crate::roster::{Differs, OwnFiles, Roster};
 use crate::rules::Rule;
 use crate::task::report::RunEvent;
-use crate::task::{Assigner, ObstacleKind, RunId, RunKind, Slot, TaskName, Tasks};
+use crate::task::{Assigner, ObstacleKind, RunId, RunKind, TaskName, Tasks};
 
 /// The data that all machines of the coordinator read and change.
 #[derive(Debug)]
@@ -64,13 +64,12 @@ struct ShownRoster {
 
 impl State {
     pub(super) fn new(settings: Settings, files: Vec<TaskSpec>, view: Arc<View>, seed: [u8; 32], time: Time) -> Self {
-        let mut tasks = Tasks::new(files.clone(), settings.tasks, seed);
-        tasks.rules = settings.rules;
+        let mut tasks = Tasks::new(files.clone(), settings.tasks, seed).with_rules(settings.rules);
         if let Some(executor) = &settings.executor {
             tasks.delegate_with(Assigner::new(settings.me.clone(), executor.clone()));
         }
         if settings.mode != Mode::Daemon {
-            tasks.scheduler.start_only_trials();
+            tasks.start_only_trials();
         }
         Self {
             recorder: Recorder::new(settings.rules),
@@ -175,7 +174,7 @@ impl State {
     /// Watches exactly the queries of the tasks. To be called after every change of them.
     pub(super) fn watch(&mut self) {
         self.tasks.definitions().forget_removed();
-        let queries: BTreeSet<Query> = self.tasks.slots.queries();
+        let queries: BTreeSet<Query> = self.tasks.view().queries();
         self.emit(Output::Watch(queries));
     }
 
@@ -193,26 +192,26 @@ impl State {
         if self.shown.version != version {
             self.shown = ShownRoster {
                 version,
-                specs: self.tasks.slots.specs().collect(),
+                specs: self.tasks.view().specs().collect(),
                 differs: self.roster.differences(),
                 deleted: self.roster.deleted(),
             };
         }
-        let specs = match self.tasks.slots.being_removed().next() {
+        let specs = match self.tasks.view().being_removed().next() {
             None => self.shown.specs.clone(),
-            Some(_) => self.shown.specs.iter().chain(self.tasks.slots.being_removed()).cloned().collect(),
+            Some(_) => self.shown.specs.iter().chain(self.tasks.view().being_removed()).cloned().collect(),
         };
         Arc::new(Snapshot {
             tasks: self.tasks.reports(),
             specs,
-            trials: self.tasks.slots.trials().collect(),
+            trials: self.tasks.view().trials().collect(),
             changed: self.roster.last_changes().clone(),
             differs: self.shown.differs.clone(),
             deleted: self.shown.deleted.clone(),
             pause: self.leading.pause.current().cloned(),
             plans: self.leading.plans(),
             revisions: self.roster.stored().clone(),
-            executors: self.tasks.scheduler.assigner().map(ExecutorView::all).unwrap_or_default(),
+            executors: self.tasks.view().executors(),
         })
     }
 
@@ -240,7 +239,7 @@ impl State {
 
     /// Deletes the stored cancellation of a task that a reload has triggered, so that a later leader runs it too.
     pub(super) fn end_cancellation(&mut self, task: &TaskName) {
-        if self.tasks.slots.get_mut(task).is_some_and(Slot::end_cancellation) {
+        if self.tasks.histories().end_cancellation(task) {
             self.recorder.write([records::CANCELLATION.delete(task)]);
         }
     }
@@ -259,7 +258,8 @@ impl State {
     /// Prepares the removal of a task: its baseline stays with its state, and the holds that are not about that state end.
     pub(super) fn begin_removal(&mut self, task: &TaskName) {
         super::applied::keep_baseline(task, self);
-        let ending: Vec<Hold> = self.tasks.holds.of(task).iter().filter(|it| !it.reason.is_behind()).cloned().collect();
+        let ending: Vec<Hold> =
+            self.tasks.view().holds_of(task).iter().filter(|it| !it.reason.is_behind()).cloned().collect();
         self.events.note_holds(task, &ending, &[]);
     }
 
@@ -269,10 +269,10 @@ impl State {
         self.take_plan(task);
         super::applied::forget_task(task, self);
         let is_undecodable = self.leading.remove(task).undecodable.is_some();
-        self.tasks.holds.lift(task, ObstacleKind::Unreadable);
-        if is_undecodable || !self.tasks.holds.of(task).is_empty() {
+        self.tasks.obstacles().lift(task, ObstacleKind::Unreadable);
+        if is_undecodable || !self.tasks.view().holds_of(task).is_empty() {
             let kept: Vec<Hold> =
-                self.tasks.holds.of(task).iter().filter(|hold| hold.reason.is_behind()).cloned().collect();
+                self.tasks.view().holds_of(task).iter().filter(|hold| hold.reason.is_behind()).cloned().collect();
             self.record_holds(task, &kept);
         }
         self.recorder.write(
@@ -308,11 +308,11 @@ impl State {
 
     /// Tells the gate what the plan of a task waits for.
     pub(super) fn show_plan(&mut self, task: &TaskName) {
-        self.tasks.holds.lift(task, ObstacleKind::Approval);
-        self.tasks.holds.lift(task, ObstacleKind::Rejected);
+        self.tasks.obstacles().lift(task, ObstacleKind::Approval);
+        self.tasks.obstacles().lift(task, ObstacleKind::Rejected);
         let basis = self.leading.get(task).and_then(|it| it.plan_basis.as_ref());
         if let Some(obstacle) = self.leading.plan(task).and_then(|plan| plan.obstacle(task, basis)) {
-            self.tasks.holds.place(task, obstacle);
+            self.tasks.obstacles().place(task, obstacle);
         }
     }
 
@@ -336,7 +336,7 @@ impl State {
         if let Change::Place(hold @ Hold { reason: Reason::LostApply, .. }) = &mut change {
             hold.blocks |= self.roster.task(task).is_some_and(|spec| spec.run.holds_lost_apply);
         }
-        let mut holds = self.tasks.holds.of(task).to_vec();
+        let mut holds = self.tasks.view().holds_of(task).to_vec();
         if change == Change::Dismiss && holds.iter().any(|hold| hold.reason == Reason::StateNotFound) {
             super::workspaces::handle_dismissal(task, self);
         }
@@ -370,9 +370,9 @@ impl State {
     fn record_holds(&mut self, task: &TaskName, holds: &[Hold]) {
         self.recorder.write([records::holds(task, holds)]);
         if self.roster.has(task) {
-            self.events.note_holds(task, self.tasks.holds.of(task), holds);
+            self.events.note_holds(task, self.tasks.view().holds_of(task), holds);
         }
-        self.tasks.handle_holds(task, holds, self.time.moment());
+        self.tasks.obstacles().set_holds(task, holds, self.time.moment());
     }
 
     // Checks.
@@ -387,7 +387,7 @@ impl State {
 
     /// Refuses a request for a run that a lasting obstacle would stop.
     pub(super) fn admit(&self, spec: &TaskSpec, run: RunKind, force: bool) -> Result<(), ChangeError> {
-        let refusals = self.tasks.gate().refusals(spec, run, force, self.time.moment());
+        let refusals = self.tasks.view().refusals(spec, run, force, self.time.moment());
         refusals.first().map_or(Ok(()), |obstacle| Err(ChangeError::stopped(&spec.name, obstacle)))
     }
 
@@ -396,13 +396,13 @@ impl State {
         for (task, key) in self.leading.undecodable() {
             let obstacle =
                 ObstacleKind::Unreadable.by_person(format!("quorate task delete {task}"), undecodable(task, key));
-            self.tasks.holds.place(task, obstacle);
+            self.tasks.obstacles().place(task, obstacle);
         }
     }
 
     /// Refuses a task that the cluster version does not allow. An older leader would start its run without its options.
     fn check_version(&self, spec: &TaskSpec) -> Result<(), ChangeError> {
-        self.tasks.scheduler.check_version(spec).map_err(|why| ChangeError::Conflict(why.to_string()))
+        self.tasks.view().check_version(spec).map_err(|why| ChangeError::Conflict(why.to_string()))
     }
 
     /// Refuses a definition of which an older leader would drop a part when it writes the record again.

@@ -247,7 +247,7 @@ impl Tenure {
             leading.is_postponed = true;
             return state.emit(Output::Cluster(ClusterCommand::PostponeHandOver(Some(why))));
         }
-        state.tasks.holds.begin_hand_over();
+        state.tasks.obstacles().begin_hand_over();
         leading.hand_over.get_or_insert(HandOver::Runs(Some(now + runs.longest_grace_here())));
         if self.stopping.is_some() {
             leading.stop_runs(STOPS, state);
@@ -260,13 +260,13 @@ impl Tenure {
         let Some(leading) = self.leading.as_mut().filter(|leading| leading.hand_over.is_none()) else { return };
         let view = state.view.clone();
         let time = state.time;
-        let executors = if state.tasks.scheduler.assigner().is_some() { Executors::Members } else { Executors::Leader };
+        let executors = if state.tasks.view().delegates() { Executors::Members } else { Executors::Leader };
         state.abilities.note_reports(reports, executors, |task| state.roster.has(task), &view, time.now.mono);
         if !state.is_recovered {
             return;
         }
         let leaves_runs = executors == Executors::Leader && state.abilities.expects_hand_over(&view);
-        state.tasks.leave_to_successor(match reports.get(&view.observer) {
+        state.tasks.obstacles().leave_to_successor(match reports.get(&view.observer) {
             Some(own) if leaves_runs => own.tasks_to_avoid(),
             _ => BTreeSet::new(),
         });

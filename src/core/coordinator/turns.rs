@@ -60,7 +60,7 @@ fn has_free_slot(queued: &Queued, cx: &Context<'_>) -> bool {
     if speculation::is_requested(&queued.request, cx.state) {
         speculation::free_slot(&queued.task, cx).is_some()
     } else {
-        !cx.state.tasks.slots.has_run(&queued.task)
+        !cx.state.tasks.view().has_run(&queued.task)
     }
 }
 

@@ -47,7 +47,7 @@ pub(super) fn for_run(spec: &TaskSpec, state: &State) -> Option<Arc<Workspace>> 
 fn record_of(task: &TaskName, state: &State) -> Workspace {
     match state.leading.workspaces.get(task) {
         Some(workspace) => Workspace::clone(workspace),
-        None if state.tasks.slots.history(task).is_some_and(has_created) => Workspace::unlocated(),
+        None if state.tasks.view().history(task).is_some_and(has_created) => Workspace::unlocated(),
         None => Workspace::default(),
     }
 }
@@ -81,14 +81,16 @@ pub(super) fn keep_from_run(
 fn owner_of<'a>(claim: &Claim, state: &'a State) -> Option<&'a TaskName> {
     let claimants =
         state.leading.workspaces.iter().filter(|(_, workspace)| workspace.usage.claim.as_ref() == Some(claim));
-    claimants.map(|(task, _)| task).find(|task| state.roster.has(task) || state.tasks.slots.has_run(task))
+    claimants.map(|(task, _)| task).find(|task| state.roster.has(task) || state.tasks.view().has_run(task))
 }
 
 /// Stores the record of a task, and shows the lock that its last run has met.
 fn keep(task: &TaskName, workspace: Workspace, state: &mut State) {
     match &workspace.usage.blocked_by {
-        Some(lock) => state.tasks.holds.place(task, ObstacleKind::StateLocked.by_person(&lock.command, &lock.text)),
-        None => state.tasks.holds.lift(task, ObstacleKind::StateLocked),
+        Some(lock) => {
+            state.tasks.obstacles().place(task, ObstacleKind::StateLocked.by_person(&lock.command, &lock.text));
+        }
+        None => state.tasks.obstacles().lift(task, ObstacleKind::StateLocked),
     }
     // Without a record, the events of an existing task would say that it has a state.
     if state.roster.has(task) || workspace != Workspace::default() {

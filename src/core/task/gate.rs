@@ -20,7 +20,7 @@ const YIELD_MAX: Duration = Duration::from_mins(10);
 
 /// Everything that an obstacle can come from. A change of it must touch the slots that it concerns.
 #[derive(Clone, Copy)]
-pub(crate) struct Gate<'a> {
+pub(super) struct Gate<'a> {
     pub(super) slots: &'a Slots,
     pub(super) sources: &'a Sources,
     pub(super) holds: &'a Holds,
@@ -84,7 +84,7 @@ impl Gate<'_> {
     }
 
     /// The obstacles that refuse a request for a run of this task, which need not exist.
-    pub(crate) fn refusals(&self, spec: &TaskSpec, run: RunKind, force: bool, at: Moment) -> Vec<Obstacle> {
+    pub(super) fn refusals(&self, spec: &TaskSpec, run: RunKind, force: bool, at: Moment) -> Vec<Obstacle> {
         let mut found = match self.slots.existing(&spec.name) {
             Ok(id) => self.find_obstacles(&self.slots[id], at),
             Err(_) => self.find_obstacles(&Slot::new(spec.clone(), None), at),
@@ -97,14 +97,6 @@ impl Gate<'_> {
         };
         found.retain(|it| it.kind.stops(run) && it.is_lasting() && !is_waived(it.kind));
         found
-    }
-
-    /// Says why the first apply of a task waits, if that is for an earlier task that is not about to run.
-    pub(crate) fn waits_for_idle_task(&self, task: &str) -> Option<String> {
-        let slot = &self.slots[self.slots.named(task)?];
-        let obstacle = slot.obstacles.iter().find(|it| it.kind == ObstacleKind::EarlierTask)?;
-        let earlier = self.sources.order.waits_for(slot.name())?;
-        (!self.slots.get(earlier).is_some_and(Slot::is_busy)).then(|| obstacle.to_string())
     }
 
     /// The outcome of a waiting trial run that might wait for ever: for a person, a failing source, an executor or a task.

@@ -18,7 +18,7 @@ pub(super) fn obstacle(slot: &Slot, sources: &Sources) -> Option<Obstacle> {
 }
 
 /// Why the guards of a task refuse its present inputs, whether a run is due or not. They cannot say while one is missing.
-pub(crate) fn refusal(slot: &Slot, sources: &Sources) -> Option<Obstacle> {
+pub(super) fn refusal(slot: &Slot, sources: &Sources) -> Option<Obstacle> {
     let spec = &slot.definition.spec;
     if spec.guards == Guards::default() || sources.missing_input(slot).is_some() {
         return None;

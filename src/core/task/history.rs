@@ -85,7 +85,7 @@ impl Reported {
 
 /// The runs of one task that have ended, and what they have applied.
 #[derive(Debug, Default)]
-pub(crate) struct History {
+pub(super) struct History {
     saved: SavedHistory,
     reported: Reported,
     /// Its events or its last success have changed, and the coordinator does not know that yet.
@@ -134,7 +134,7 @@ impl History {
         &mut self.saved.sync
     }
 
-    pub(crate) fn last_success_mut(&mut self) -> &mut LastSuccess {
+    pub(super) fn last_success_mut(&mut self) -> &mut LastSuccess {
         &mut self.saved.last_success
     }
 
@@ -142,7 +142,7 @@ impl History {
         &self.saved.attempts
     }
 
-    pub(crate) fn attempts_mut(&mut self) -> &mut Attempts {
+    pub(super) fn attempts_mut(&mut self) -> &mut Attempts {
         &mut self.saved.attempts
     }
 
@@ -234,12 +234,12 @@ impl History {
     }
 
     /// Forgets the fingerprint of the last success, so that no run is skipped. Returns whether there was one.
-    pub(crate) fn forget_fingerprint(&mut self) -> bool {
+    pub(super) fn forget_fingerprint(&mut self) -> bool {
         self.saved.last_success.fingerprint.take().is_some()
     }
 
     /// Keeps the next change or tick from being skipped, because a person is about to change the state.
-    pub(crate) fn note_state_edited(&mut self) {
+    pub(super) fn note_state_edited(&mut self) {
         self.saved.attempts.includes_manual_edit = true;
     }
 

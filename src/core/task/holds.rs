@@ -10,7 +10,7 @@ use crate::hold::Hold;
 
 /// The holds of all tasks. A name can have holds before its task exists.
 #[derive(Debug, Default)]
-pub(crate) struct Holds {
+pub(super) struct Holds {
     /// The holds and marks that the cluster stores, oldest first.
     stored: BTreeMap<TaskName, Vec<Hold>>,
     /// The other obstacles of single tasks.
@@ -31,7 +31,7 @@ pub(super) enum Affected {
 
 impl Holds {
     /// The stored holds and marks of a task, oldest first.
-    pub(crate) fn of(&self, task: &str) -> &[Hold] {
+    pub(super) fn of(&self, task: &str) -> &[Hold] {
         self.stored.get(task).map_or(&[], Vec::as_slice)
     }
 
@@ -43,11 +43,6 @@ impl Holds {
     /// Whether a task is held because its stored state may not match the device.
     pub(super) fn doubts_state(&self, task: &str) -> bool {
         self.of(task).iter().any(|hold| hold.blocks && hold.reason.is_behind())
-    }
-
-    /// Why a task may not apply, and the command that releases it, for people. `None`: it is not held.
-    pub(crate) fn why_held(&self, task: &str) -> Option<String> {
-        Some(format!("task '{task}' is held: {}", self.blocking(task)?.line()))
     }
 
     /// Everything here that is in the way of this task.
@@ -79,13 +74,13 @@ impl Holds {
     }
 
     /// Gives a task an obstacle, in place of an earlier one of the same kind.
-    pub(crate) fn place(&mut self, task: &TaskName, obstacle: Obstacle) {
+    pub(super) fn place(&mut self, task: &TaskName, obstacle: Obstacle) {
         self.placed.entry(task.clone()).or_default().insert(obstacle.kind, obstacle);
         self.changed.add(task);
     }
 
     /// Removes the placed obstacle of this kind from a task.
-    pub(crate) fn lift(&mut self, task: &str, kind: ObstacleKind) {
+    pub(super) fn lift(&mut self, task: &str, kind: ObstacleKind) {
         if self.placed.get_mut(task).is_some_and(|placed| placed.remove(&kind).is_some()) {
             self.changed.add(task);
         }
@@ -97,7 +92,7 @@ impl Holds {
     }
 
     /// Begins, changes or ends the pause of the cluster.
-    pub(crate) fn set_pause(&mut self, pause: Option<Obstacle>) {
+    pub(super) fn set_pause(&mut self, pause: Option<Obstacle>) {
         if self.pause != pause {
             self.pause = pause;
             self.changed = Affected::All;
@@ -105,7 +100,7 @@ impl Holds {
     }
 
     /// Makes all tasks wait for the next leader, also their retries.
-    pub(crate) fn begin_hand_over(&mut self) {
+    pub(super) fn begin_hand_over(&mut self) {
         self.handed_over = Affected::All;
         self.changed = Affected::All;
     }

@@ -7,7 +7,7 @@ use crate::task::{Level, Log, ObstacleKind, Outcome, Output, RunId, TaskName};
 
 /// The outputs, oldest first.
 #[derive(Debug, Default)]
-pub(crate) struct Outbox(VecDeque<Output>);
+pub(super) struct Outbox(VecDeque<Output>);
 
 impl Outbox {
     pub(super) fn push(&mut self, output: Output) {
@@ -18,7 +18,7 @@ impl Outbox {
         self.0.pop_front()
     }
 
-    pub(crate) fn has_trial_result(&self) -> bool {
+    pub(super) fn has_trial_result(&self) -> bool {
         self.0.iter().any(|output| matches!(output, Output::Tried { .. }))
     }
 

@@ -3,7 +3,6 @@
 //! Tasks start in the order in which they became due. The scheduler hands out what runs compete for: the `max_parallel`
 //! processes of this agent, the capacity of members, and targets. Whether a task is ready is for the [`gate`](super::gate).
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_proto::{Epoch, MemberId};
@@ -19,7 +18,7 @@ use super::{Assigner, Leeway, ObstacleKind, Outcome, RunId, RunKind, Start, Task
 use crate::cluster::version::TooOld;
 use crate::cluster::{ClusterVersion, Feature};
 use crate::definition::TaskSpec;
-use crate::definition::spec::{Condition, Executor, Retry};
+use crate::definition::spec::{Condition, Retry};
 use crate::rollout::{Blocks, Targets, WaitingSince};
 
 /// Settings of the scheduler.
@@ -40,7 +39,7 @@ impl Default for Settings {
 
 /// The authority to start runs, and the capacity for them.
 #[derive(Debug)]
-pub(crate) struct Scheduler {
+pub(super) struct Scheduler {
     pub(super) settings: Settings,
     /// Without a lease nothing starts.
     pub(super) lease: Option<Epoch>,
@@ -53,8 +52,6 @@ pub(crate) struct Scheduler {
     pub(super) targets: Targets,
     /// Chooses executors. `None`: this agent runs everything.
     pub(super) assigner: Option<Assigner>,
-    /// Members or targets have changed since [`Self::take_change`], so a waiting task may be able to start.
-    has_changed: bool,
     rng: StdRng,
 }
 
@@ -68,7 +65,6 @@ impl Scheduler {
             blocks: Blocks::default(),
             targets: Targets::default(),
             assigner: None,
-            has_changed: false,
             rng: StdRng::from_seed(seed),
         }
     }
@@ -78,13 +74,8 @@ impl Scheduler {
         self.lease.is_some()
     }
 
-    /// Nothing but trial runs starts from now on, and they start on this agent.
-    pub(crate) fn start_only_trials(&mut self) {
-        self.only_trials = true;
-    }
-
     /// Checks that the cluster version allows the runs of this task.
-    pub(crate) fn check_version(&self, spec: &TaskSpec) -> Result<(), TooOld> {
+    pub(super) fn check_version(&self, spec: &TaskSpec) -> Result<(), TooOld> {
         let needs_member = self.assigner.as_ref().is_some_and(|it| !it.may_run_here(&spec.run.run_on));
         let needs = [
             (matches!(spec.condition, Condition::Schedule { timezone: Some(_), .. }), Feature::TimeZone),
@@ -97,13 +88,8 @@ impl Scheduler {
     }
 
     /// The assigner, with delegation.
-    pub(crate) fn assigner(&self) -> Option<&Assigner> {
+    pub(super) fn assigner(&self) -> Option<&Assigner> {
         self.assigner.as_ref()
-    }
-
-    /// The targets and windows of this agent's files.
-    pub(crate) fn blocks(&self) -> &Blocks {
-        &self.blocks
     }
 
     /// Draws the id of a new run.
@@ -123,37 +109,6 @@ impl Scheduler {
     }
 
     // Capacity.
-
-    /// Sets the list of other members that execute runs.
-    pub(crate) fn handle_executors(&mut self, here: BTreeMap<MemberId, Executor>) {
-        let Some(assigner) = &mut self.assigner else { return };
-        self.has_changed |= assigner.handle_members(here);
-    }
-
-    /// Notes that a member refuses a run of this task. Other members are asked, and this one again later.
-    pub(crate) fn handle_refusal(&mut self, task: &str, member: &MemberId, why: String, at: Moment) {
-        let Some(assigner) = &mut self.assigner else { return };
-        assigner.refused(task, member, why, at.mono);
-        self.has_changed = true;
-    }
-
-    /// Sets the tasks for which each of these members lacks something. Their runs go to other members where possible.
-    pub(crate) fn handle_unfit_executors(&mut self, unfit: BTreeMap<MemberId, BTreeSet<TaskName>>) {
-        let Some(assigner) = &mut self.assigner else { return };
-        self.has_changed |= assigner.set_unfit(unfit);
-    }
-
-    /// Sets whether a member is drained, and so gets no new runs. Runs under way come to their end.
-    pub(crate) fn drain(&mut self, id: &MemberId, drained: bool) {
-        let Some(assigner) = &mut self.assigner else { return };
-        assigner.drain(id, drained);
-        self.has_changed = true;
-    }
-
-    /// Starts the `min_interval` of a run's targets, because the run enters the journal.
-    pub(crate) fn note_begun(&mut self, run: RunId, at: Moment) {
-        self.has_changed |= self.targets.note_begun(run, at.mono);
-    }
 
     /// Gives the capacity of an attempt that is over back to its member. `task`: `None` if it is gone.
     pub(super) fn release_executor(&mut self, run: RunId, task: Option<&TaskName>, outcome: &Outcome) {
@@ -182,11 +137,6 @@ impl Scheduler {
         } else {
             self.targets.leave_queue(slot.name())
         }
-    }
-
-    /// Returns whether the capacity has changed since the last call.
-    pub(super) fn take_change(&mut self) -> bool {
-        std::mem::take(&mut self.has_changed)
     }
 
     /// When a waiting task may get an executor or a target without any other input, and why.

@@ -17,8 +17,7 @@ use chrono::{DateTime, Local, TimeDelta, Utc};
 use quorate_proto::{Epoch, MemberId};
 
 use self::requests::Requests;
-pub(crate) use self::run::Run;
-pub(super) use self::run::{Approval, Attempt, Replaced, RunRequest, Step};
+pub(super) use self::run::{Approval, Attempt, Replaced, Run, RunRequest, Step};
 pub(super) use self::schedule::CLOCK_STEP_MAX;
 use self::schedule::Schedule;
 use super::applied::{Basis, RevisionKey};
@@ -126,7 +125,7 @@ impl Trial {
 
 /// The state of one task.
 #[derive(Debug)]
-pub(crate) struct Slot {
+pub(super) struct Slot {
     pub(super) definition: Definition,
     pub(super) schedule: Schedule,
     pub(super) requests: Requests,
@@ -303,11 +302,6 @@ impl Slot {
         }
     }
 
-    /// The same, if the task has guards.
-    pub(crate) fn accepted_if_guarded(&self) -> Option<&Accepted> {
-        (self.definition.spec.guards != Guards::default()).then(|| self.accepted())
-    }
-
     /// Whether a person has confirmed a plan that the next or present run applies.
     pub(super) fn has_confirmed_plan(&self) -> bool {
         self.requests.confirmed.is_some_and(|ticket| self.is_open(ticket))
@@ -326,7 +320,7 @@ impl Slot {
     }
 
     /// The current run, unless it is a trial run.
-    pub(crate) fn own_run(&self) -> Option<&Run> {
+    pub(super) fn own_run(&self) -> Option<&Run> {
         self.run.as_ref().filter(|run| !run.kind.is_trial())
     }
 
@@ -457,28 +451,28 @@ impl Slot {
     }
 
     /// The lasting obstacle for which its due run waits.
-    pub(crate) fn stuck_at(&self) -> Option<&Obstacle> {
+    pub(super) fn stuck_at(&self) -> Option<&Obstacle> {
         self.stopped_by(self.due()?.0).find(|it| it.is_lasting())
     }
 
     /// Why no member takes its next run, even with free capacity.
-    pub(crate) fn lacks_executor(&self) -> Option<&NoExecutor> {
+    pub(super) fn lacks_executor(&self) -> Option<&NoExecutor> {
         self.unplaced.as_ref().filter(|why| why.is_permanent())
     }
 
     /// Whether it has a run of any kind, or is about to start one.
-    pub(crate) fn is_busy(&self) -> bool {
+    pub(super) fn is_busy(&self) -> bool {
         let is_about_to_run = self.pending.is_some() && !self.stopped_by(RunKind::Apply).any(Obstacle::is_lasting);
         self.run.is_some() || self.trial.is_some() || self.former_run.is_some() || is_about_to_run
     }
 
     /// The trigger that no run has served.
-    pub(crate) fn pending_trigger(&self) -> Option<Trigger> {
+    pub(super) fn pending_trigger(&self) -> Option<Trigger> {
         self.pending.as_ref().map(|pending| pending.trigger)
     }
 
     /// The tick that its current run serves.
-    pub(crate) fn served_tick(&self) -> Option<DateTime<Utc>> {
+    pub(super) fn served_tick(&self) -> Option<DateTime<Utc>> {
         self.schedule.tick_of(self.own_run()?, &self.history)
     }
 
@@ -609,7 +603,7 @@ impl Slot {
     }
 
     /// Notes the module with which the present attempt runs. `None`: it has a draft.
-    pub(crate) fn note_revision(&mut self, revision: Option<RevisionId>) {
+    pub(super) fn note_revision(&mut self, revision: Option<RevisionId>) {
         let Some(run) = &mut self.run else { return };
         run.attempt.revision = revision;
         let is_same = revision.is_some() && self.history.newest().is_some_and(|before| before.revision == revision);
@@ -619,7 +613,7 @@ impl Slot {
     }
 
     /// Notes that the present attempt uses the task's present revision, which an edit of the module may have made since its start.
-    pub(crate) fn note_uses_present_revision(&mut self) {
+    pub(super) fn note_uses_present_revision(&mut self) {
         if let Some(present) = self.definition.revision
             && let Some(Run { step: Step::Started, attempt, .. }) = &mut self.run
             && let Some(Desired { revision: Some(used), .. }) = &mut attempt.basis.desired
@@ -629,7 +623,7 @@ impl Slot {
     }
 
     /// Notes how the process of the present attempt has ended. Without this an interrupted run counts as never begun.
-    pub(crate) fn note_process_end(
+    pub(super) fn note_process_end(
         &mut self,
         executor: MemberId,
         exit_code: Option<i32>,
@@ -650,19 +644,6 @@ impl Slot {
         {
             *changed = Arc::new(changed.and_module(module));
         }
-    }
-
-    /// Adds a sentence to the obstacle of a failed run, if that is the newest one in the history.
-    pub(crate) fn set_advice(&mut self, run: RunId, advice: String) {
-        if self.history.newest().is_some_and(|event| event.id == run) {
-            self.last_run.advice = Some((run, advice));
-        }
-    }
-
-    /// Lets the task run at a take-over although its newest run was cancelled, because a reload has triggered it since.
-    /// Returns whether that run was cancelled, so that the caller deletes the stored cancellation.
-    pub(crate) fn end_cancellation(&mut self) -> bool {
-        self.definition.runs_at_reload() && self.run.is_none() && self.history.end_cancellation()
     }
 
     /// Ends the run with an event. Returns the error's text.

@@ -13,8 +13,8 @@ use chrono::{DateTime, Local};
 use super::history::History;
 use crate::definition::{Cron, Query, TaskSpec};
 use crate::task::report::{RunEvent, TaskReport};
-use crate::task::slot::{Definition, Moment, Slot, Stage};
-use crate::task::{NoExecutor, Run, RunId, SavedHistory, TaskError, TaskName};
+use crate::task::slot::{Moment, Run, Slot};
+use crate::task::{NoExecutor, RunId, SavedHistory, TaskError, TaskName};
 
 /// The place of a slot: in the order of the configuration, with removed tasks last.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -37,7 +37,7 @@ type Timer = (Duration, &'static str);
 
 /// The slots of all tasks, with their indexes and cached reports.
 #[derive(Debug, Default)]
-pub(crate) struct Slots {
+pub(super) struct Slots {
     all: BTreeMap<SlotId, Box<Entry>>,
     /// The number of the newest slot.
     newest: u64,
@@ -150,57 +150,52 @@ impl Slots {
     }
 
     /// The task of this name, which may be provisional or removed.
-    pub(crate) fn get(&self, task: &str) -> Option<&Slot> {
+    pub(super) fn get(&self, task: &str) -> Option<&Slot> {
         self.named(task).map(|id| &self[id])
     }
 
     /// The same, touched.
-    pub(crate) fn get_mut(&mut self, task: &str) -> Option<&mut Slot> {
+    pub(super) fn get_mut(&mut self, task: &str) -> Option<&mut Slot> {
         self.named(task).map(|id| &mut self[id])
     }
 
     /// The task whose current run this is.
-    pub(crate) fn with_run(&self, run: RunId) -> Option<&Slot> {
+    pub(super) fn with_run(&self, run: RunId) -> Option<&Slot> {
         self.of_run(run).map(|id| &self[id])
     }
 
     /// The same, touched.
-    pub(crate) fn with_run_mut(&mut self, run: RunId) -> Option<&mut Slot> {
+    pub(super) fn with_run_mut(&mut self, run: RunId) -> Option<&mut Slot> {
         self.of_run(run).map(|id| &mut self[id])
     }
 
-    /// A run that is not over.
-    pub(crate) fn run(&self, run: RunId) -> Option<&Run> {
-        self.with_run(run)?.run.as_ref()
-    }
-
-    /// The same, with its slot touched.
-    pub(crate) fn run_mut(&mut self, run: RunId) -> Option<&mut Run> {
+    /// A run that is not over, with its slot touched.
+    pub(super) fn run_mut(&mut self, run: RunId) -> Option<&mut Run> {
         self.with_run_mut(run)?.run.as_mut()
     }
 
     /// The history of a task that is neither removed nor provisional, as it is stored.
-    pub(crate) fn history(&self, task: &str) -> Option<&SavedHistory> {
+    pub(super) fn history(&self, task: &str) -> Option<&SavedHistory> {
         self.existing(task).ok().map(|id| self[id].history.saved())
     }
 
     /// The history of such a task, with its slot touched.
-    pub(crate) fn history_mut(&mut self, task: &str) -> Option<&mut History> {
+    pub(super) fn history_mut(&mut self, task: &str) -> Option<&mut History> {
         self.existing(task).ok().map(|id| &mut self[id].history)
     }
 
     /// The history under a name, whether a task of that name exists or not.
-    pub(crate) fn history_of_name(&self, task: &str) -> Option<&SavedHistory> {
+    pub(super) fn history_of_name(&self, task: &str) -> Option<&SavedHistory> {
         self.get(task).map(|slot| &slot.history).or_else(|| self.remains.get(task)).map(History::saved)
     }
 
     /// All names that have a slot, or the remains of a history.
-    pub(crate) fn names_with_history(&self) -> Vec<TaskName> {
+    pub(super) fn names_with_history(&self) -> Vec<TaskName> {
         self.by_name.keys().chain(self.remains.keys()).cloned().collect()
     }
 
     /// Changes the history under a name, whether a task of that name exists or not.
-    pub(crate) fn edit_history(&mut self, task: &TaskName, edit: impl FnOnce(&mut History)) {
+    pub(super) fn edit_history(&mut self, task: &TaskName, edit: impl FnOnce(&mut History)) {
         if let Some(slot) = self.get_mut(task) {
             return edit(&mut slot.history);
         }
@@ -219,58 +214,14 @@ impl Slots {
         self.of_run(run).filter(|id| self[*id].is_started())
     }
 
-    /// The definitions of the tasks in their order, with the enabled flags that apply.
-    /// [`Self::being_removed`] has the removed ones.
-    pub(crate) fn specs(&self) -> impl Iterator<Item = Arc<TaskSpec>> {
-        let present = self.iter().map(|slot| &slot.definition).filter(|definition| definition.exists());
-        present.map(|Definition { spec, enabled, .. }| {
-            if spec.enabled == *enabled {
-                Arc::clone(spec)
-            } else {
-                Arc::new(TaskSpec { enabled: *enabled, ..TaskSpec::clone(spec) })
-            }
-        })
-    }
-
-    /// Removed tasks whose process has not ended yet.
-    pub(crate) fn being_removed(&self) -> impl Iterator<Item = &Arc<TaskSpec>> {
-        let removed = self.all.range(SlotId { is_removed: true, number: 0 }..).map(|(_, entry)| &entry.slot.definition);
-        removed.filter(|definition| !definition.is_hidden()).map(|definition| &definition.spec)
-    }
-
-    /// The definitions of all tasks that may run: also provisional ones, and removed ones whose process has not ended.
-    pub(crate) fn all_specs(&self) -> impl Iterator<Item = &TaskSpec> {
-        self.iter().map(|slot| &*slot.definition.spec)
-    }
-
-    /// One of [`Self::all_specs`].
-    pub(crate) fn spec(&self, task: &str) -> Option<&TaskSpec> {
-        Some(&self.get(task)?.definition.spec)
-    }
-
-    /// Whether this name belongs to a task that is tried before its creation.
-    pub(crate) fn is_provisional(&self, task: &str) -> bool {
-        self.named_if(task, |slot| slot.definition.stage == Stage::Provisional).is_some()
-    }
-
-    /// Whether this task has a run of any kind, or waits for a trial run.
-    pub(crate) fn has_run(&self, task: &str) -> bool {
-        self.named_if(task, |slot| slot.run.is_some() || slot.trial.is_some()).is_some()
-    }
-
-    /// Whether this run is not over: it has a process, or another attempt follows.
-    pub(crate) fn is_open(&self, run: RunId) -> bool {
-        self.of_run(run).is_some()
-    }
-
-    /// The trial runs that wait or run.
-    pub(crate) fn trials(&self) -> impl Iterator<Item = RunId> {
-        self.with_trial().filter_map(|id| self[id].trial_run())
+    /// The slots of removed tasks whose process has not exited yet.
+    pub(super) fn removed(&self) -> impl Iterator<Item = &Slot> {
+        self.all.range(SlotId { is_removed: true, number: 0 }..).map(|(_, entry)| &entry.slot)
     }
 
     /// All queries that the tasks need, each once. Also those of disabled tasks, so that they can start at
     /// once.
-    pub(crate) fn queries(&self) -> BTreeSet<Query> {
+    pub(super) fn queries(&self) -> BTreeSet<Query> {
         let tried = self.with_trial().flat_map(|id| self[id].next_queries().into_owned());
         self.by_query.keys().cloned().chain(tried).collect()
     }
@@ -323,7 +274,7 @@ impl Slots {
     }
 
     /// Touches the slot of this name, if there is one, and asks for a review.
-    pub(crate) fn request_review_of(&mut self, task: &str) {
+    pub(super) fn request_review_of(&mut self, task: &str) {
         if let Some(id) = self.named(task) {
             self.touch(id);
             self.request_review();

@@ -20,14 +20,14 @@ use crate::task::{Inputs, MemberInput, Obstacle, ObstacleKind, TaskName};
 
 /// The newest inputs of all tasks.
 #[derive(Debug, Default)]
-pub(crate) struct Sources {
+pub(super) struct Sources {
     members: Option<Value>,
     /// A hash of the members.
     members_digest: u64,
     /// Chooses the instances and outputs of the tasks in chains.
-    pub(crate) order: Order,
+    pub(super) order: Order,
     /// The callers that wait until these answers are applied.
-    pub(crate) waits: Waits,
+    pub(super) waits: Waits,
     /// The last answer to each query.
     data: BTreeMap<Query, Answer>,
     /// Queries that fail at the moment, and why.
@@ -119,7 +119,7 @@ impl Sources {
     // Questions.
 
     /// Whether the answer to this query is held back, because its source may hide data.
-    pub(crate) fn is_hidden(&self, query: &Query) -> bool {
+    pub(super) fn is_hidden(&self, query: &Query) -> bool {
         self.faults.get(query).is_some_and(|fault| fault.is_hidden)
     }
 
@@ -150,7 +150,7 @@ impl Sources {
     }
 
     /// The newest inputs of a task with this definition, as far as they are known.
-    pub(crate) fn inputs_for(&self, spec: &TaskSpec) -> Inputs {
+    pub(super) fn inputs_for(&self, spec: &TaskSpec) -> Inputs {
         let data = spec.queries().into_iter().filter_map(|query| {
             let data = Arc::clone(&self.answer(&spec.name, &query)?.data);
             Some((query, data))

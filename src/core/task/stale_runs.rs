@@ -43,7 +43,7 @@ pub(crate) struct StaleRuns {
 
 impl StaleRuns {
     /// Remembers a run until its agent reports the exit.
-    pub(crate) fn write_off(&mut self, run: WrittenOff) {
+    pub(super) fn write_off(&mut self, run: WrittenOff) {
         self.written_off.insert(0, run);
         self.written_off.truncate(WRITTEN_OFF_MAX);
     }
@@ -65,7 +65,7 @@ impl SavedHistory {
 
 impl Slot {
     /// Handles the exit of a written-off run. `exited` is `None` if it had no process. Returns whether the run was stale.
-    pub(crate) fn handle_late_exit(&mut self, run: RunId, exited: Option<DateTime<Local>>, at: Moment) -> bool {
+    pub(super) fn handle_late_exit(&mut self, run: RunId, exited: Option<DateTime<Local>>, at: Moment) -> bool {
         let succeeded = self.history.saved().success_after(run).map(|event| event.start_time);
         let running = self.run.as_ref().filter(|it| it.id != run && it.kind.applies()).map(|it| it.began);
         let has_overlapped = succeeded.into_iter().chain(running).any(|started| Some(started) < exited);

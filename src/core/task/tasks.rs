@@ -1,7 +1,8 @@
 //! The state machine for all tasks: inputs and the time go in, [`Output`]s come out.
 //!
 //! [`Tasks`] owns the parts, and lends each handler those that it needs. A handler changes slots and asks for a [`review`],
-//! so several inputs make one change. Only a review has the scheduler start runs.
+//! so several inputs make one change. Only a review has the scheduler start runs. Other modules never see the parts:
+//! they read through the [`view`] and write through the handlers.
 //!
 //! - **A lease ends**: pending triggers, timers and retries are dropped, because the next leader starts the tasks.
 //!   Running processes are remembered until their end, so that a regained lease does not start a second one.
@@ -13,10 +14,15 @@
 
 mod definitions;
 mod ending;
+mod executors;
+mod histories;
 mod inputs;
+mod obstacles;
 mod requests;
 mod review;
+mod runs;
 mod take_over;
+mod view;
 mod wait;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,14 +33,18 @@ use quorate_proto::Epoch;
 
 use self::definitions::DefinitionHandler;
 use self::ending::Ending;
+use self::executors::ExecutorHandler;
+use self::histories::HistoryHandler;
 use self::inputs::InputHandler;
+use self::obstacles::ObstacleHandler;
 pub use self::requests::Cancelling;
 use self::requests::RequestHandler;
 use self::review::Review;
+use self::runs::RunHandler;
 use self::take_over::TakeOverHandler;
 pub use self::take_over::{AdoptedRun, Unfinished};
+use self::view::TasksView;
 use self::wait::WaitHandler;
-use super::gate::Gate;
 use super::holds::{Affected, Holds};
 use super::manual::ManualRun;
 use super::outbox::Outbox;
@@ -48,7 +58,7 @@ use super::{Assigner, Level, Outcome, Output, RunId, RunKind, SavedHistory, Sett
 use crate::cluster::ClusterVersion;
 use crate::definition::TaskSpec;
 use crate::hold::Hold;
-use crate::rollout::Blocks;
+use crate::rollout::{Blocks, Progress};
 use crate::rules::{Rule, Rules};
 
 /// Why a command to the tasks was refused. Nothing changed.
@@ -75,15 +85,15 @@ pub enum TaskError {
 #[derive(Debug)]
 pub struct Tasks {
     /// Each task: its definition, its trigger, its run and its history.
-    pub(crate) slots: Slots,
+    slots: Slots,
     /// Their inputs.
-    pub(crate) sources: Sources,
+    sources: Sources,
     /// What the coordinator has put in their way.
-    pub(crate) holds: Holds,
+    holds: Holds,
     /// Decides which of them starts.
-    pub(crate) scheduler: Scheduler,
-    pub(crate) outbox: Outbox,
-    pub(crate) rules: Rules,
+    scheduler: Scheduler,
+    outbox: Outbox,
+    rules: Rules,
     timers: Timers,
     /// The ticket of the newest request.
     last_ticket: u64,
@@ -104,6 +114,21 @@ impl Tasks {
         };
         tasks.definitions().define_all(specs);
         tasks
+    }
+
+    /// Sets the safety rules in force. Only tests turn any of them off.
+    pub(crate) fn with_rules(self, rules: Rules) -> Self {
+        Self { rules, ..self }
+    }
+
+    /// Allows only trial runs from now on, and runs them on this agent.
+    pub(crate) fn start_only_trials(&mut self) {
+        self.scheduler.only_trials = true;
+    }
+
+    /// Answers questions about the tasks.
+    pub(crate) fn view(&self) -> TasksView<'_> {
+        TasksView { slots: &self.slots, sources: &self.sources, holds: &self.holds, scheduler: &self.scheduler }
     }
 
     // Handlers.
@@ -153,9 +178,24 @@ impl Tasks {
         WaitHandler { slots: &self.slots, holds: &self.holds, sources: &mut self.sources }
     }
 
-    /// Answers what is in the way of a run.
-    pub(crate) fn gate(&self) -> Gate<'_> {
-        Gate { slots: &self.slots, sources: &self.sources, holds: &self.holds, scheduler: &self.scheduler }
+    /// Blocks and unblocks tasks.
+    pub(crate) fn obstacles(&mut self) -> ObstacleHandler<'_> {
+        ObstacleHandler { slots: &mut self.slots, holds: &mut self.holds }
+    }
+
+    /// Tracks the members that execute runs.
+    pub(crate) fn executors(&mut self) -> ExecutorHandler<'_> {
+        ExecutorHandler { slots: &mut self.slots, assigner: self.scheduler.assigner.as_mut() }
+    }
+
+    /// Records facts about the current attempt of this run.
+    pub(crate) fn run(&mut self, id: RunId) -> RunHandler<'_> {
+        RunHandler { id, slots: &mut self.slots, order: &mut self.sources.order, targets: &mut self.scheduler.targets }
+    }
+
+    /// Corrects what tasks remember of earlier runs.
+    pub(crate) fn histories(&mut self) -> HistoryHandler<'_> {
+        HistoryHandler { slots: &mut self.slots }
     }
 
     // Inputs that concern several parts.
@@ -204,27 +244,6 @@ impl Tasks {
         self.slots.iter_mut().for_each(Slot::end_lease);
         self.definitions().remove_provisional();
         self.outbox.changed();
-    }
-
-    /// Sets the tasks that this leader cannot run while a hand-over is likely. The scheduled commands among them wait,
-    /// because the next leader makes up for a missed tick, but not for a failed one. It runs other failed tasks anyway.
-    pub(crate) fn leave_to_successor(&mut self, mut tasks: BTreeSet<TaskName>) {
-        tasks.retain(|task| self.slots.named_if(task, |slot| slot.definition.spec.runs_only_on_schedule()).is_some());
-        self.holds.leave_to_successor(tasks);
-    }
-
-    /// Sets the stored holds and marks of a task. A released task keeps its triggers, and runs again if its last run had failed.
-    pub(crate) fn handle_holds(&mut self, task: &str, holds: &[Hold], at: Moment) {
-        let is_released = self.holds.set(task, holds);
-        self.slots.request_review();
-        let Some(id) = self.slots.named(task) else { return };
-        let slot = &mut self.slots[id];
-        if let Some(run) = &mut slot.run {
-            run.is_marked = holds.iter().any(|hold| hold.run == Some(run.id));
-        }
-        if is_released {
-            slot.repeat_failed_run(at);
-        }
     }
 
     /// Asks for a trial run with this definition, whose task need not exist. [`Output::Tried`] has the result, unless the
@@ -304,11 +323,8 @@ impl Tasks {
         self.review().run(at);
     }
 
-    /// Asks for a review of the tasks whose holds have changed, or that may have got capacity.
+    /// Asks for a review of the tasks whose holds have changed.
     fn collect_changes(&mut self) {
-        if self.scheduler.take_change() {
-            self.slots.request_review();
-        }
         match self.holds.take_affected() {
             Affected::Tasks(tasks) => tasks.iter().for_each(|task| self.slots.request_review_of(task)),
             Affected::All => self.slots.request_review_of_all(),
@@ -342,6 +358,16 @@ impl Tasks {
         self.outbox.pop()
     }
 
+    /// Whether an [`Output::Tried`] is waiting to be polled.
+    pub(crate) fn has_trial_result(&self) -> bool {
+        self.outbox.has_trial_result()
+    }
+
+    /// The next task in a chain whose progress must be stored, or deleted if it is `None`.
+    pub(crate) fn poll_unsaved_progress(&mut self) -> Option<(TaskName, Option<&Progress>)> {
+        self.sources.order.poll_unsaved()
+    }
+
     /// The reports about all tasks, in the order of the configuration. Removed tasks come last, until their process has
     /// ended. For a task without changes, the report is the same object as before.
     pub fn reports(&mut self) -> Arc<[Arc<TaskReport>]> {
@@ -361,5 +387,17 @@ impl Tasks {
             tasks.holds.set(task, holds);
         }
         tasks.reports()
+    }
+}
+
+/// For the tests that compare the indexes and cached reports with the slots themselves.
+#[cfg(test)]
+impl Tasks {
+    pub(super) fn slots(&self) -> &Slots {
+        &self.slots
+    }
+
+    pub(super) fn touch_all(&mut self) {
+        self.slots.touch_all();
     }
 }

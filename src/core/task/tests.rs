@@ -141,7 +141,7 @@ impl World {
 
     /// The process of this attempt had begun, and has ended now.
     fn note_end(&mut self, start: &Start, fingerprint: Option<Fingerprint>) {
-        self.tasks.slots.with_run_mut(start.run).unwrap().note_process_end(
+        self.tasks.run(start.run).note_process_end(
             quorate_proto::MemberId::new("a").unwrap(),
             None,
             fingerprint,
@@ -231,7 +231,7 @@ impl World {
 
     /// The reports about all slots, built again.
     fn uncached_reports(&self) -> Vec<TaskReport> {
-        self.tasks.slots.iter().map(|slot| slot.report(self.tasks.holds.of(slot.name()))).collect()
+        self.tasks.slots().iter().map(|slot| slot.report(self.tasks.view().holds_of(slot.name()))).collect()
     }
 
     fn report(&self, task: &str) -> TaskReport {

@@ -84,7 +84,7 @@ fn has_other_condition(name: &TaskName, state: &State) -> bool {
 /// Whether a task must keep the form of the earlier release, because this leader does not know its whole definition.
 pub(super) fn is_incomplete(name: &TaskName, state: &State) -> bool {
     let lacks_definition = state.roster.is_known(name) && !state.roster.has(name);
-    let is_held = state.tasks.holds.of(name).iter().any(|hold| hold.reason == Reason::OutdatedFiles);
+    let is_held = state.tasks.view().holds_of(name).iter().any(|hold| hold.reason == Reason::OutdatedFiles);
     lacks_definition || unconfirmed(name, state).is_some() || is_held && has_other_condition(name, state)
 }
 

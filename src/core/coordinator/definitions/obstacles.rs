@@ -25,8 +25,8 @@ pub(super) fn show_obstacles(name: &TaskName, state: &mut State) {
         (ObstacleKind::FilesWait, waiting_files(name, &task, state)),
     ] {
         match obstacle {
-            Some(obstacle) => state.tasks.holds.place(name, obstacle),
-            None => state.tasks.holds.lift(name, kind),
+            Some(obstacle) => state.tasks.obstacles().place(name, obstacle),
+            None => state.tasks.obstacles().lift(name, kind),
         }
     }
 }
@@ -122,7 +122,7 @@ pub(super) fn hold_for_decision(task: &TaskName, why: &str, state: &mut State) {
 pub(super) fn renew_decision(task: &TaskName, state: &mut State) {
     let has_other_command =
         |hold: &Hold| hold.reason == Reason::OutdatedFiles && hold.command != decision_command(task, state);
-    if state.roster.has(task) && state.tasks.holds.of(task).iter().any(has_other_command) {
+    if state.roster.has(task) && state.tasks.view().holds_of(task).iter().any(has_other_command) {
         hold_for_decision(task, "differ from the revision, and either may be the newer one", state);
     }
 }

@@ -16,7 +16,7 @@ use crate::task::report::RunEvent;
 /// this key stays as it is.
 pub(super) fn store_outputs(spec: &mut TaskSpec, state: &State) {
     let has_key = state.roster.revision(&spec.name).is_some_and(|it| it.spec.run.rollout.outputs);
-    if has_key || !state.tasks.sources.order.exports(&spec.name) {
+    if has_key || !state.tasks.view().exports_outputs(&spec.name) {
         spec.run.rollout.outputs = true;
     }
 }
@@ -62,7 +62,7 @@ fn reason_to_skip(submission: &Submission, member: BatchMember, state: &State) -
 
 /// Whether the last run of a task has applied its changes, and no requested run waits.
 fn is_settled(task: &TaskName, state: &State) -> bool {
-    let last_run = state.tasks.slots.history(task).and_then(|kept| kept.events.front());
+    let last_run = state.tasks.view().history(task).and_then(|kept| kept.events.front());
     let has_open_work = state.leading.get(task).is_some_and(|it| !it.requests.is_empty() || it.plan.is_some());
     last_run.is_some_and(RunEvent::is_success) && !has_open_work
 }
@@ -85,7 +85,7 @@ pub(super) fn missing_dependency(spec: &TaskSpec, state: &State) -> Option<Strin
     if let Some(task) = spec.depends_on().find(|task| !state.roster.has(task)) {
         return Some(format!("task '{task}' does not exist yet"));
     }
-    let task = spec.takes_outputs_of().find(|task| state.tasks.sources.order.outputs(task).is_none())?;
+    let task = spec.takes_outputs_of().find(|task| state.tasks.view().outputs_of(task).is_none())?;
     Some(format!("task '{task}' has no outputs yet"))
 }
 

@@ -99,7 +99,7 @@ fn the_run_of_a_deleted_task_has_one_start_one_cancellation_and_one_end() {
     let mut events = leading(&snapshot);
     tasks.handle_lease(Epoch(9), Vec::new(), moment());
     tasks.settle(moment());
-    let run = tasks.slots.get(&web).and_then(Slot::active_run).unwrap().id;
+    let run = tasks.view().active_run(&web).unwrap().id;
     for _ in 0..2 {
         events.note_start(&web, run, &tasks);
         events.note_cancel(&web, run, "cancelled by a1", &tasks);

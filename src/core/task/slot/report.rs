@@ -51,7 +51,7 @@ impl Slot {
     }
 
     /// Its current run, unless only the caller of that run sees it.
-    pub(crate) fn active_run(&self) -> Option<ActiveRun> {
+    pub(in crate::task) fn active_run(&self) -> Option<ActiveRun> {
         self.shown_run().map(|run| ActiveRun {
             id: run.id,
             start_time: run.began,
@@ -129,7 +129,7 @@ impl Slot {
 
     /// Whether an obstacle waits for a person to run `quorate task VERB`. A pause or a window must not refuse that command: it
     /// stores the decision, and only its run waits.
-    pub(crate) fn advises(&self, verb: &str) -> bool {
+    pub(in crate::task) fn advises(&self, verb: &str) -> bool {
         let command = format!("quorate task {verb} {}", self.name());
         self.definition.exists()
             && self.shown_obstacles().iter().any(|it| it.command() == Some(&command) && self.needs_decision(it))

@@ -1,6 +1,5 @@
 //! The current run of a task, and its newest attempt.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,7 +19,7 @@ const TICKETS_MAX: usize = 20;
 
 /// A current run: one attempt after another, until one is successful or none is left.
 #[derive(Debug)]
-pub(crate) struct Run {
+pub(in crate::task) struct Run {
     pub(in crate::task) id: RunId,
     pub(in crate::task) trigger: Trigger,
     pub(in crate::task) kind: RunKind,
@@ -110,31 +109,6 @@ impl Run {
             is_marked: false,
             step: Step::Started,
         }
-    }
-
-    /// Whether its task was deleted, and a new task has that name.
-    pub(crate) fn is_of_deleted_task(&self) -> bool {
-        self.replaced == Some(Replaced::Task)
-    }
-
-    /// The hashed names of the instances that the present attempt has.
-    pub(crate) fn instances(&self) -> Option<&BTreeSet<u64>> {
-        self.attempt.basis.instances.as_ref()
-    }
-
-    /// Sets the number of the revision that the present attempt uses. Returns whether it has changed.
-    pub(crate) fn set_revision_number(&mut self, number: Option<u64>) -> bool {
-        std::mem::replace(&mut self.attempt.revision_number, number) != number
-    }
-
-    /// Adds the resources that the present attempt has changed, or has found drifted.
-    pub(crate) fn add_resources(&mut self, changes: ResourceChanges) {
-        self.resources = Some(self.resources.take().unwrap_or_default().and(changes));
-    }
-
-    /// Notes that the present attempt has used up an approved plan.
-    pub(crate) fn use_approval(&mut self) {
-        self.approval = Approval::Used;
     }
 
     /// The event of its end.

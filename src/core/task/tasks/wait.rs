@@ -1,9 +1,10 @@
 //! Gathers the facts about tasks with which [`crate::rollout::wait`] answers its callers.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use crate::access::{Role, ScopedRoles};
-use crate::definition::{Instance, Presence, Query};
+use crate::definition::{Instance, PodEndpoints, Presence, Query, SourceId};
 use crate::rollout::wait::{self, Candidates, Facts, InstanceName, Location, Question, Status, WaitError};
 use crate::task::holds::Holds;
 use crate::task::slot::{Moment, Slot};
@@ -41,6 +42,21 @@ impl WaitHandler<'_> {
         });
         self.sources.waits = waits;
         status
+    }
+
+    /// Takes the queries that the sources must read again before the questions so far can be answered.
+    pub(crate) fn poll_refresh(&mut self) -> BTreeSet<Query> {
+        self.sources.waits.poll_refresh()
+    }
+
+    /// Notes that the answer to this query is no older than the refresh requested at `asked`.
+    pub(crate) fn note_fresh(&mut self, query: &Query, asked: Duration) {
+        self.sources.waits.note_fresh(query, asked);
+    }
+
+    /// Stores the pods behind an inventory's instances, so that callers can refer to an instance by its pod.
+    pub(crate) fn note_pods(&mut self, source: SourceId, endpoints: PodEndpoints) {
+        self.sources.waits.note_pods(source, endpoints);
     }
 
     /// Says which of a caller's tasks have an instance.

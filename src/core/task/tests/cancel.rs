@@ -152,7 +152,7 @@ fn a_take_over_does_not_start_a_cancelled_run_again_and_makes_its_event() {
     assert_eq!(next.events("a"), std::slice::from_ref(&cancelling.event));
     assert!(next.changes > 0 && matches!(next.activity("a"), Activity::Idle));
     // The leader after that does not start it either. It has the event.
-    let kept = next.tasks.slots.history("a").cloned().unwrap();
+    let kept = next.tasks.view().history("a").cloned().unwrap();
     next.lose();
     next.tasks.take_over().restore([("a".into(), kept)].into(), &BTreeSet::new());
     next.lead(3);

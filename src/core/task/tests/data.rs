@@ -259,7 +259,7 @@ fn too_large_a_loss_is_not_acted_on_also_by_the_next_leader() {
     world.succeed();
     world.data(&service("web"), instances(&["w1", "w2", "new"]));
     world.succeed();
-    let kept = world.tasks.slots.history("a").unwrap().clone();
+    let kept = world.tasks.view().history("a").unwrap().clone();
     let mut next = World::new(vec![spec]);
     next.tasks.take_over().restore(BTreeMap::from([("a".into(), kept)]), &BTreeSet::default());
     next.lead(2);
@@ -314,10 +314,10 @@ fn a_request_does_not_overrule_a_guard_for_a_later_loss() {
     world.data(&service("web"), instances(&["w1"]));
     world.fail(&first, "no");
     world.pass(60.0);
-    assert!(world.starts.is_empty() && world.tasks.slots.get("a").and_then(Slot::stuck_at).is_some());
-    assert_eq!(world.tasks.slots.get("a").and_then(Slot::accepted_if_guarded), Some(&Accepted::Nothing));
+    assert!(world.starts.is_empty() && world.tasks.view().stuck_at("a").is_some());
+    assert_eq!(world.tasks.view().accepted_loss("a"), Some(&Accepted::Nothing));
     assert_eq!(
-        (world.tasks.slots.has_run("a"), world.events("a")[0].is_failure(), world.served.len()),
+        (world.tasks.view().has_run("a"), world.events("a")[0].is_failure(), world.served.len()),
         (false, true, 1)
     );
     world.request("a").unwrap();
@@ -429,16 +429,12 @@ fn a_guard_compares_with_an_adopted_run() {
 
         let mut next = World::new(vec![guarded()]);
         next.tasks.take_over().restore(
-            BTreeMap::from([("a".into(), former.tasks.slots.history("a").unwrap().clone())]),
+            BTreeMap::from([("a".into(), former.tasks.view().history("a").unwrap().clone())]),
             &BTreeSet::new(),
         );
         next.lead(2);
         let adopted = AdoptedRun {
-            instances: if is_stored {
-                former.tasks.slots.run(start.run).and_then(Run::instances).cloned()
-            } else {
-                None
-            },
+            instances: if is_stored { former.tasks.view().instances_of(start.run).cloned() } else { None },
             task: "a".into(),
             run: start.run,
             executor: quorate_proto::MemberId::new("b").unwrap(),

@@ -114,7 +114,7 @@ fn the_next_leader_checks_drift_on_schedule_and_not_at_take_over() {
     let look = world.started();
     world.finish(&look, Outcome::Drifted("one".to_owned()));
     world.pass(HOUR / 2.0);
-    let kept = world.tasks.slots.history("edge").cloned().unwrap();
+    let kept = world.tasks.view().history("edge").cloned().unwrap();
     world.tasks.take_over().restore([("edge".into(), kept)].into(), &BTreeSet::new());
     world.lead(2);
     let run = world.started();

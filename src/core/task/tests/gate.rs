@@ -32,12 +32,12 @@ fn starts(obstacle: ObstacleKind, run: RunKind, force: Option<bool>) -> bool {
     spec.run.drift = Some(Drift { every: Duration::from_secs(5), corrects: false });
     let (mut world, task) = (World::calm(vec![spec.clone()]), spec.name.clone());
     // The obstacle comes after a trial run was admitted.
-    world.tasks.holds.place(&task, ObstacleKind::RenameCheck.by_itself("not yet"));
+    world.tasks.obstacles().place(&task, ObstacleKind::RenameCheck.by_itself("not yet"));
     if run.is_trial() {
         world.tasks.begin_trial(spec, run, None, world.now).unwrap();
     }
-    world.tasks.holds.lift(&task, ObstacleKind::RenameCheck);
-    world.tasks.holds.place(&task, obstacle.by_itself("it is in the way"));
+    world.tasks.obstacles().lift(&task, ObstacleKind::RenameCheck);
+    world.tasks.obstacles().place(&task, obstacle.by_itself("it is in the way"));
     match (run, force) {
         (_, Some(force)) => {
             let ticket = world.request("a").unwrap();
@@ -69,8 +69,8 @@ fn a_held_name_refuses_a_creation_and_a_destruction_also_with_force() {
     let mut world = World::calm(vec![module(command("old"))]);
     for (task, run) in [("old", RunKind::Destroy), ("new", RunKind::FirstApply)] {
         let hold = Hold::new(task, Reason::UnsavedState, "not saved".to_owned());
-        world.tasks.handle_holds(task, &[hold], world.now);
-        let refusals = |run| world.tasks.gate().refusals(&module(command(task)), run, true, world.now);
+        world.tasks.obstacles().set_holds(task, &[hold], world.now);
+        let refusals = |run| world.tasks.view().refusals(&module(command(task)), run, true, world.now);
         assert_eq!(refusals(run)[0].command(), Some(&*format!("quorate state dismiss {task}")));
         assert_eq!(refusals(RunKind::Terraform), []);
     }
@@ -82,7 +82,7 @@ fn a_cancellation_names_what_the_task_waits_for() {
     let mut world = World::calm(vec![TaskSpec { guards, ..on_services("a", &["web"]) }]);
     world.data(&service("web"), instances(&["w1"]));
     for (is_paused, command) in [(false, "quorate task run a"), (true, "quorate resume")] {
-        world.tasks.holds.set_pause(is_paused.then(pause));
+        world.tasks.obstacles().set_pause(is_paused.then(pause));
         world.drain();
         let said = world.tasks.requests().cancel("a", "me", world.now).unwrap_err().to_string();
         assert!(said.contains(command), "{said}");

@@ -5,7 +5,7 @@ use crate::hold::{Hold, Reason};
 
 impl World {
     fn hold(&mut self, task: &str, holds: &[Hold]) {
-        self.tasks.handle_holds(task, holds, self.now);
+        self.tasks.obstacles().set_holds(task, holds, self.now);
         self.drain();
     }
 }

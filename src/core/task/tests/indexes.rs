@@ -45,7 +45,7 @@ fn apply(world: &mut World, (input, a, b): (u8, usize, usize), epoch: u64) {
     match input {
         0 | 1 => tasks.handle_lease(Epoch(epoch), vec![Unfinished { task, until, text: why() }], at),
         2 if yes => tasks.handle_lease_lost(),
-        2 => tasks.holds.begin_hand_over(),
+        2 => tasks.obstacles().begin_hand_over(),
         3 => tasks.inputs().handle_members(&[member(&(b % 3).to_string())], at),
         4..=7 => tasks.inputs().handle_data(&query, &Arc::new(instances(&["x", "y", "z"][..b % 4])), at),
         8 => tasks
@@ -55,12 +55,12 @@ fn apply(world: &mut World, (input, a, b): (u8, usize, usize), epoch: u64) {
         10 | 11 => drop(tasks.requests().trigger(&task, None, at)),
         12 => drop(tasks.definitions().set_enabled(&task, !b.is_multiple_of(4), at)),
         13 => drop(tasks.requests().cancel(&task, "me", at)),
-        14 => tasks.holds.set_pause(b.is_multiple_of(4).then(pause)),
-        15 if b.is_multiple_of(4) => tasks.holds.place(&task, ObstacleKind::RenameCheck.by_itself(why())),
-        15 => tasks.holds.lift(&task, ObstacleKind::RenameCheck),
+        14 => tasks.obstacles().set_pause(b.is_multiple_of(4).then(pause)),
+        15 if b.is_multiple_of(4) => tasks.obstacles().place(&task, ObstacleKind::RenameCheck.by_itself(why())),
+        15 => tasks.obstacles().lift(&task, ObstacleKind::RenameCheck),
         16 => {
             let hold = b.is_multiple_of(3).then(|| Hold::new(&task, Reason::Renamed, why()));
-            tasks.handle_holds(&task, hold.as_slice(), at);
+            tasks.obstacles().set_holds(&task, hold.as_slice(), at);
         }
         17 => tasks.definitions().remove(&task, at),
         18 => {
@@ -70,8 +70,8 @@ fn apply(world: &mut World, (input, a, b): (u8, usize, usize), epoch: u64) {
         19 => drop(tasks.begin_trial(spec, if yes { RunKind::FirstApply } else { RunKind::Inspect }, None, at)),
         20 if yes => tasks.definitions().confirm(&task),
         20 => drop(tasks.requests().cancel_trial(&task, "me")),
-        21 => tasks.scheduler.handle_executors(yes.then(|| (other, executor())).into_iter().collect()),
-        22 => tasks.scheduler.handle_refusal(&task, &other, why(), at),
+        21 => tasks.executors().set_members(yes.then(|| (other, executor())).into_iter().collect()),
+        22 => tasks.executors().handle_refusal(&task, &other, why(), at),
         23 => {
             tasks.handle_version(&ClusterVersion { number: if yes { 6 } else { 4 }, ..Default::default() });
         }
@@ -102,15 +102,15 @@ proptest! {
             }
         }
         for (epoch, input) in (1..).zip(inputs) {
-            all.tasks.slots.touch_all();
+            all.tasks.touch_all();
             apply(&mut few, input, epoch);
             apply(&mut all, input, epoch);
             prop_assert_eq!((&few.starts, &few.served), (&all.starts, &all.served));
             prop_assert_eq!(std::mem::take(&mut few.logs), std::mem::take(&mut all.logs));
             prop_assert_eq!(few.tasks.poll_timeout(), all.tasks.poll_timeout());
-            prop_assert_eq!(few.tasks.slots.process_count(), few.starts.len());
+            prop_assert_eq!(few.tasks.slots().process_count(), few.starts.len());
             let mut expected = all.uncached_reports();
-            expected.retain(|report| all.tasks.slots.history(&report.name).is_some() || all.tasks.slots.being_removed().any(|it| it.name == report.name));
+            expected.retain(|report| all.tasks.view().history(&report.name).is_some() || all.tasks.view().being_removed().any(|it| it.name == report.name));
             let reports: Vec<_> = few.tasks.reports().iter().map(|it| TaskReport::clone(it)).collect();
             prop_assert_eq!(reports, expected);
         }
@@ -124,7 +124,7 @@ fn the_end_of_a_run_concerns_its_task_and_the_next_one() {
     let before = world.tasks.reports();
     let first = world.starts.remove(0);
     world.finish(&first, Outcome::Success);
-    assert_eq!(world.tasks.slots.touched().len(), 1, "the task that has started");
+    assert_eq!(world.tasks.slots().touched().len(), 1, "the task that has started");
     let after = world.tasks.reports();
     let new = before.iter().zip(after.iter()).filter(|(before, after)| !Arc::ptr_eq(before, after));
     assert_eq!(new.map(|(_, report)| report.name.as_str()).collect::<Vec<_>>(), ["t0", "t8"]);

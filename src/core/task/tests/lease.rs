@@ -23,7 +23,7 @@ fn a_take_over_runs_every_enabled_task_once_in_order_and_at_once() {
     world.lead(3);
     assert!(world.starts.iter().all(|start| start.epoch == Epoch(3)));
     assert_eq!(world.take_starts(), ["z take-over 0", "m take-over 0", "a take-over 0"]);
-    assert_eq!(world.tasks.slots.process_count(), 3);
+    assert_eq!(world.tasks.slots().process_count(), 3);
     assert_eq!((world.events("off"), world.activity("off")), (vec![], Activity::Idle));
 }
 
@@ -159,12 +159,12 @@ fn during_a_hand_over_nothing_starts_not_even_retries() {
     world.lead(1);
     let [a, b] = [world.starts[0].clone(), world.starts[1].clone()];
     world.starts.clear();
-    world.tasks.holds.begin_hand_over();
+    world.tasks.obstacles().begin_hand_over();
     world.fail(&a, "no");
     world.finish(&b, Outcome::Success);
     world.pass(60.0);
     world.request("b").unwrap();
-    assert_eq!((world.take_starts(), world.tasks.slots.process_count()), (vec![], 0));
+    assert_eq!((world.take_starts(), world.tasks.slots().process_count()), (vec![], 0));
 }
 
 #[test]
@@ -238,8 +238,8 @@ fn a_new_configuration_keeps_events_and_never_runs_a_task_twice_at_once() {
     world.drain();
     let names = |world: &World| world.uncached_reports().into_iter().map(|report| report.name).collect::<Vec<_>>();
     assert_eq!(names(&world), ["new", "kept", "removed"], "it is there until its run has ended");
-    assert!(world.report("removed").deleted && world.tasks.slots.being_removed().count() == 1);
-    assert_eq!((world.take_starts(), world.tasks.slots.process_count()), (vec![], 1));
+    assert!(world.report("removed").deleted && world.tasks.view().being_removed().count() == 1);
+    assert_eq!((world.take_starts(), world.tasks.slots().process_count()), (vec![], 1));
     assert_eq!(world.events("kept").len(), 1);
     assert!(world.report("kept").next_run.is_some());
     // It comes back while its process still runs: its next run waits for that.
@@ -254,8 +254,8 @@ fn a_new_configuration_keeps_events_and_never_runs_a_task_twice_at_once() {
     world.drain();
     world.finish(&again, Outcome::Success);
     assert!(world.served.contains(&(ticket, None)), "the waiting caller is told");
-    assert_eq!((names(&world), world.tasks.slots.process_count()), (vec!["kept".into()], 0));
-    assert!(world.tasks.slots.history("removed").is_none(), "its events went with it");
+    assert_eq!((names(&world), world.tasks.slots().process_count()), (vec!["kept".into()], 0));
+    assert!(world.tasks.view().history("removed").is_none(), "its events went with it");
 }
 
 #[test]
@@ -285,7 +285,7 @@ fn a_reload_disables_a_task_that_was_enabled_at_run_time() {
 fn single_tasks_are_added_and_removed_while_others_run() {
     let mut world = World::calm(vec![command("a"), command("b")]);
     let specs =
-        |world: &World| world.tasks.slots.specs().map(|it| format!("{} {}", it.name, it.enabled)).collect::<Vec<_>>();
+        |world: &World| world.tasks.view().specs().map(|it| format!("{} {}", it.name, it.enabled)).collect::<Vec<_>>();
     world.request("a").unwrap();
     let running = world.started();
     world.enable("b", false).unwrap();

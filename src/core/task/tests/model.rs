@@ -48,6 +48,7 @@ fn specs() -> Vec<TaskSpec> {
 /// The state as an outside observer sees it.
 struct Model {
     world: World,
+    max_parallel: usize,
     epoch: u64,
     leads: bool,
     stopping: bool,
@@ -63,6 +64,7 @@ impl Model {
         world.members(&["0"]);
         Self {
             world,
+            max_parallel,
             epoch: 0,
             leads: false,
             stopping: false,
@@ -89,7 +91,7 @@ impl Model {
             }
             Step::Members(n) => {
                 let id = n.to_string();
-                let members = |world: &World| world.tasks.sources.inputs_for(&on_members("watch", None)).members;
+                let members = |world: &World| world.tasks.view().inputs_for(&on_members("watch", None)).members;
                 let before = members(&self.world);
                 self.world.tasks.inputs().handle_members(&[member(&id)], self.world.now);
                 if self.leads && before != members(&self.world) {
@@ -123,7 +125,7 @@ impl Model {
             Step::Pass(seconds) => self.world.pass(seconds),
             Step::StopStarting => {
                 self.stopping = true;
-                self.world.tasks.holds.begin_hand_over();
+                self.world.tasks.obstacles().begin_hand_over();
             }
             Step::Reload => {
                 let with_flag = |spec: TaskSpec| TaskSpec { enabled: self.enabled.contains(&spec.name), ..spec };
@@ -161,8 +163,8 @@ impl Model {
             assert!(twice.is_none(), "{start:?} starts while {twice:?} is under way");
             self.running.insert(start.run, start);
         }
-        assert_eq!(self.world.tasks.slots.process_count(), self.running.len());
-        assert!(self.running.len() <= self.world.tasks.scheduler.settings.max_parallel);
+        assert_eq!(self.world.tasks.slots().process_count(), self.running.len());
+        assert!(self.running.len() <= self.max_parallel);
         let looked = self.world.uncached_reports();
         for report in &looked {
             assert!(report.events.len() <= report::EVENTS_SHOWN);

@@ -3,7 +3,7 @@
 use super::*;
 
 fn set_paused(world: &mut World, is_paused: bool) {
-    world.tasks.holds.set_pause(is_paused.then(pause));
+    world.tasks.obstacles().set_pause(is_paused.then(pause));
     world.drain();
 }
 

@@ -18,7 +18,7 @@ impl World {
     }
 
     fn set_pause(&mut self, is_paused: bool) {
-        self.tasks.holds.set_pause(is_paused.then(pause));
+        self.tasks.obstacles().set_pause(is_paused.then(pause));
         self.drain();
     }
 }

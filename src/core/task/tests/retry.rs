@@ -50,7 +50,7 @@ fn a_new_plan_does_not_hide_that_the_approved_one_has_failed() {
         world.request("a").unwrap();
         let first = world.started();
         if uses_approval {
-            world.tasks.slots.run_mut(first.run).unwrap().use_approval();
+            world.tasks.run(first.run).use_approval();
         }
         world.fail(&first, "tainted");
         world.pass(1.5);
@@ -81,12 +81,12 @@ fn only_the_last_attempt_makes_the_event() {
     let first = world.started();
     world.note_end(&first, Some([7; 32]));
     world.fail(&first, "one");
-    assert!(world.tasks.slots.is_open(first.run) && world.events("a").len() == 1, "it is tried again");
+    assert!(world.tasks.view().is_open(first.run) && world.events("a").len() == 1, "it is tried again");
     world.pass(1.5);
     let second = world.started();
     world.note_end(&second, Some([8; 32]));
     world.finish(&second, Outcome::Success);
-    let kept = world.tasks.slots.history("a").unwrap();
+    let kept = world.tasks.view().history("a").unwrap();
     assert_eq!((kept.count, kept.events[0].id, kept.last_success.fingerprint), (2, first.run, Some([8; 32])));
     assert_eq!(world.served, [(ticket, None)]);
 }

@@ -84,7 +84,7 @@ fn the_next_leader_keeps_the_time() {
     new.pass(90.0);
     new.tasks
         .take_over()
-        .restore([("a".into(), old.tasks.slots.history("a").unwrap().clone())].into(), &BTreeSet::new());
+        .restore([("a".into(), old.tasks.view().history("a").unwrap().clone())].into(), &BTreeSet::new());
     new.lead(2);
     assert_eq!(new.report("a").next_retry, Some(old.in_seconds(120.0)));
     new.pass(90.0);
@@ -94,10 +94,10 @@ fn the_next_leader_keeps_the_time() {
 #[test]
 fn a_retry_waits_for_the_end_of_a_pause_or_a_hold() {
     let obstacles: [fn(&mut World, bool); 2] = [
-        |world, is_on| world.tasks.holds.set_pause(is_on.then(pause)),
+        |world, is_on| world.tasks.obstacles().set_pause(is_on.then(pause)),
         |world, is_on| {
             let hold = is_on.then(|| Hold::new("a", Reason::UnsavedState, "not saved".to_owned()));
-            world.tasks.handle_holds("a", hold.as_slice(), world.now);
+            world.tasks.obstacles().set_holds("a", hold.as_slice(), world.now);
         },
     ];
     for set in obstacles {

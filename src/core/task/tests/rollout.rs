@@ -33,7 +33,7 @@ fn a_new_leader_gives_a_target_first_to_the_task_that_is_behind_longest() {
         world.data(&service(name), listed(""));
     }
     world.apply_all();
-    world.tasks.holds.begin_hand_over();
+    world.tasks.obstacles().begin_hand_over();
     for name in ["c", "b"] {
         world.pass(1.0);
         world.data(&service(name), listed("new:1"));
@@ -46,7 +46,7 @@ fn a_new_leader_gives_a_target_first_to_the_task_that_is_behind_longest() {
 #[test]
 fn a_task_with_another_obstacle_keeps_nobody_from_its_target() {
     let mut world = site(vec![at("a", &["x"]), at("b", &["x"]), at("lost", &["x", "unknown"])], 0);
-    world.tasks.holds.place(&"a".into(), ObstacleKind::RenameCheck.by_itself("not yet"));
+    world.tasks.obstacles().place(&"a".into(), ObstacleKind::RenameCheck.by_itself("not yet"));
     world.request("a").unwrap();
     world.request("b").unwrap();
     assert_eq!(world.active(), ["b"]);
@@ -155,7 +155,7 @@ fn a_new_firewall_does_not_empty_a_working_balancer() {
 fn after_a_restore_nothing_is_added_before_the_firewall_and_nothing_removed_before_the_balancer() {
     let mut world = chain(&["fw", "lb"]);
     let mut stored = BTreeMap::new();
-    while let Some((task, progress)) = world.tasks.sources.order.poll_unsaved() {
+    while let Some((task, progress)) = world.tasks.poll_unsaved_progress() {
         stored.insert(task, progress.unwrap().clone());
     }
     world.lose();
@@ -199,7 +199,7 @@ fn a_later_task_waits_for_the_first_outputs_and_runs_after_each_success_under_st
     for (member, succeeds) in [("b", false), ("c", true), ("d", false), ("e", true)] {
         let outputs = Outputs { values: [("last".to_owned(), member.into())].into(), ..Outputs::default() };
         assert!(world.active() == ["fw"] && world.starts[0].inputs.exports);
-        world.tasks.sources.order.note_outputs(&world.starts[0].task, world.starts[0].run, outputs.clone());
+        world.tasks.run(world.starts[0].run).note_outputs(&world.starts[0].task, outputs.clone());
         world.members(&[member]);
         world.end("fw", if succeeds { Outcome::Success } else { failure() });
         if succeeds {
@@ -274,7 +274,7 @@ impl World {
     /// The attempt of a task is journalled and ends. Returns the task with the instances that it had.
     fn end(&mut self, task: &str, outcome: Outcome) -> String {
         let start = self.starts.remove(self.active().iter().position(|name| *name == task).expect(task));
-        self.tasks.scheduler.note_begun(start.run, self.now);
+        self.tasks.run(start.run).note_begun(self.now);
         self.note_end(&start, None);
         self.finish(&start, outcome);
         let instances = start.inputs.data.values().flat_map(|data| data.instances());

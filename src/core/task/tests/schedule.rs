@@ -133,7 +133,7 @@ fn a_schedule_that_is_over_or_wrong_still_lets_its_module_run_at_take_over() {
 
 /// The next leader begins, with the history of the tasks.
 fn take_over(world: &mut World, epoch: u64, due_since: Option<DateTime<Local>>, interrupted: &[&str]) {
-    let mut kept = world.tasks.slots.history("a").unwrap().clone();
+    let mut kept = world.tasks.view().history("a").unwrap().clone();
     kept.due_since = due_since.map(|at| at.timestamp());
     let interrupted = interrupted.iter().map(|&task| task.into()).collect();
     world.tasks.take_over().restore(BTreeMap::from([("a".into(), kept)]), &interrupted);
@@ -147,7 +147,7 @@ fn a_tick_that_is_left_to_the_successor_runs_once_with_or_without_the_hand_over(
         world.pass(10.0);
         let start = world.started();
         world.finish(&start, Outcome::Success);
-        world.tasks.leave_to_successor(["a".into(), "b".into()].into());
+        world.tasks.obstacles().leave_to_successor(["a".into(), "b".into()].into());
         world.pass(12.0);
         assert_eq!(world.take_starts(), [""; 0]);
         world.request("b").unwrap();
@@ -157,7 +157,7 @@ fn a_tick_that_is_left_to_the_successor_runs_once_with_or_without_the_hand_over(
             world.lose();
             world.lead(2);
         } else {
-            world.tasks.leave_to_successor([].into());
+            world.tasks.obstacles().leave_to_successor([].into());
         }
         world.pass(1.0);
         world.starts.retain(|start| start.task.as_str() == "a");
@@ -240,7 +240,7 @@ fn a_tick_does_not_come_again_if_the_next_leader_has_a_slower_clock() {
     world.finish(&start, Outcome::Success);
     let mut next = World::new(vec![on_schedule("a", "0 * * * *")]);
     next.now.wall = world.now.wall - TimeDelta::seconds(5);
-    let kept = world.tasks.slots.history("a").unwrap().clone();
+    let kept = world.tasks.view().history("a").unwrap().clone();
     next.tasks.take_over().restore(BTreeMap::from([("a".into(), kept)]), &BTreeSet::new());
     next.lead(2);
     next.pass(60.0);

@@ -58,7 +58,7 @@ fn a_refused_run_goes_to_another_member_and_is_offered_again_later() {
     let refuse = |world: &mut World, start: &Start| {
         let member = start.executor.clone().unwrap_or_else(|| id("a1"));
         let why = format!("{member} refuses the run: no provider");
-        world.tasks.scheduler.handle_refusal(&start.task, &member, why.clone(), world.now);
+        world.tasks.executors().handle_refusal(&start.task, &member, why.clone(), world.now);
         world.finish(start, Outcome::Interrupted(why));
         member
     };
@@ -95,7 +95,7 @@ fn a_run_that_is_taken_over_keeps_the_promise_that_it_was_made_for() {
         assert!(world.tasks.take_over().adopt(adopted("t", &of_run), Epoch(2), world.now));
         world.drain();
         assert_eq!(world.starts, []);
-        world.tasks.slots.with_run_mut(RunId::from_u128(7)).unwrap().note_process_end(
+        world.tasks.run(RunId::from_u128(7)).note_process_end(
             MemberId::new("a2").unwrap(),
             None,
             Some([7; 32]),
@@ -137,7 +137,7 @@ fn after_a_run_that_was_taken_over_the_guard_compares_with_the_run_before() {
     world.lead_after(2, vec![Unfinished { task: "t".into(), until, text: String::new() }]);
     assert!(world.tasks.take_over().adopt(adopted("t", &[]), Epoch(2), world.now));
     world.tasks.handle_run_finished(RunId::from_u128(7), Outcome::Success, world.now);
-    assert_eq!(world.tasks.slots.history("t").unwrap().last_success.instances, Some(BTreeSet::from([7])));
+    assert_eq!(world.tasks.view().history("t").unwrap().last_success.instances, Some(BTreeSet::from([7])));
 }
 
 const ADOPTED: RunId = RunId::from_u128(7);
@@ -157,7 +157,7 @@ fn adopting(spec: TaskSpec, members: &[&str]) -> World {
     world.lose();
     world.members(members);
     world.pass(3600.0);
-    let kept = BTreeMap::from([("t".into(), world.tasks.slots.history("t").unwrap().clone())]);
+    let kept = BTreeMap::from([("t".into(), world.tasks.view().history("t").unwrap().clone())]);
     world.tasks.take_over().restore(kept, &BTreeSet::from(["t".into()]));
     let until = world.now.mono + Duration::from_secs(30);
     world.lead_after(2, vec![Unfinished { task: "t".into(), until, text: String::new() }]);
@@ -238,7 +238,7 @@ fn an_inspection_goes_to_its_member_even_if_that_is_full_and_to_the_leader_if_it
     let mut world = shared(vec![on("one", "a2"), on("two", "a2")], &["a2", "a3"]);
     world.lead(1);
     assert_eq!(world.take_starts().len(), 2);
-    world.tasks.scheduler.handle_refusal("refused", &id("a2"), "it lacks a provider".to_owned(), world.now);
+    world.tasks.executors().handle_refusal("refused", &id("a2"), "it lacks a provider".to_owned(), world.now);
     for (task, executor) in [("taken", Some(id("a2"))), ("refused", None)] {
         world.tasks.begin_trial(module(on(task, "a2")), RunKind::Inspect, None, world.now).unwrap();
         world.drain();

@@ -42,9 +42,9 @@ impl World {
 
     /// The next leader, a minute later.
     fn successor(&self) -> Self {
-        let mut next = Self::new(self.tasks.slots.all_specs().cloned().collect());
+        let mut next = Self::new(self.tasks.view().all_specs().cloned().collect());
         next.go_to(self.now.mono + Duration::from_mins(1));
-        let mut kept = self.tasks.slots.history("a").unwrap().clone();
+        let mut kept = self.tasks.view().history("a").unwrap().clone();
         let stored = SYNC.put("a", &SyncRecord::of(&kept)).value.unwrap();
         kept.last_success.answers = None;
         SYNC.decode(&stored).unwrap().add_to(&mut kept);
@@ -100,13 +100,13 @@ fn a_success_serves_only_the_changes_before_its_start() {
 #[test]
 fn a_chosen_wait_is_shown_and_does_not_count_for_the_warning() {
     let mut world = World::in_sync(balancer());
-    world.tasks.holds.set_pause(Some(pause()));
+    world.tasks.obstacles().set_pause(Some(pause()));
     for (ids, reason) in [(&["w1", "w2"][..], Some("paused")), (&["w1"], None), (&["w1", "w3"], Some("paused"))] {
         world.web(ids);
         world.pass(3_600.0);
         assert_eq!(world.reason("a"), reason);
     }
-    world.tasks.holds.set_pause(None);
+    world.tasks.obstacles().set_pause(None);
     world.pass(599.0);
     assert_eq!(world.told, [""; 0]);
     world.pass(1.0);
@@ -159,7 +159,7 @@ fn a_tick_is_skipped_only_if_no_input_has_changed_since_the_newest_apply() {
 #[test]
 fn an_inherited_baseline_guards_each_next_task_of_its_name() {
     let mut world = World::calm(Vec::new());
-    world.tasks.slots.edit_history(&"a".into(), |history| history.last_success_mut().inherited = Some([1, 2].into()));
+    world.tasks.histories().set_inherited(&"a".into(), Some([1, 2].into()));
     for _ in 0..2 {
         world.replace(vec![balancer()]);
         world.web(&["green"]);
@@ -182,7 +182,7 @@ fn a_tick_counts_also_while_a_guard_stops_the_run_of_a_take_over() {
 #[test]
 fn a_confirmed_plan_whose_run_waits_puts_its_task_behind() {
     let mut world = World::in_sync(balancer());
-    world.tasks.holds.set_pause(Some(pause()));
+    world.tasks.obstacles().set_pause(Some(pause()));
     world.tasks.requests().trigger_confirmed("a", None, world.now).unwrap();
     world.drain();
     assert_eq!(world.reason("a"), Some("paused"));
@@ -193,7 +193,7 @@ fn a_success_under_a_rejected_revision_repeats_no_warning() {
     let mut world = World::in_sync(balancer());
     world.web(&["w1", "w2"]);
     world.pass(1.0);
-    world.tasks.holds.place(&"a".into(), ObstacleKind::RevisionRejected.by_person("go back", "it is not valid"));
+    world.tasks.obstacles().place(&"a".into(), ObstacleKind::RevisionRejected.by_person("go back", "it is not valid"));
     world.drain();
     world.succeed();
     assert_eq!(world.told, ["revision-rejected"]);
@@ -244,7 +244,7 @@ fn every_other_reason_to_run_stays() {
     let half = failed.started();
     failed.fail(&half, "no");
     enabled.enable("a", false).and_then(|()| enabled.enable("a", true)).unwrap();
-    edited.tasks.slots.history_mut("a").unwrap().note_state_edited();
+    edited.tasks.histories().note_state_edited("a");
     let configured = [as_cts, only_watches, on_services("a", &["web"])].map(World::in_sync);
     for (case, mut world) in configured.into_iter().chain([failed, enabled, edited]).enumerate() {
         world.check_says(1);
@@ -277,15 +277,12 @@ fn a_revision_that_no_trigger_has_announced_puts_its_task_behind() {
 #[test]
 fn a_pause_hides_no_guard_and_the_accepted_loss_waits_for_its_end() {
     let mut world = World::in_sync(balancer());
-    world.tasks.holds.set_pause(Some(pause()));
+    world.tasks.obstacles().set_pause(Some(pause()));
     world.web(&["green"]);
-    assert_eq!(
-        (world.reason("a"), world.tasks.slots.get("a").is_some_and(|slot| slot.advises("run"))),
-        (Some("guard"), true)
-    );
+    assert_eq!((world.reason("a"), world.tasks.view().advises("a", "run")), (Some("guard"), true));
     world.request("a").unwrap();
     assert_eq!((world.reason("a"), world.starts.len()), (Some("paused"), 0));
-    world.tasks.holds.set_pause(None);
+    world.tasks.obstacles().set_pause(None);
     world.drain();
     world.succeed();
     assert_eq!(world.told, ["guard", "in-sync"]);
@@ -296,7 +293,7 @@ fn a_failure_in_a_pause_needs_a_person_only_if_no_retry_follows() {
     for (spec, reason) in [(balancer(), "paused"), (without_retry(on_services("a", &["web"])), "failed")] {
         let mut world = World::in_sync(spec);
         world.web(&["w1", "w2"]);
-        world.tasks.holds.set_pause(Some(pause()));
+        world.tasks.obstacles().set_pause(Some(pause()));
         let start = world.started();
         world.fail(&start, "no");
         assert_eq!(world.reason("a"), Some(reason));
@@ -310,7 +307,7 @@ fn drift_that_waits_for_its_correction_survives_a_take_over() {
     let mut world = World::in_sync(spec);
     world.pass(30.0);
     let check = world.started();
-    world.tasks.holds.set_pause(Some(pause()));
+    world.tasks.obstacles().set_pause(Some(pause()));
     world.finish(&check, Outcome::Drifted("gone".to_owned()));
     let mut next = world.successor();
     next.web(&["w1"]);
@@ -321,7 +318,7 @@ fn drift_that_waits_for_its_correction_survives_a_take_over() {
 fn an_instance_is_certain_only_if_the_last_success_and_all_attempts_since_agree() {
     use Presence::{Absent, Present, Unknown};
     let presence = |world: &World| {
-        ["w1", "w2", "w3"].map(|id| world.tasks.slots.get("a").map(Slot::applied).unwrap().presence(|it| it.id == id))
+        ["w1", "w2", "w3"].map(|id| world.tasks.slots().get("a").unwrap().applied().presence(|it| it.id == id))
     };
     let mut world = World::in_sync(balancer());
     let mut next = world.successor();

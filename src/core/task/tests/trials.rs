@@ -50,7 +50,7 @@ fn a_provisional_task_ends_with_the_lease_and_keeps_its_name_while_its_process_l
     let again = world.tasks.begin_trial(command("new"), RunKind::FirstApply, None, world.now);
     assert_eq!(again, Err(TaskError::Active("new".into())));
     world.finish(&first, Outcome::Success);
-    assert_eq!(world.tasks.slots.all_specs().count(), 0);
+    assert_eq!(world.tasks.view().all_specs().count(), 0);
 }
 
 #[test]
@@ -70,37 +70,34 @@ fn the_repeat_of_an_interrupted_run_has_its_tick() {
     let tick = (world.now.wall + TimeDelta::minutes(1)).to_utc();
     world.pass(60.5);
     let first = world.started();
-    assert_eq!(world.tasks.slots.with_run(first.run).and_then(Slot::served_tick), Some(tick));
+    assert_eq!(world.tasks.view().served_tick(first.run), Some(tick));
     world.note_end(&first, None);
     world.lose();
     world.finish(&first, Outcome::Interrupted("the lease ended".to_owned()));
     world.pass(20.0);
     world.lead(2);
     let again = world.started();
-    assert_eq!(
-        (again.trigger, world.tasks.slots.with_run(again.run).and_then(Slot::served_tick)),
-        (Trigger::TakeOver, Some(tick))
-    );
+    assert_eq!((again.trigger, world.tasks.view().served_tick(again.run)), (Trigger::TakeOver, Some(tick)));
     world.finish(&again, Outcome::Success);
     world.request("backup").unwrap();
     let requested = world.started();
-    assert_eq!(world.tasks.slots.with_run(requested.run).and_then(Slot::served_tick), None);
+    assert_eq!(world.tasks.view().served_tick(requested.run), None);
 }
 
 #[test]
 fn a_command_of_terraform_is_shown_while_it_runs_and_leaves_the_history_alone() {
     let mut world = World::calm(vec![module(on_members("a", None))]);
-    let before = world.tasks.slots.history("a").unwrap().clone();
+    let before = world.tasks.view().history("a").unwrap().clone();
     let run = manual(&mut world, ManualRun::Terraform(TerraformCommand::parse(&["output".to_owned()]).unwrap()));
     assert_eq!(world.report("a").run.unwrap().trigger, Trigger::Terraform);
     world.members(&["a", "b"]);
     assert_eq!(world.take_starts(), [""; 0]);
     // The start of the next run would change the history.
-    world.tasks.holds.set_pause(Some(pause()));
+    world.tasks.obstacles().set_pause(Some(pause()));
     world.fail(&run, "no");
     // The change of the members has put the task behind.
-    assert_eq!(SavedHistory { sync: before.sync.clone(), ..world.tasks.slots.history("a").unwrap().clone() }, before);
-    world.tasks.holds.set_pause(None);
+    assert_eq!(SavedHistory { sync: before.sync.clone(), ..world.tasks.view().history("a").unwrap().clone() }, before);
+    world.tasks.obstacles().set_pause(None);
     world.drain();
     assert_eq!(world.take_starts(), ["a members 0"], "no retry, and the trigger is not lost");
 }
@@ -116,7 +113,7 @@ fn a_destruction_is_an_event_unless_it_was_refused_and_matches_no_inputs() {
     world.note_end(&run, Some([7; 32]));
     world.finish(&run, Outcome::Success);
     assert_eq!(
-        (world.events("a")[0].trigger.as_str(), world.tasks.slots.history("a").unwrap().last_success.fingerprint),
+        (world.events("a")[0].trigger.as_str(), world.tasks.view().history("a").unwrap().last_success.fingerprint),
         ("destroy", None)
     );
 }

@@ -19,7 +19,7 @@ fn a_task_with_approval_waits_for_the_old_agent_and_then_runs() {
     world.members(&["a"]);
     world.lead(1);
     assert_eq!(world.starts.iter().map(|start| start.task.as_str()).collect::<Vec<_>>(), ["plain"]);
-    assert!(world.tasks.scheduler.check_version(&reviewed).unwrap_err().to_string().contains("because of old"));
+    assert!(world.tasks.view().check_version(&reviewed).unwrap_err().to_string().contains("because of old"));
 
     set(&mut world, &ClusterVersion::default());
     assert_eq!(world.starts.last().unwrap().task, "reviewed");

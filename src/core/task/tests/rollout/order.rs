@@ -152,7 +152,7 @@ fn diamond() -> World {
 impl World {
     pub(super) fn export(&mut self, task: &str, outcome: Outcome) {
         let run = self.starts.iter().find(|start| start.task == task).unwrap().run;
-        self.tasks.sources.order.note_outputs(&task.into(), run, Outputs::default());
+        self.tasks.run(run).note_outputs(&task.into(), Outputs::default());
         self.end(task, outcome);
     }
 }

@@ -17,11 +17,11 @@ fn a_hundred_callers_share_two_reads_and_none_gets_an_older_one() {
             world.pass(0.01);
             let at = world.now;
             done += usize::from(world.tasks.waits().ask(caller, at).unwrap().is_done());
-            reads.extend(world.tasks.sources.waits.poll_refresh().into_iter().map(|query| (query, at.mono)));
+            reads.extend(world.tasks.waits().poll_refresh().into_iter().map(|query| (query, at.mono)));
         }
         assert_eq!(done, expected);
         let (query, asked) = reads.last().unwrap();
-        world.tasks.sources.waits.note_fresh(query, *asked);
+        world.tasks.waits().note_fresh(query, *asked);
     }
     assert_eq!((reads.len(), world.starts.len()), (2, 0));
 }
@@ -122,8 +122,8 @@ impl World {
         self.pass(1.0);
         let at = self.now;
         let mut status = self.tasks.waits().ask(question, at)?;
-        for query in self.tasks.sources.waits.poll_refresh() {
-            self.tasks.sources.waits.note_fresh(&query, at.mono);
+        for query in self.tasks.waits().poll_refresh() {
+            self.tasks.waits().note_fresh(&query, at.mono);
             status = self.tasks.waits().ask(question, at)?;
         }
         self.pass(1.0);

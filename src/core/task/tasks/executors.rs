@@ -1,0 +1,45 @@
+//! Tracks which members can execute runs. Each change may let a waiting task start.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_proto::MemberId;
+
+use crate::definition::spec::Executor;
+use crate::task::slots::Slots;
+use crate::task::{Assigner, Moment, TaskName};
+
+/// Updates the executors. Without delegation, its operations do nothing.
+pub(crate) struct ExecutorHandler<'a> {
+    pub(super) slots: &'a mut Slots,
+    pub(super) assigner: Option<&'a mut Assigner>,
+}
+
+impl ExecutorHandler<'_> {
+    /// Sets the other members that execute runs.
+    pub(crate) fn set_members(&mut self, here: BTreeMap<MemberId, Executor>) {
+        if self.assigner.as_mut().is_some_and(|assigner| assigner.handle_members(here)) {
+            self.slots.request_review();
+        }
+    }
+
+    /// Sets the tasks for which each of these members is ineligible. Their runs go to other members where possible.
+    pub(crate) fn set_unfit(&mut self, unfit: BTreeMap<MemberId, BTreeSet<TaskName>>) {
+        if self.assigner.as_mut().is_some_and(|assigner| assigner.set_unfit(unfit)) {
+            self.slots.request_review();
+        }
+    }
+
+    /// Notes that a member refused a run of this task. Other members are tried, and this one again later.
+    pub(crate) fn handle_refusal(&mut self, task: &str, member: &MemberId, why: String, at: Moment) {
+        let Some(assigner) = &mut self.assigner else { return };
+        assigner.refused(task, member, why, at.mono);
+        self.slots.request_review();
+    }
+
+    /// Sets whether a member is drained. A drained member finishes its runs and gets no new ones.
+    pub(crate) fn drain(&mut self, member: &MemberId, drained: bool) {
+        let Some(assigner) = &mut self.assigner else { return };
+        assigner.drain(member, drained);
+        self.slots.request_review();
+    }
+}

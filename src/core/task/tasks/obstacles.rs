@@ -1,0 +1,57 @@
+//! Blocks and unblocks tasks for reasons that the coordinator finds. A blocked task keeps its triggers and its process.
+
+use std::collections::BTreeSet;
+
+use crate::hold::Hold;
+use crate::task::holds::Holds;
+use crate::task::slots::Slots;
+use crate::task::{Moment, Obstacle, ObstacleKind, TaskName};
+
+/// Sets holds, the pause, the wait for a leadership transfer, and the obstacles of individual tasks.
+pub(crate) struct ObstacleHandler<'a> {
+    pub(super) slots: &'a mut Slots,
+    pub(super) holds: &'a mut Holds,
+}
+
+impl ObstacleHandler<'_> {
+    /// Sets the stored holds and marks of a task. A released task keeps its triggers, and runs again if its last run had failed.
+    pub(crate) fn set_holds(&mut self, task: &str, holds: &[Hold], at: Moment) {
+        let is_released = self.holds.set(task, holds);
+        self.slots.request_review();
+        let Some(id) = self.slots.named(task) else { return };
+        let slot = &mut self.slots[id];
+        if let Some(run) = &mut slot.run {
+            run.is_marked = holds.iter().any(|hold| hold.run == Some(run.id));
+        }
+        if is_released {
+            slot.repeat_failed_run(at);
+        }
+    }
+
+    /// Gives a task an obstacle, replacing an earlier one of the same kind.
+    pub(crate) fn place(&mut self, task: &TaskName, obstacle: Obstacle) {
+        self.holds.place(task, obstacle);
+    }
+
+    /// Removes an obstacle that [`Self::place`] gave to a task.
+    pub(crate) fn lift(&mut self, task: &str, kind: ObstacleKind) {
+        self.holds.lift(task, kind);
+    }
+
+    /// Starts, changes or ends the cluster-wide pause.
+    pub(crate) fn set_pause(&mut self, pause: Option<Obstacle>) {
+        self.holds.set_pause(pause);
+    }
+
+    /// Sets the tasks that this leader cannot run while a hand-over is likely. The scheduled commands among them wait,
+    /// because the next leader makes up for a missed tick, but not for a failed one. It runs other failed tasks anyway.
+    pub(crate) fn leave_to_successor(&mut self, mut tasks: BTreeSet<TaskName>) {
+        tasks.retain(|task| self.slots.named_if(task, |slot| slot.definition.spec.runs_only_on_schedule()).is_some());
+        self.holds.leave_to_successor(tasks);
+    }
+
+    /// Makes all tasks and their retries wait for the next leader.
+    pub(crate) fn begin_hand_over(&mut self) {
+        self.holds.begin_hand_over();
+    }
+}

@@ -1,0 +1,81 @@
+//! Records what becomes known about an attempt between its start and its end.
+
+use chrono::{DateTime, Local};
+use quorate_proto::MemberId;
+
+use crate::definition::Fingerprint;
+use crate::revision::RevisionId;
+use crate::rollout::{Order, Outputs, Targets};
+use crate::task::resource_changes::ResourceChanges;
+use crate::task::slot::Approval;
+use crate::task::slots::Slots;
+use crate::task::{Moment, RunId, TaskName};
+
+/// Updates the current attempt of one run. If the run is over, its operations do nothing.
+pub(crate) struct RunHandler<'a> {
+    pub(super) id: RunId,
+    pub(super) slots: &'a mut Slots,
+    pub(super) order: &'a mut Order,
+    pub(super) targets: &'a mut Targets,
+}
+
+impl RunHandler<'_> {
+    /// Notes that the attempt entered the journal, which starts the `min_interval` of its targets.
+    pub(crate) fn note_begun(&mut self, at: Moment) {
+        if self.targets.note_begun(self.id, at.mono) {
+            self.slots.request_review();
+        }
+    }
+
+    /// Sets the number of the revision that the attempt uses. Returns whether it changed.
+    pub(crate) fn set_revision_number(&mut self, number: Option<u64>) -> bool {
+        let Some(run) = self.slots.run_mut(self.id) else { return false };
+        std::mem::replace(&mut run.attempt.revision_number, number) != number
+    }
+
+    /// Notes the module that the attempt uses, for the event of the run. `None` stands for a draft.
+    pub(crate) fn note_module(&mut self, module: Option<RevisionId>) {
+        if let Some(slot) = self.slots.with_run_mut(self.id) {
+            slot.note_revision(module);
+        }
+    }
+
+    /// Notes that the attempt uses the task's current revision, even if that was created after the attempt started.
+    pub(crate) fn note_uses_present_revision(&mut self) {
+        if let Some(slot) = self.slots.with_run_mut(self.id) {
+            slot.note_uses_present_revision();
+        }
+    }
+
+    /// Notes that the attempt consumed an approved plan.
+    pub(crate) fn use_approval(&mut self) {
+        if let Some(run) = self.slots.run_mut(self.id) {
+            run.approval = Approval::Used;
+        }
+    }
+
+    /// Adds resources that the attempt changed or found drifted.
+    pub(crate) fn add_resources(&mut self, changes: ResourceChanges) {
+        if let Some(run) = self.slots.run_mut(self.id) {
+            run.resources = Some(run.resources.take().unwrap_or_default().and(changes));
+        }
+    }
+
+    /// Notes the module outputs that the attempt read.
+    pub(crate) fn note_outputs(&mut self, task: &TaskName, outputs: Outputs) {
+        self.order.note_outputs(task, self.id, outputs);
+    }
+
+    /// Notes how the process exited. Without this call, an interrupted run counts as never started.
+    pub(crate) fn note_process_end(
+        &mut self,
+        executor: MemberId,
+        exit_code: Option<i32>,
+        fingerprint: Option<Fingerprint>,
+        wall: DateTime<Local>,
+    ) {
+        if let Some(slot) = self.slots.with_run_mut(self.id) {
+            slot.note_process_end(executor, exit_code, fingerprint, wall);
+        }
+    }
+}

@@ -1,0 +1,253 @@
+//! The questions that other modules can ask about the tasks. Asking changes nothing.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use chrono::{DateTime, Utc};
+use quorate_proto::MemberId;
+
+use crate::cluster::version::TooOld;
+use crate::definition::spec::Guards;
+use crate::definition::{Query, TaskSpec};
+use crate::hold::Hold;
+use crate::rollout::{Closed, Outputs};
+use crate::task::gate::Gate;
+use crate::task::holds::Holds;
+use crate::task::report::ActiveRun;
+use crate::task::scheduler::Scheduler;
+use crate::task::slot::{Definition, Moment, Replaced, Run, Slot, Stage};
+use crate::task::slots::Slots;
+use crate::task::sources::Sources;
+use crate::task::{
+    Accepted, ExecutorView, Inputs, Obstacle, ObstacleKind, RunId, RunKind, SavedHistory, TaskName, Trigger, guards,
+};
+
+/// Read-only access to all tasks.
+#[derive(Clone, Copy)]
+pub(crate) struct TasksView<'a> {
+    pub(super) slots: &'a Slots,
+    pub(super) sources: &'a Sources,
+    pub(super) holds: &'a Holds,
+    pub(super) scheduler: &'a Scheduler,
+}
+
+impl<'a> TasksView<'a> {
+    // Definitions.
+
+    /// The definitions of the tasks in their order, with the enabled flags that apply.
+    /// [`Self::being_removed`] has the removed ones.
+    pub(crate) fn specs(self) -> impl Iterator<Item = Arc<TaskSpec>> {
+        let present = self.slots.iter().map(|slot| &slot.definition).filter(|definition| definition.exists());
+        present.map(|Definition { spec, enabled, .. }| {
+            if spec.enabled == *enabled {
+                Arc::clone(spec)
+            } else {
+                Arc::new(TaskSpec { enabled: *enabled, ..TaskSpec::clone(spec) })
+            }
+        })
+    }
+
+    /// The definitions of all tasks that may run: also provisional ones, and removed ones whose process has not ended.
+    pub(crate) fn all_specs(self) -> impl Iterator<Item = &'a TaskSpec> {
+        self.slots.iter().map(|slot| &*slot.definition.spec)
+    }
+
+    /// One of [`Self::all_specs`].
+    pub(crate) fn spec(self, task: &str) -> Option<&'a TaskSpec> {
+        Some(&self.slots.get(task)?.definition.spec)
+    }
+
+    /// Whether this name belongs to a task that is tried before its creation.
+    pub(crate) fn is_provisional(self, task: &str) -> bool {
+        self.slots.named_if(task, |slot| slot.definition.stage == Stage::Provisional).is_some()
+    }
+
+    /// The removed tasks whose process has not exited yet.
+    pub(crate) fn being_removed(self) -> impl Iterator<Item = &'a Arc<TaskSpec>> {
+        self.slots.removed().filter(|slot| !slot.definition.is_hidden()).map(|slot| &slot.definition.spec)
+    }
+
+    /// Checks that the cluster version supports everything that this definition uses.
+    pub(crate) fn check_version(self, spec: &TaskSpec) -> Result<(), TooOld> {
+        self.scheduler.check_version(spec)
+    }
+
+    /// The targets and windows that this definition refers to and the agent's config files do not define.
+    pub(crate) fn missing_blocks(self, spec: &TaskSpec) -> Vec<String> {
+        self.scheduler.blocks.missing(&spec.run.rollout)
+    }
+
+    // Histories.
+
+    /// The history of a task that is neither removed nor provisional.
+    pub(crate) fn history(self, task: &str) -> Option<&'a SavedHistory> {
+        self.slots.history(task)
+    }
+
+    /// The history under a name, including what a removed task left behind.
+    pub(crate) fn history_of_name(self, task: &str) -> Option<&'a SavedHistory> {
+        self.slots.history_of_name(task)
+    }
+
+    /// All names for which [`Self::history_of_name`] returns a history.
+    pub(crate) fn names_with_history(self) -> Vec<TaskName> {
+        self.slots.names_with_history()
+    }
+
+    // The runs of a task.
+
+    /// Whether this task has a run of any kind, or waits for a trial run.
+    pub(crate) fn has_run(self, task: &str) -> bool {
+        self.slots.named_if(task, |slot| slot.run.is_some() || slot.trial.is_some()).is_some()
+    }
+
+    /// Whether this task has a run other than a trial run.
+    pub(crate) fn has_own_run(self, task: &str) -> bool {
+        self.slots.get(task).and_then(Slot::own_run).is_some()
+    }
+
+    /// Whether this task has a run of any kind, or is about to start one.
+    pub(crate) fn is_busy(self, task: &str) -> bool {
+        self.slots.get(task).is_some_and(Slot::is_busy)
+    }
+
+    /// The current run of a task, unless only its caller may see it.
+    pub(crate) fn active_run(self, task: &str) -> Option<ActiveRun> {
+        self.slots.get(task)?.active_run()
+    }
+
+    /// The trigger of a task that no run has served yet.
+    pub(crate) fn pending_trigger(self, task: &str) -> Option<Trigger> {
+        self.slots.get(task)?.pending_trigger()
+    }
+
+    // Runs by ID.
+
+    /// Whether this run is not over: it has a process, or another attempt follows.
+    pub(crate) fn is_open(self, run: RunId) -> bool {
+        self.slots.of_run(run).is_some()
+    }
+
+    /// The trial runs that wait or run.
+    pub(crate) fn trials(self) -> impl Iterator<Item = RunId> {
+        self.slots.with_trial().filter_map(|id| self.slots[id].trial_run())
+    }
+
+    /// Whether this run belongs to a deleted task whose name a new task now has.
+    pub(crate) fn is_of_deleted_task(self, run: RunId) -> bool {
+        self.run(run).is_some_and(|run| run.replaced == Some(Replaced::Task))
+    }
+
+    /// The hashed names of the instances that the current attempt of this run received.
+    pub(crate) fn instances_of(self, run: RunId) -> Option<&'a BTreeSet<u64>> {
+        self.run(run)?.attempt.basis.instances.as_ref()
+    }
+
+    /// The scheduled time that this run serves.
+    pub(crate) fn served_tick(self, run: RunId) -> Option<DateTime<Utc>> {
+        self.slots.with_run(run)?.served_tick()
+    }
+
+    fn run(self, run: RunId) -> Option<&'a Run> {
+        self.slots.with_run(run)?.run.as_ref()
+    }
+
+    // Obstacles.
+
+    /// The stored holds and warnings of a task, oldest first.
+    pub(crate) fn holds_of(self, task: &str) -> &'a [Hold] {
+        self.holds.of(task)
+    }
+
+    /// A message that says why a task is held and which command releases it.
+    pub(crate) fn why_held(self, task: &str) -> Option<String> {
+        Some(format!("task '{task}' is held: {}", self.holds.blocking(task)?.line()))
+    }
+
+    /// The obstacles that refuse a request for a run of this task, which need not exist.
+    pub(crate) fn refusals(self, spec: &TaskSpec, run: RunKind, force: bool, at: Moment) -> Vec<Obstacle> {
+        Gate { slots: self.slots, sources: self.sources, holds: self.holds, scheduler: self.scheduler }
+            .refusals(spec, run, force, at)
+    }
+
+    /// The lasting obstacle that blocks the due run of a task.
+    pub(crate) fn stuck_at(self, task: &str) -> Option<&'a Obstacle> {
+        self.slots.get(task)?.stuck_at()
+    }
+
+    /// Why a task may wait indefinitely without a lasting obstacle: no member accepts it, or an earlier task is idle.
+    pub(crate) fn why_stalled(self, task: &str) -> Option<String> {
+        let slot = self.slots.get(task)?;
+        if let Some(why) = slot.lacks_executor() {
+            return Some(why.to_string());
+        }
+        let obstacle = slot.obstacles.iter().find(|it| it.kind == ObstacleKind::EarlierTask)?;
+        let earlier = self.sources.order.waits_for(slot.name())?;
+        (!self.is_busy(earlier)).then(|| obstacle.to_string())
+    }
+
+    /// Whether an obstacle of this task tells the operator to run `quorate task VERB`.
+    pub(crate) fn advises(self, task: &str, verb: &str) -> bool {
+        self.slots.get(task).is_some_and(|slot| slot.advises(verb))
+    }
+
+    /// Why the windows of this definition forbid an apply at this time.
+    pub(crate) fn closed_window(self, spec: &TaskSpec, now: DateTime<Utc>) -> Option<Closed> {
+        self.scheduler.blocks.hours(&spec.run.rollout).closed(now)
+    }
+
+    /// Why the guards of a task refuse its current inputs, whether or not a run is due.
+    pub(crate) fn guard_refusal(self, task: &str) -> Option<Obstacle> {
+        guards::refusal(self.slots.get(task)?, self.sources)
+    }
+
+    /// The loss of instances that an operator accepted for the next attempt. `None` if the task has no guards.
+    pub(crate) fn accepted_loss(self, task: &str) -> Option<&'a Accepted> {
+        self.slots.get(task).filter(|slot| slot.definition.spec.guards != Guards::default()).map(Slot::accepted)
+    }
+
+    // Inputs and outputs.
+
+    /// All queries that the tasks need, including those of disabled tasks and trial runs.
+    pub(crate) fn queries(self) -> BTreeSet<Query> {
+        self.slots.queries()
+    }
+
+    /// Whether the answer to this query is withheld because its source may be hiding data.
+    pub(crate) fn is_hidden(self, query: &Query) -> bool {
+        self.sources.is_hidden(query)
+    }
+
+    /// The inputs that a run with this definition would get now, as far as they are known.
+    pub(crate) fn inputs_for(self, spec: &TaskSpec) -> Inputs {
+        self.sources.inputs_for(spec)
+    }
+
+    /// Whether the runs of this task store the outputs of its module.
+    pub(crate) fn exports_outputs(self, task: &str) -> bool {
+        self.sources.order.exports(task)
+    }
+
+    /// The module outputs from the last success of a task.
+    pub(crate) fn outputs_of(self, task: &str) -> Option<&'a Arc<Outputs>> {
+        self.sources.order.outputs(task)
+    }
+
+    // Executors.
+
+    /// Whether members other than the leader may execute runs.
+    pub(crate) fn delegates(self) -> bool {
+        self.scheduler.assigner.is_some()
+    }
+
+    /// The members that execute runs or are drained, sorted by ID. Empty without delegation.
+    pub(crate) fn executors(self) -> Vec<ExecutorView> {
+        self.scheduler.assigner().map(ExecutorView::all).unwrap_or_default()
+    }
+
+    /// Whether a member other than this one is eligible to run the task.
+    pub(crate) fn has_substitute(self, spec: &TaskSpec, member: &MemberId, now: Duration) -> bool {
+        self.scheduler.assigner().is_some_and(|it| it.has_substitute(&spec.name, &spec.run.run_on, member, now))
+    }
+}
