@@ -1,7 +1,7 @@
 //! Which tasks exist, and with which revision. Pure.
 //!
 //! A [`TaskRevision`] is the whole definition of a task, and is never merged with another. A person submits one
-//! ([`submissions`]), or the files of the agents change ([`counting`], by the rules of [`offers`]). Each agent completes a
+//! ([`submissions`]), or the files of the agents change ([`reconciler`], by the rules of [`adoption`]). Each agent completes a
 //! revision with its own paths and secrets ([`supplied`]).
 //!
 //! Only the leader changes the roster. It takes each [`Change`], writes it, and tells the scheduler.
@@ -10,16 +10,14 @@
 //!
 //! The registers (`records::tasks`), their replication (`coordinator`), running tasks (`task`).
 
+mod adoption;
 mod candidates;
 mod comparison;
-mod counting;
-mod edits;
 mod migration;
 mod module_copy;
-mod offers;
 mod own_files;
+mod reconciler;
 mod record;
-mod reports;
 mod repository;
 mod rollback;
 mod submissions;
@@ -35,12 +33,11 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::adoption::{Agents, Files, Offers, Report, Reporters, Standing};
 pub use self::comparison::{Comparison, Differs};
 pub use self::module_copy::{LoadedConfig, ModuleCopies, ModuleCopy, ToRead, UntilReload};
-pub use self::offers::{Agents, Files, Offers, Standing};
 pub use self::own_files::OwnFiles;
 pub use self::record::{Changed, Hash, Origin, Record, Schedule, TaskId, hash, is_hash_of};
-pub use self::reports::{Report, Reporters};
 pub use self::repository::TaskDirectory;
 pub use self::rollback::RevisionOutcome;
 pub use self::submissions::{Source, Submission};

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::offers::Files;
+use super::Files;
 use super::supplied::{Providers, Secrets, plain_variables, portable, set_source};
 use crate::definition::TaskSpec;
 use crate::definition::spec::Condition;

@@ -1,4 +1,4 @@
-//! Makes revisions of the leader's files when the rules of [`super::offers`] say that they *count*: that they take effect.
+//! Makes revisions of the leader's files when the rules of [`super::adoption`] say that they *count*: that they take effect.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -168,6 +168,7 @@ impl Roster {
         }
         if leader.stores_modules && self.needs_reload(name) {
             warn!(
+                target: "quorate_core::roster::counting",
                 task = name.as_str(),
                 "the task is not created yet, because its files changed after this agent loaded them: run `quorate reload`"
             );

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Agents, Files, Hash, Standing};
 use crate::definition::TaskSpec;
 use crate::extensible::{UnknownFields, is_default};
+use crate::roster::{Agents, Files, Hash, Standing};
 use crate::task::TaskName;
 
 /// What a follower tells the leader about its files.

@@ -14,9 +14,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::edits::CountedCode;
-use super::variants::{SettingDigests, Variants};
 use crate::extensible::{UnknownFields, is_default};
 use crate::revision::Digest;
+use crate::roster::variants::{SettingDigests, Variants};
 
 /// The hashes of what one agent has for one task. The default: its configuration does not have the task.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -99,7 +99,7 @@ impl Offers {
     }
 
     /// The files that an agent has last reported.
-    pub(super) fn files_of(&self, agent: &str) -> &Files {
+    pub(in crate::roster) fn files_of(&self, agent: &str) -> &Files {
         self.differing.get(agent).unwrap_or(&self.agreed)
     }
 
@@ -114,7 +114,7 @@ impl Offers {
     }
 
     /// Whether two agents have the same files. A part that one lacks stands for the part that last counted.
-    pub(super) fn are_equal(&self, one: &Files, other: &Files) -> bool {
+    pub(in crate::roster) fn are_equal(&self, one: &Files, other: &Files) -> bool {
         let part = |files: &Files, key: &str| files.parts.get(key).or(self.counted.parts.get(key)).copied();
         let is_equal = |key: &String| part(one, key).zip(part(other, key)).is_none_or(|(one, other)| one == other);
         self.have_same_definition(one, other) && one.parts.keys().chain(other.parts.keys()).all(is_equal)
@@ -122,7 +122,14 @@ impl Offers {
 
     /// Records the files that an agent has now, and opens an offer if it was up to date and they have changed.
     /// `has_caught_up`: it was behind, and has edited everything in which it was.
-    pub(super) fn note(&mut self, agent: &str, files: Files, standing: Standing, has_caught_up: bool, agents: &Agents) {
+    pub(in crate::roster) fn note(
+        &mut self,
+        agent: &str,
+        files: Files,
+        standing: Standing,
+        has_caught_up: bool,
+        agents: &Agents,
+    ) {
         if standing == Standing::NewMachine {
             self.differing.remove(agent);
             self.open.remove(agent);
@@ -166,7 +173,7 @@ impl Offers {
     }
 
     /// Whether some offer waits for no agent any more. The leader then has the offered files, and adopts them.
-    pub(super) fn is_due(&self, agents: &Agents) -> bool {
+    pub(in crate::roster) fn is_due(&self, agents: &Agents) -> bool {
         let mut open = self.open.iter().filter(|(agent, _)| agents.all.contains(*agent));
         open.any(|(agent, offer)| self.lacking(agent, offer, agents).next().is_none())
     }
@@ -180,31 +187,31 @@ impl Offers {
     }
 
     /// Records that these files have taken effect, and closes all offers.
-    pub(super) fn set_counted(&mut self, files: Files) {
+    pub(in crate::roster) fn set_counted(&mut self, files: Files) {
         self.carry_variants_to(&files);
         self.counted = files;
         self.counted_code.retain(&self.counted);
         self.end();
     }
 
-    pub(super) fn counted_code(&self) -> &CountedCode {
+    pub(in crate::roster) fn counted_code(&self) -> &CountedCode {
         &self.counted_code
     }
 
     /// Records the hashes of the code in the files that last counted.
-    pub(super) fn record_code(&mut self, code: &Files) {
+    pub(in crate::roster) fn record_code(&mut self, code: &Files) {
         self.counted_code.record(&self.counted, code);
     }
 
     /// Forgets all reports and offers, and assumes that each agent has these files.
-    pub(super) fn assume_all_have(&mut self, files: Files) {
+    pub(in crate::roster) fn assume_all_have(&mut self, files: Files) {
         self.agreed = files;
         self.differing.clear();
         self.end();
     }
 
     /// Records the leader's files as older than the newest revision, so that they make no other one.
-    pub(super) fn supersede(&mut self, files: Files, agents: &Agents) {
+    pub(in crate::roster) fn supersede(&mut self, files: Files, agents: &Agents) {
         self.note(&agents.leader, files.clone(), Standing::Leader, false, agents);
         if self.is_due(agents) {
             self.counted.parts.extend(files.parts);
@@ -214,12 +221,12 @@ impl Offers {
     }
 
     /// Closes all offers, as each new revision does.
-    pub(super) fn end(&mut self) {
+    pub(in crate::roster) fn end(&mut self) {
         self.open.clear();
     }
 
     /// Forgets the agents that are gone, and notes the files on which all live agents agree.
-    pub(super) fn settle(&mut self, agents: &Agents) {
+    pub(in crate::roster) fn settle(&mut self, agents: &Agents) {
         self.differing.retain(|agent, _| agents.all.contains(agent));
         self.open.retain(|agent, _| agents.all.contains(agent));
         let files = self.files_of(&agents.leader).clone();
@@ -234,7 +241,7 @@ impl Offers {
     }
 
     /// Adds parts that a run has discovered, such as a nested module, to the files that last counted.
-    pub(super) fn add_parts(&mut self, parts: BTreeMap<String, Digest>) {
+    pub(in crate::roster) fn add_parts(&mut self, parts: BTreeMap<String, Digest>) {
         let before = self.counted.clone();
         self.counted.parts = parts.into_iter().chain(before.parts.clone()).collect();
         for files in self.differing.values_mut().chain([&mut self.agreed]).filter(|files| **files == before) {
@@ -244,7 +251,7 @@ impl Offers {
 
     /// Assumes that all agents have these parts, and closes all offers. That is needed when a request has replaced or
     /// deleted the module, because reports about the former one say nothing.
-    pub(super) fn reset_parts(&mut self, parts: &BTreeMap<String, Digest>) {
+    pub(in crate::roster) fn reset_parts(&mut self, parts: &BTreeMap<String, Digest>) {
         for files in self.differing.values_mut().chain([&mut self.agreed, &mut self.counted]) {
             files.parts.clone_from(parts);
         }

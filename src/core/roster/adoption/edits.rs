@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::supplied::portable;
-use super::{Files, ModuleCopy, Task, TaskRevision};
 use crate::definition::TaskSpec;
 use crate::extensible::is_default;
 use crate::revision::Digest;
+use crate::roster::supplied::portable;
+use crate::roster::{Files, ModuleCopy, Task, TaskRevision};
 
 /// Two hashes of one definition or package.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,7 +30,7 @@ impl Hashes {
 /// The hashes of the code in the files that last counted.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct CountedCode {
+pub(in crate::roster) struct CountedCode {
     #[serde(skip_serializing_if = "is_default")]
     definition: Option<Hashes>,
     #[serde(skip_serializing_if = "is_default")]
@@ -39,7 +39,7 @@ pub(super) struct CountedCode {
 
 impl CountedCode {
     /// Records the `code` hashes of an agent whose files are the `counted` ones. It may lack some of the packages.
-    pub(super) fn record(&mut self, counted: &Files, code: &Files) {
+    pub(in crate::roster) fn record(&mut self, counted: &Files, code: &Files) {
         self.definition = Hashes::new(counted.definition.as_ref(), code.definition.as_ref());
         for (key, digest) in &code.parts {
             if let Some(hashes) = Hashes::new(counted.parts.get(key), Some(digest)) {
@@ -49,18 +49,18 @@ impl CountedCode {
     }
 
     /// Forgets the hashes that do not belong to these files.
-    pub(super) fn retain(&mut self, counted: &Files) {
+    pub(in crate::roster) fn retain(&mut self, counted: &Files) {
         self.definition.take_if(|hashes| Some(hashes.whole) != counted.definition);
         self.packages.retain(|key, hashes| counted.parts.get(key) == Some(&hashes.whole));
     }
 
     /// Whether the hash of the block in the `counted` files is recorded.
-    pub(super) fn knows_block(&self, counted: &Files) -> bool {
+    pub(in crate::roster) fn knows_block(&self, counted: &Files) -> bool {
         self.definition.is_some_and(|hashes| Some(hashes.whole) == counted.definition)
     }
 
     /// Whether files with these `code` hashes are known to have the same block and variables as the `counted` ones.
-    pub(super) fn has_same_block(&self, counted: &Files, code: &Files) -> bool {
+    pub(in crate::roster) fn has_same_block(&self, counted: &Files, code: &Files) -> bool {
         self.definition.is_some()
             && self.definition == Hashes::new(counted.definition.as_ref(), code.definition.as_ref())
     }
@@ -68,7 +68,7 @@ impl CountedCode {
 
 impl Task {
     /// Whether a package of `copy` differs at most in unused files from the one that last took effect.
-    pub(super) fn has_counted_code(&self, key: &str, copy: &ModuleCopy) -> bool {
+    pub(in crate::roster) fn has_counted_code(&self, key: &str, copy: &ModuleCopy) -> bool {
         let offers = &self.record.offers;
         let counted = offers.counted().parts.get(key);
         let recorded = offers.counted_code().packages.get(key).filter(|hashes| Some(&hashes.whole) == counted);
