@@ -454,7 +454,7 @@ impl Coordinator {
         let state = &mut self.state;
         state.time = time;
         if content.fits() && revisions::last_used(task, state).is_some() {
-            state.roster.adopt_last_module(task, module, content, &definitions::leader(state));
+            state.reconciler(&definitions::leader(state)).adopt_last_module(task, module, content);
             definitions::apply_roster_changes(Some(task), &mut self.runs, &self.recovery, state);
         }
     }

@@ -1,8 +1,9 @@
 //! Which tasks exist, and with which revision. Pure.
 //!
-//! A [`TaskRevision`] is the whole definition of a task, and is never merged with another. A person submits one
-//! ([`submissions`]), or the files of the agents change ([`reconciler`], by the rules of [`adoption`]). Each agent completes a
-//! revision with its own paths and secrets ([`supplied`]).
+//! A [`TaskRevision`] is the whole definition of a task, and is never merged with another. The [`Roster`] stores
+//! revisions, and each agent completes them with its own paths and secrets ([`supplied`]). An operator submits a revision
+//! ([`submissions`]), or config files change. [`Adoption`] decides when those take effect, and the [`Reconciler`] applies
+//! its decisions to the roster.
 //!
 //! Only the leader changes the roster. It takes each [`Change`], writes it, and tells the scheduler.
 //!
@@ -16,6 +17,7 @@ mod comparison;
 mod migration;
 mod module_copy;
 mod own_files;
+mod readings;
 mod reconciler;
 mod record;
 mod repository;
@@ -33,10 +35,11 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::adoption::{Agents, Files, Offers, Report, Reporters, Standing};
+pub use self::adoption::{Adoption, Agents, Decision, Effect, Files, Ignored, Offers, Report, Reporters, Standing};
 pub use self::comparison::{Comparison, Differs};
 pub use self::module_copy::{LoadedConfig, ModuleCopies, ModuleCopy, ToRead, UntilReload};
 pub use self::own_files::OwnFiles;
+pub use self::reconciler::Reconciler;
 pub use self::record::{Changed, Hash, Origin, Record, Schedule, TaskId, hash, is_hash_of};
 pub use self::repository::TaskDirectory;
 pub use self::rollback::RevisionOutcome;
@@ -136,8 +139,6 @@ pub struct Roster {
     last_changes: Arc<LastChanges>,
     /// What the changed tasks were before.
     changed: TasksByName,
-    /// Where this leader's files are behind those that last counted, as far as nobody has edited them since.
-    outdated: BTreeMap<TaskName, task_revision::Differences>,
     version: u64,
     rules: Rules,
 }

@@ -91,7 +91,7 @@ impl<'a> Context<'a> {
         let spec = submission.spec.clone();
         let task = spec.name.clone();
         self.check_new(&spec)?;
-        self.state.roster.submit(submission, &definitions::leader(self.state))?;
+        self.state.reconciler(&definitions::leader(self.state)).submit(submission)?;
         info!(task = task.as_str(), by = submission.revision.by, "task created through the API");
         definitions::store(&task, self.state);
         if self.state.tasks.view().is_provisional(&task) {

@@ -29,7 +29,7 @@ use crate::records::REPORTERS;
 use crate::records::tasks::{self, PartialTask};
 use crate::revision::{Cause, Origin};
 use crate::rollout::Blocks;
-use crate::roster::{Agents, Change, Difference, Leader, ModuleCopies, Report, Reporters, Task};
+use crate::roster::{Adoption, Agents, Change, Difference, Leader, ModuleCopies, Reconciler, Report, Reporters, Task};
 use crate::rules::Rule;
 use crate::task::TaskName;
 
@@ -91,7 +91,7 @@ pub(super) fn handle_view(state: &mut State) {
     if state.leading.definitions.agents != agents {
         state.leading.definitions.reports.retain(|agent, _| agents.all.contains(agent));
         state.leading.definitions.agents = agents;
-        state.roster.note_agents(&leader(state));
+        state.reconciler(&leader(state)).note_agents();
         migration::confirm_from_reports(state);
     }
     if !state.leading.definitions.is_whole && allows_whole(state) {
@@ -135,9 +135,9 @@ pub(super) fn handle_report(
     let reporters_before = reporters.clone();
     let standing = reporters.record(&report.agent, &report.instance, report.sequence.0, &leader.agents);
     if has_news {
-        state.roster.note_report(report, standing, &leader);
+        state.reconciler(&leader).note_report(report, standing);
     }
-    let waiting = state.roster.waiting(&report.agent, &leader.agents);
+    let waiting = Adoption::waiting(&state.roster, &report.agent, &leader.agents);
     let difference = Difference { waiting, ..apply_roster_changes(None, runs, recovery, state) };
     if state.leading.definitions.reporters != reporters_before {
         store_reporters(state);
@@ -156,16 +156,18 @@ pub(super) fn reload(
 ) -> Result<Difference, ChangeError> {
     let leader = leader(state);
     let mut roster = state.roster.clone();
-    roster.reload(specs, copies, &leader);
+    let mut adoption = state.adoption.clone();
+    Reconciler::new(&mut roster, &mut adoption, &leader).reload(specs, copies);
     if let Some(conflict) = state.shared_provider(roster.tasks().iter().rev()) {
         return Err(ChangeError::Invalid(conflict));
     }
     super::rollout::check_all(&roster.tasks())?;
     state.tasks.set_blocks(blocks);
     let before = std::mem::replace(&mut state.roster, roster);
+    state.adoption = adoption;
     migration::confirm_by_reload(state);
     let still_deleted = state.roster.deleted();
-    let waiting = state.roster.waiting(&leader.agents.leader, &leader.agents);
+    let waiting = Adoption::waiting(&state.roster, &leader.agents.leader, &leader.agents);
     let mut difference = Difference { still_deleted, waiting, ..apply_roster_changes(None, runs, recovery, state) };
     // "Changed" would tell the caller that the task now runs the files in that directory.
     for task in difference.changed.extract_if(.., |task| state.roster.has_only_unused_directory(task, &before)) {

@@ -21,7 +21,7 @@ use crate::definition::TaskSpec;
 use crate::hold::{Change, Reason};
 use crate::plan::{Strictness, TerraformPlan};
 use crate::revision::{Cause, Deploying, Digest, RevisionId, ShownPlan};
-use crate::roster::{Source, Submission, TaskRevision};
+use crate::roster::{Reconciler, Source, Submission, TaskRevision};
 use crate::rules::Rule;
 use crate::task::{ObstacleKind, RunId, RunKind, Start, TaskError, TaskName};
 
@@ -277,8 +277,9 @@ fn store_and_run(
         return Err(ChangeError::NotLeading);
     }
     let mut roster = cx.state.roster.clone();
+    let mut adoption = cx.state.adoption.clone();
     let from = roster.entry(task).newest().cloned();
-    roster.submit(&planned.submission, &definitions::leader(cx.state))?;
+    Reconciler::new(&mut roster, &mut adoption, &definitions::leader(cx.state)).submit(&planned.submission)?;
     check_storable(&planned.submission, cx)?;
     let to = roster.revision(task).cloned().ok_or_else(|| TaskError::Unknown(task.clone()))?;
     let spec = roster.spec_of(&to);
@@ -292,6 +293,7 @@ fn store_and_run(
         }
     }
     cx.state.roster = roster;
+    cx.state.adoption = adoption;
     definitions::apply_roster_changes(not_run.is_none().then_some(task), cx.runs, cx.recovery, cx.state);
     cx.state.change_holds(task, &Change::Release(Reason::OutdatedFiles));
     let mut deployment = Deployment { id: planned.id, from, to, plan, ticket: None, outcome: DeployOutcome::Planned };

@@ -19,7 +19,8 @@ use crate::delegation::calls::Reply;
 use crate::records::REVISION_CONTENT;
 use crate::revision::{Deploying, ModuleSnapshot, Order, RevisionId};
 use crate::roster::{
-    Leader, ModuleCopy, RevisionOutcome, Roster, Standing, Task, TaskId, TaskRevision, ToRead, UntilReload,
+    Adoption, Leader, ModuleCopy, Reconciler, RevisionOutcome, Roster, Standing, Task, TaskId, TaskRevision, ToRead,
+    UntilReload,
 };
 use crate::rules::Rule;
 use crate::task::report::{RunEvent, RunResult};
@@ -180,9 +181,12 @@ pub(super) fn take_copy(task: &TaskName, run: RunId, copy: Option<ModuleCopy>, s
     let is_preview =
         kind == RunKind::Inspect || kind == RunKind::Terraform && !state.settings.rules.keep(Rule::StoreBeforeWrite);
     let stored = state.roster.revision(task).cloned();
-    let mut preview = is_preview.then(|| state.roster.clone());
-    let roster = preview.as_mut().unwrap_or(&mut state.roster);
-    adopt_module_edit(task, copy, roster, &leader);
+    let mut preview = is_preview.then(|| (state.roster.clone(), state.adoption.clone()));
+    let (roster, adoption) = match &mut preview {
+        Some((roster, adoption)) => (roster, adoption),
+        None => (&mut state.roster, &mut state.adoption),
+    };
+    adopt_module_edit(task, copy, roster, adoption, &leader);
     let is_edited = roster.revision(task).map(|it| it.number) != stored.as_ref().map(|it| it.number);
     if state.leading.callers.inspects_newest(run) {
         roster.retry(task, &leader);
@@ -216,16 +220,22 @@ fn differ_only_in_variables(one: TaskSpec, other: TaskSpec) -> bool {
 }
 
 /// Gives the roster the leader's module of a task, and makes a revision of it if it is edited and may count.
-fn adopt_module_edit(task: &TaskName, copy: Option<ModuleCopy>, roster: &mut Roster, leader: &Leader) {
+fn adopt_module_edit(
+    task: &TaskName,
+    copy: Option<ModuleCopy>,
+    roster: &mut Roster,
+    adoption: &mut Adoption,
+    leader: &Leader,
+) {
     let is_edited = copy.is_some_and(|copy| roster.set_copy(task, copy));
     if roster.until_reload(task).is_some() {
         return;
     }
     roster.add_missing_module(task, leader);
     if is_edited || !roster.entry(task).record.offers.is_settled() {
-        roster.note_own(task, Standing::Leader, leader);
+        Reconciler::new(roster, adoption, leader).note_own(task, Standing::Leader);
     }
-    if is_edited && let Some(name) = roster.outdated(task) {
+    if is_edited && let Some(name) = adoption.outdated(task) {
         warn!(
             task = task.as_str(),
             "an edit is not used, because this agent's {name:?} is older than the revision: bring it up to date, or take \

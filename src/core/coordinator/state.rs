@@ -20,7 +20,7 @@ use crate::hold::{Change, Hold, Reason};
 use crate::journal::JournalEntry;
 use crate::records::plans::PlanView;
 use crate::records::{self, Owner};
-use crate::roster::{Differs, OwnFiles, Roster};
+use crate::roster::{Adoption, Differs, Leader, OwnFiles, Reconciler, Roster};
 use crate::rules::Rule;
 use crate::task::report::RunEvent;
 use crate::task::{Assigner, ObstacleKind, RunId, RunKind, TaskName, Tasks};
@@ -38,6 +38,8 @@ pub(super) struct State {
     pub(super) is_reloaded: bool,
     /// Which tasks exist.
     pub(super) roster: Roster,
+    /// Decides when config files change the roster.
+    pub(super) adoption: Adoption,
     /// Their inputs, holds, runs and histories.
     pub(super) tasks: Tasks,
     /// What it knows as the leader.
@@ -73,6 +75,7 @@ impl State {
         }
         Self {
             recorder: Recorder::new(settings.rules),
+            adoption: Adoption::default(),
             roster: Roster::new(OwnFiles::new(files, settings.machine.clone()), settings.rules),
             settings,
             time,
@@ -216,6 +219,11 @@ impl State {
     }
 
     // Writes.
+
+    /// The operations that change the roster because of config files or submissions.
+    pub(super) fn reconciler<'a>(&'a mut self, leader: &'a Leader) -> Reconciler<'a> {
+        Reconciler::new(&mut self.roster, &mut self.adoption, leader)
+    }
 
     /// Triggers tasks whose definition has changed. The next leader runs them too, even if their last run was cancelled.
     pub(super) fn trigger_changed(&mut self, tasks: &[&TaskName]) {

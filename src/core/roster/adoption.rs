@@ -1,8 +1,195 @@
-//! Decides when config files take effect.
+//! The state machine that decides when config files take effect. `docs/revisions.md` has its rules.
+//!
+//! [`Adoption::handle`] takes an [`Event`] about one task, and [`Subject::decide`] answers with a [`Decision`]. Both only
+//! read the [`Roster`]; the [`Reconciler`](super::Reconciler) carries the decisions out.
+//!
+//! The state that must survive a failover is the [`Offers`] in each task's record. Only this module can record a
+//! report there or open a pending change. The roster closes pending changes when it stores a revision, and keeps the
+//! list of module packages current.
 
+mod decision;
 mod edits;
 mod offers;
 mod reports;
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+pub use self::decision::{Decision, Effect, Ignored};
 pub use self::offers::{Agents, Files, Offers, Standing};
 pub use self::reports::{Report, Reporters};
+use super::task_revision::Differences;
+use super::{Leader, ModuleCopy, Roster, Task, TaskRevision};
+use crate::definition::TaskSpec;
+use crate::task::TaskName;
+
+/// Decides when config files take effect. Each leader starts with a new one.
+#[derive(Debug, Clone, Default)]
+pub struct Adoption {
+    /// The items in which the leader's files are older than those in effect, and which nobody has edited since.
+    outdated: BTreeMap<TaskName, Differences>,
+}
+
+/// Something that happened to the files of one task.
+#[derive(Debug)]
+pub(super) enum Event<'a> {
+    /// A follower reported its files.
+    Reported(&'a Report, Standing),
+    /// The leader read its own files.
+    LeaderRead(Standing),
+    /// The leader hashed its block and module code, which lets a later edit be told from other changes.
+    CodeHashed,
+    /// These files took effect.
+    TookEffect(Files),
+    /// These files, which don't define the task, removed it.
+    Removed(Files),
+    /// An operator submitted a revision that is newer than the leader's files.
+    Superseded,
+    /// The definition of a former leader replaced the one that this leader had taken from its own files.
+    DefinitionCorrected,
+    /// The reports so far are void, and every agent is assumed to have the leader's files.
+    Reset,
+    /// A decision was carried out, so the agents may agree now.
+    Decided,
+}
+
+/// One task as the state machine sees it: what is stored, the leader's files, and the agents.
+pub(super) struct Subject<'a> {
+    name: &'a TaskName,
+    task: Arc<Task>,
+    roster: &'a Roster,
+    leader: &'a Leader,
+}
+
+impl Adoption {
+    /// Takes an event, and returns the state to store in the task's record. `None`: the event is no news.
+    pub(super) fn handle(&mut self, event: Event<'_>, subject: &Subject<'_>) -> Option<Offers> {
+        let Subject { name, task, roster, leader } = subject;
+        let agents = &leader.agents;
+        let mut offers = task.record.offers.clone();
+        match event {
+            Event::Reported(report, standing) => {
+                let files = subject.reported_change(report, standing)?;
+                offers.note_files(task, &report.agent, files, standing, false, agents);
+            }
+            Event::LeaderRead(standing) => {
+                let files = subject.own_files();
+                let has_caught_up = self.update_outdated(&files, subject);
+                offers.note_files(task, &agents.leader, files, standing, has_caught_up, agents);
+            }
+            Event::CodeHashed if !offers.is_counted(&subject.own_files()) => return None,
+            Event::CodeHashed => offers.record_code(&roster.own.code(name, task)),
+            Event::TookEffect(files) => {
+                self.outdated.remove(*name);
+                offers.set_counted(files);
+            }
+            Event::Removed(files) => {
+                self.outdated.remove(*name);
+                offers.reset_parts(&BTreeMap::new());
+                offers.set_counted(files);
+            }
+            Event::Superseded => offers.supersede(subject.own_files(), agents),
+            Event::DefinitionCorrected => {
+                offers.note_files(task, &agents.leader, subject.own_files(), Standing::NewMachine, false, agents);
+            }
+            Event::Reset => offers.assume_all_have(subject.own_files()),
+            Event::Decided => offers.settle(agents),
+        }
+        Some(offers)
+    }
+
+    /// Updates the keys, variables and files in which the leader's `files` are outdated. An edit takes an item off the
+    /// list. Returns whether edits have emptied it.
+    fn update_outdated(&mut self, files: &Files, subject: &Subject<'_>) -> bool {
+        let Subject { name, task, .. } = subject;
+        if task.record.offers.is_counted(files) {
+            self.outdated.remove(*name);
+            return false;
+        }
+        let in_effect = if task.record.deleted { None } else { task.last_of_files() };
+        let differences = TaskRevision::differences(subject.own_revision().as_ref(), in_effect.map(AsRef::as_ref));
+        let Some(outdated) = self.outdated.get_mut(*name) else {
+            self.outdated.insert((*name).clone(), differences);
+            return false;
+        };
+        outdated.retain(|item, value| differences.get(item) == Some(value));
+        outdated.is_empty()
+    }
+
+    /// A key, variable or file of this leader that newer files have replaced.
+    pub fn outdated(&self, name: &str) -> Option<&String> {
+        self.outdated.get(name)?.keys().next()
+    }
+
+    /// Whether the leader's files of a task are those of its revision, or those that last took effect.
+    pub fn has_current_files(roster: &Roster, name: &str) -> bool {
+        let task = roster.entry(name);
+        let files = roster.own.files(name, &task);
+        let is_revision = |it: &TaskRevision| Offers::new(it.files(), Files::default()).is_counted(&files);
+        task.record.offers.is_counted(&files) || task.wanted().is_some_and(|wanted| is_revision(wanted))
+    }
+
+    /// An agent with a pending change to a task, and the agents that have not loaded it. The leader is not among them if
+    /// its next run will find the change on its disk.
+    pub fn pending_change<'a>(roster: &'a Roster, name: &str, agents: &Agents) -> Option<(&'a str, Vec<String>)> {
+        let task = roster.tasks.get(name)?;
+        let offers = &task.record.offers;
+        let (agent, mut lacking) = offers.waiting(agents)?;
+        if offers.are_equal(&roster.own.files_of_next_run(name, task), offers.files_of(agent)) {
+            lacking.retain(|other| *other != agents.leader);
+        }
+        (!lacking.is_empty()).then_some((agent, lacking))
+    }
+
+    /// The tasks whose files on this agent are not in effect, each with the agents that have other files.
+    pub fn waiting(roster: &Roster, agent: &str, agents: &Agents) -> BTreeMap<TaskName, Vec<String>> {
+        let waits_for = |task: &Task| {
+            let offers = &task.record.offers;
+            let files = offers.files_of(agent);
+            let lacking = agents.all.iter().filter(|other| offers.files_of(other) != files);
+            (!offers.is_counted(files)).then(|| lacking.cloned().collect())
+        };
+        roster.tasks.iter().filter_map(|(name, task)| Some((name.clone(), waits_for(task)?))).collect()
+    }
+}
+
+impl<'a> Subject<'a> {
+    pub(super) fn new(name: &'a TaskName, roster: &'a Roster, leader: &'a Leader) -> Self {
+        Self { name, task: roster.entry(name), roster, leader }
+    }
+
+    /// The task's files in a report, unless they are already known or the follower must reload first.
+    fn reported_change(&self, report: &Report, standing: Standing) -> Option<Files> {
+        if report.unloaded.contains(self.name) {
+            return None;
+        }
+        let offers = &self.task.record.offers;
+        let mut files = report.tasks.get(self.name).cloned().unwrap_or_default();
+        // A deleted task has no module, but the follower may not have known of the deletion.
+        if self.task.record.deleted && (files.definition.is_none() || files.definition == offers.counted().definition) {
+            files.parts.clear();
+        }
+        (*offers.files_of(&report.agent) != files || standing == Standing::NewMachine).then_some(files)
+    }
+
+    fn own_files(&self) -> Files {
+        self.roster.own.files(self.name, &self.task)
+    }
+
+    /// The definition that a revision of the leader's files would have. `None`: they would remove the task.
+    fn own_spec(&self) -> Option<&TaskSpec> {
+        let own = &self.roster.own;
+        if own.defines(self.name, &self.task) { own.spec(self.name) } else { self.task.newest().map(|it| &it.spec) }
+    }
+
+    /// The leader's reading of the module that [`Self::own_spec`] uses.
+    fn own_copy(&self) -> Option<&ModuleCopy> {
+        self.roster.own.copy(self.own_spec()?)
+    }
+
+    /// The revision that the leader's files would make.
+    fn own_revision(&self) -> Option<TaskRevision> {
+        let copy = self.own_copy().filter(|copy| copy.differs_from(&self.task));
+        Some(self.roster.draft(self.own_spec()?, copy.and_then(|copy| copy.packed.as_deref()), self.leader))
+    }
+}

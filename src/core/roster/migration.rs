@@ -1,26 +1,27 @@
 //! Completes the revision of a task that an earlier release has stored only in part, with what the task last ran with.
 
-use super::{Leader, Offers, Record, Roster, Standing, TaskRevision, plain_variables};
+use super::adoption::Event;
+use super::{Leader, Offers, Reconciler, Record, Roster, Standing, TaskRevision, plain_variables};
 use crate::definition::TaskSpec;
 use crate::revision::{Content, ModuleSnapshot};
 use crate::task::TaskName;
 
-impl Roster {
+impl Reconciler<'_> {
     /// Gives a revision without a module the module and the variables that its last run has left on its agent.
-    pub fn adopt_last_module(&mut self, name: &TaskName, module: ModuleSnapshot, content: Content, leader: &Leader) {
-        let Some(wanted) = self.revision(name).filter(|wanted| wanted.module.is_none()) else { return };
+    pub fn adopt_last_module(&mut self, name: &TaskName, module: ModuleSnapshot, content: Content) {
+        let Some(wanted) = self.roster.revision(name).filter(|wanted| wanted.module.is_none()) else { return };
         let revision = TaskRevision::clone(wanted).with_source_of(&module, Some(&content.variables));
-        self.correct_revision(revision.completed(module, content), leader);
-        self.note_own(name, Standing::NewMachine, leader);
+        self.roster.correct_revision(revision.completed(module, content), self.leader);
+        self.note_own(name, Standing::NewMachine);
     }
 
     /// Replaces the definition that this leader has taken from its own files with that of the former leader. The stored
     /// module and its variables stay.
-    pub fn adopt_last_definition(&mut self, spec: &TaskSpec, leader: &Leader) {
-        let Some(current) = self.entry(&spec.name).current().cloned() else { return };
+    pub fn adopt_last_definition(&mut self, spec: &TaskSpec) {
+        let Some(current) = self.roster.entry(&spec.name).current().cloned() else { return };
         let mut revision = TaskRevision::clone(&current);
         revision.spec = spec.clone();
-        revision.providers = self.own.machine().providers.of(spec);
+        revision.providers = self.roster.own.machine().providers.of(spec);
         if spec.module().is_none() {
             revision.module = None;
             revision.layers.clear();
@@ -28,14 +29,22 @@ impl Roster {
             revision = revision.with_source_of(module, Some(&plain_variables(&current.spec)));
         }
         if revision.digest() != current.digest() {
-            self.correct_revision(revision, leader);
+            self.roster.correct_revision(revision, self.leader);
             // This leader may have its own arguments.
-            let own = self.own.files(&spec.name, &self.entry(&spec.name));
-            self.edit(&spec.name, leader.origin.at, |task| {
-                task.note_files(&leader.agents.leader, own, Standing::NewMachine, false, &leader.agents);
-            });
-            self.assume_all_have_own_files(&spec.name, leader);
+            self.feed(&spec.name, Event::DefinitionCorrected);
+            self.assume_all_have_own_files(&spec.name);
         }
+    }
+}
+
+impl Roster {
+    /// Adds the leader's module to a revision that has none, because it is from before the cluster stored modules.
+    pub fn add_missing_module(&mut self, name: &TaskName, leader: &Leader) {
+        let Some(wanted) = self.revision(name).filter(|wanted| wanted.module.is_none()) else { return };
+        let packed = self.own.copy(&self.spec_of(wanted)).and_then(|copy| copy.packed.as_deref());
+        let mut revision = TaskRevision::clone(wanted).with_module(None, packed);
+        revision.set_origin(&leader.origin);
+        self.validate(revision, leader.origin.at);
     }
 
     /// Replaces the revision with the same number, and takes its files for those that last counted.

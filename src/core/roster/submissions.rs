@@ -6,8 +6,8 @@ use quorate_proto::message::VALUE_MAX;
 
 use super::supplied::program_of;
 use super::{
-    Changed, Files, Leader, ModuleCopy, Origin, Record, Rejection, Roster, RosterError, Secrets, Standing, Task,
-    TaskDirectory, TaskId, TaskRevision, ToRead, hash,
+    Changed, Files, Leader, ModuleCopy, Origin, Record, Rejection, Roster, RosterError, Secrets, Task, TaskDirectory,
+    TaskId, TaskRevision, ToRead, hash,
 };
 use crate::definition::{Fingerprint, TaskSpec};
 use crate::revision::{Cause, Digest, Packed};
@@ -55,6 +55,16 @@ pub struct Submission {
     own: Option<Digest>,
     /// The task when this revision was planned. It may get another one during the plan.
     base: Arc<Task>,
+}
+
+/// How a stored submission relates to the leader's files.
+pub(super) enum Submitted {
+    /// It was made of these files. `with_definition`: see [`super::Effect::Revise`].
+    FromFiles { files: Files, with_definition: bool },
+    /// It is newer than the files, so an edit that no run has noticed yet must not undo it.
+    OverFiles,
+    /// It created a task of the API, or only moved pins.
+    Independent,
 }
 
 impl Submission {
@@ -182,7 +192,7 @@ impl Roster {
         if is_taken { Err(RosterError::Exists(name.clone())) } else { Ok(()) }
     }
 
-    /// Drafts the revision that a person asks for. Nothing changes before [`Self::submit`].
+    /// Drafts the revision that a person asks for. Nothing changes before [`super::Reconciler::submit`].
     pub fn plan(
         &self,
         name: &TaskName,
@@ -304,7 +314,7 @@ impl Roster {
     }
 
     /// Stores a planned revision, unless its task has got another one since.
-    pub fn submit(&mut self, submission: &Submission, leader: &Leader) -> Result<(), RosterError> {
+    pub(super) fn submit(&mut self, submission: &Submission, leader: &Leader) -> Result<Submitted, RosterError> {
         let Submission { revision, source, files, .. } = submission;
         let name = &submission.spec.name;
         let is_new = submission.planned_on().is_none();
@@ -324,11 +334,8 @@ impl Roster {
             && !moves_only_pins
         {
             self.set_copies(submission.copy.iter().map(|copy| (name.clone(), copy.clone())).collect());
-            self.mark_files_adopted(name, files.clone(), task.is_of_files() || matches!(source, Source::Files), leader);
-            if self.entry(name).record.offers.is_counted(&self.own.files(name, &self.entry(name))) {
-                self.note_own(name, Standing::Leader, leader);
-            }
-            return Ok(());
+            let with_definition = task.is_of_files() || matches!(source, Source::Files);
+            return Ok(Submitted::FromFiles { files: files.clone(), with_definition });
         }
         let mut record = task.record.clone();
         if let Source::Sent { spec, .. } = source {
@@ -345,12 +352,18 @@ impl Roster {
         if matches!(source, Source::Sent { .. }) {
             self.note_deployed(submission, at);
         }
-        if !is_new && !moves_only_pins && self.rules.keep(Rule::RevisionEndsOffers) {
-            let is_reloaded = submission.own != self.own.digest(name);
-            let copy = if is_reloaded { None } else { submission.copy.as_ref() };
-            self.supersede_own(name, copy, leader);
+        if is_new || moves_only_pins || !self.rules.keep(Rule::RevisionEndsOffers) {
+            return Ok(Submitted::Independent);
         }
-        Ok(())
+        // The revision supersedes the module that the leader had when it was planned.
+        if let Some(copy) = &submission.copy
+            && submission.own == self.own.digest(name)
+            && let Some(own) = self.own.to_read(name, &self.entry(name))
+            && own.paths.get(name.as_str()) == copy.paths.get(name.as_str())
+        {
+            self.own.set_copy(name, copy.clone());
+        }
+        Ok(Submitted::OverFiles)
     }
 
     /// Keeps the revision of a run whose task is not created yet, or removed, so that its pins stay with the state that

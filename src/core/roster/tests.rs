@@ -1,5 +1,6 @@
-//! The simulator has the ways in which files count (`tests/sim/agent/stories.rs`).
+//! `adoption` has the rules for config files. The simulator adds faults to them (`tests/sim/agent/stories.rs`).
 
+mod adoption;
 mod rollback;
 mod variants;
 
@@ -24,6 +25,7 @@ fn module(variables: &[(&str, &str)]) -> TaskSpec {
 /// The leader of three agents, and the registers.
 struct Cluster {
     roster: Roster,
+    adoption: Adoption,
     leader: Leader,
     values: Values,
 }
@@ -32,12 +34,17 @@ impl Cluster {
     fn new(files: &[TaskSpec]) -> Self {
         let agents = Agents { all: ["a1", "a2", "a3"].map(str::to_owned).into(), ..Agents::default() };
         let leader = Leader { agents, stores_modules: true, ..Leader::default() };
-        let mut cluster = Self { roster: Roster::default(), leader, values: Values::new() };
+        let mut cluster =
+            Self { roster: Roster::default(), adoption: Adoption::default(), leader, values: Values::new() };
         cluster.take_over("a1", files);
         for spec in files {
-            cluster.roster.create_from_first_files(&spec.name, &cluster.leader);
+            cluster.reconciler().create_from_first_files(&spec.name);
         }
         cluster
+    }
+
+    fn reconciler(&mut self) -> Reconciler<'_> {
+        Reconciler::new(&mut self.roster, &mut self.adoption, &self.leader)
     }
 
     fn store(&mut self) -> &Values {
@@ -55,19 +62,20 @@ impl Cluster {
     fn take_over(&mut self, agent: &str, files: &[TaskSpec]) {
         let own = Roster::new(OwnFiles::new(files.to_vec(), Machine::default()), Rules::default());
         self.roster = StoredTasks::read(self.store(), &mut BTreeMap::new()).roster(&own);
+        self.adoption = Adoption::default();
         (self.leader.agents.leader, self.leader.origin.epoch) = (agent.to_owned(), self.leader.origin.epoch + 1);
         for name in self.roster.names() {
-            self.roster.note_own(&name, Standing::NewMachine, &self.leader);
+            self.reconciler().note_own(&name, Standing::NewMachine);
         }
     }
 
     fn reload(&mut self, files: &[TaskSpec]) {
-        self.roster.reload(files.to_vec(), ModuleCopies::new(), &self.leader);
+        self.reconciler().reload(files.to_vec(), ModuleCopies::new());
     }
 
     fn submit(&mut self, name: &str, source: Source) -> Result<(), RosterError> {
         let submission = self.roster.plan(&name.into(), source, "token a".to_owned(), &self.leader)?;
-        self.roster.submit(&submission, &self.leader)
+        self.reconciler().submit(&submission)
     }
 
     fn send(&mut self, spec: &TaskSpec) -> Result<(), RosterError> {
@@ -180,7 +188,7 @@ fn an_edit_of_outdated_files_counts_when_nothing_outdated_is_left() {
     cluster.take_over("a2", &files("1", "1"));
     cluster.reload(&files("1", "5"));
     assert_eq!(cluster.roster.tasks(), files("2", "1"));
-    assert_eq!(cluster.roster.outdated("m").unwrap(), "variables.zone");
+    assert_eq!(cluster.adoption.outdated("m").unwrap(), "variables.zone");
     cluster.reload(&files("3", "5"));
     assert_eq!(cluster.roster.tasks(), files("3", "5"));
 }

@@ -2,7 +2,7 @@
 //!
 //! A *variant* is a value of such a setting that belongs to a machine. An agent whose files have a variant runs it in place
 //! of the revision's value, and its files are up to date. The cluster stores only the hashes of variants.
-//! `offers::variants` decides which values are variants, and which are edits.
+//! `adoption::offers::variants` decides which values are variants, and which are edits.
 
 use serde::{Deserialize, Serialize};
 

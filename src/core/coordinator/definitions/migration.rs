@@ -16,7 +16,7 @@ use crate::coordinator::state::State;
 use crate::hold::{self, Reason};
 use crate::records::REVISION_CONTENT;
 use crate::records::tasks::DefinitionMatch;
-use crate::roster::{Hash, Report, Roster, Standing};
+use crate::roster::{Hash, Reconciler, Report, Roster, Standing};
 use crate::task::{Obstacle, ObstacleKind, TaskName};
 
 /// A task that the former leader may have defined differently than this one.
@@ -120,9 +120,10 @@ fn try_confirm(name: &TaskName, doubt: &Unconfirmed, state: &mut State) -> bool 
         if !must_wait(doubt, state) {
             return false;
         }
-        state.roster.adopt_last_definition(former, &leader);
+        let mut reconciler = Reconciler::new(&mut state.roster, &mut state.adoption, &leader);
+        reconciler.adopt_last_definition(former);
         for report in reports.values() {
-            state.roster.note_reported_task(name, report, Standing::NewMachine, &leader);
+            reconciler.note_reported_task(name, report, Standing::NewMachine);
         }
         return true;
     }

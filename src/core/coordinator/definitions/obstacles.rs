@@ -6,7 +6,7 @@ use super::migration;
 use crate::coordinator::desired;
 use crate::coordinator::state::State;
 use crate::hold::{self, Hold, Reason, dismiss_command};
-use crate::roster::{Task, UntilReload};
+use crate::roster::{Adoption, Task, UntilReload};
 use crate::task::{Obstacle, ObstacleKind, TaskName};
 
 const RELOAD: &str = "quorate reload";
@@ -87,7 +87,7 @@ fn waiting_files(name: &TaskName, task: &Task, state: &State) -> Option<Obstacle
         Some(UntilReload::Waits) => return None,
         None => {}
     }
-    let (agent, lacking) = state.roster.pending_change(name, &state.leading.definitions.agents)?;
+    let (agent, lacking) = Adoption::pending_change(&state.roster, name, &state.leading.definitions.agents)?;
     let text = format!("{agent} has a pending change that is not loaded on {}", lacking.join(", "));
     if state.roster.needs_reload(name) {
         return Some(kind.by_person(RELOAD, format!("{text}; and {}", unloaded_files_text(state))));

@@ -18,7 +18,7 @@ use crate::coordinator::revisions;
 use crate::coordinator::runs::Runs;
 use crate::coordinator::state::State;
 use crate::records::tasks::StoredTasks;
-use crate::roster::{Leader, ModuleCopies, Reporters, Roster, Standing};
+use crate::roster::{Adoption, Leader, ModuleCopies, Reporters, Roster, Standing};
 use crate::rules::Rule;
 use crate::task::TaskName;
 
@@ -39,6 +39,7 @@ pub(in crate::coordinator) fn take_over(mut stored: StoredTasks, copies: ModuleC
     let former_roster = state.roster.clone();
     state.roster = stored.roster(&former_roster);
     state.roster.set_copies(copies);
+    state.adoption = Adoption::default();
 
     let is_first = stored.reporters.is_empty();
     // Earlier releases did not note their restores. Each restore pauses the cluster.
@@ -96,11 +97,11 @@ impl TakeOver {
         if is_in_snapshot {
             self.create_if_unknown(name, state);
         } else {
-            state.roster.create_from_first_files(name, &self.leader);
+            state.reconciler(&self.leader).create_from_first_files(name);
         }
-        let files_differ = state.roster.has(name) && !state.roster.has_current_files(name);
+        let files_differ = state.roster.has(name) && !Adoption::has_current_files(&state.roster, name);
         if is_in_snapshot {
-            state.roster.assume_all_have_own_files(name, &self.leader);
+            state.reconciler(&self.leader).assume_all_have_own_files(name);
         }
         self.offer_own_files(name, Standing::NewMachine, state);
 
@@ -124,7 +125,7 @@ impl TakeOver {
         // The files of a single agent can only differ because somebody has changed them.
         let has_peers = self.leader.agents.all.len() > 1;
         if has_peers && migration::has_outdated_files(name, &self.stored, state) {
-            state.roster.assume_all_have_own_files(name, &self.leader);
+            state.reconciler(&self.leader).assume_all_have_own_files(name);
         }
         self.offer_own_files(name, Standing::NewMachine, state);
         if has_peers && !runs_own_files(state) {
@@ -137,13 +138,13 @@ impl TakeOver {
     /// Creates a task from the leader's files if the cluster knows no files yet, or its record cannot be read.
     fn create_if_unknown(&self, name: &TaskName, state: &mut State) {
         if self.is_first || state.leading.is_undecodable(name) {
-            state.roster.create_from_first_files(name, &self.leader);
+            state.reconciler(&self.leader).create_from_first_files(name);
         }
     }
 
     fn offer_own_files(&self, name: &TaskName, standing: Standing, state: &mut State) {
         if !state.leading.is_undecodable(name) {
-            state.roster.note_own(name, standing, &self.leader);
+            state.reconciler(&self.leader).note_own(name, standing);
         }
     }
 

@@ -30,7 +30,7 @@ impl Hashes {
 /// The hashes of the code in the files that last counted.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(in crate::roster) struct CountedCode {
+pub(super) struct CountedCode {
     #[serde(skip_serializing_if = "is_default")]
     definition: Option<Hashes>,
     #[serde(skip_serializing_if = "is_default")]
@@ -39,7 +39,7 @@ pub(in crate::roster) struct CountedCode {
 
 impl CountedCode {
     /// Records the `code` hashes of an agent whose files are the `counted` ones. It may lack some of the packages.
-    pub(in crate::roster) fn record(&mut self, counted: &Files, code: &Files) {
+    pub(super) fn record(&mut self, counted: &Files, code: &Files) {
         self.definition = Hashes::new(counted.definition.as_ref(), code.definition.as_ref());
         for (key, digest) in &code.parts {
             if let Some(hashes) = Hashes::new(counted.parts.get(key), Some(digest)) {
@@ -49,18 +49,18 @@ impl CountedCode {
     }
 
     /// Forgets the hashes that do not belong to these files.
-    pub(in crate::roster) fn retain(&mut self, counted: &Files) {
+    pub(super) fn retain(&mut self, counted: &Files) {
         self.definition.take_if(|hashes| Some(hashes.whole) != counted.definition);
         self.packages.retain(|key, hashes| counted.parts.get(key) == Some(&hashes.whole));
     }
 
     /// Whether the hash of the block in the `counted` files is recorded.
-    pub(in crate::roster) fn knows_block(&self, counted: &Files) -> bool {
+    pub(super) fn knows_block(&self, counted: &Files) -> bool {
         self.definition.is_some_and(|hashes| Some(hashes.whole) == counted.definition)
     }
 
     /// Whether files with these `code` hashes are known to have the same block and variables as the `counted` ones.
-    pub(in crate::roster) fn has_same_block(&self, counted: &Files, code: &Files) -> bool {
+    pub(super) fn has_same_block(&self, counted: &Files, code: &Files) -> bool {
         self.definition.is_some()
             && self.definition == Hashes::new(counted.definition.as_ref(), code.definition.as_ref())
     }

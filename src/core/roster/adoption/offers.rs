@@ -114,7 +114,7 @@ impl Offers {
     }
 
     /// Whether two agents have the same files. A part that one lacks stands for the part that last counted.
-    pub(in crate::roster) fn are_equal(&self, one: &Files, other: &Files) -> bool {
+    pub(super) fn are_equal(&self, one: &Files, other: &Files) -> bool {
         let part = |files: &Files, key: &str| files.parts.get(key).or(self.counted.parts.get(key)).copied();
         let is_equal = |key: &String| part(one, key).zip(part(other, key)).is_none_or(|(one, other)| one == other);
         self.have_same_definition(one, other) && one.parts.keys().chain(other.parts.keys()).all(is_equal)
@@ -122,14 +122,7 @@ impl Offers {
 
     /// Records the files that an agent has now, and opens an offer if it was up to date and they have changed.
     /// `has_caught_up`: it was behind, and has edited everything in which it was.
-    pub(in crate::roster) fn note(
-        &mut self,
-        agent: &str,
-        files: Files,
-        standing: Standing,
-        has_caught_up: bool,
-        agents: &Agents,
-    ) {
+    fn note(&mut self, agent: &str, files: Files, standing: Standing, has_caught_up: bool, agents: &Agents) {
         if standing == Standing::NewMachine {
             self.differing.remove(agent);
             self.open.remove(agent);
@@ -173,9 +166,14 @@ impl Offers {
     }
 
     /// Whether some offer waits for no agent any more. The leader then has the offered files, and adopts them.
-    pub(in crate::roster) fn is_due(&self, agents: &Agents) -> bool {
+    pub(super) fn is_due(&self, agents: &Agents) -> bool {
         let mut open = self.open.iter().filter(|(agent, _)| agents.all.contains(*agent));
         open.any(|(agent, offer)| self.lacking(agent, offer, agents).next().is_none())
+    }
+
+    /// The agents that are missing the pending change of `agent`. `None`: it has no such change.
+    pub(super) fn waits_for(&self, agent: &str, agents: &Agents) -> Option<Vec<String>> {
+        Some(self.lacking(agent, self.open.get(agent)?, agents).cloned().collect())
     }
 
     /// An agent whose changed files wait, and the agents that lack them.
@@ -187,31 +185,31 @@ impl Offers {
     }
 
     /// Records that these files have taken effect, and closes all offers.
-    pub(in crate::roster) fn set_counted(&mut self, files: Files) {
+    pub(super) fn set_counted(&mut self, files: Files) {
         self.carry_variants_to(&files);
         self.counted = files;
         self.counted_code.retain(&self.counted);
         self.end();
     }
 
-    pub(in crate::roster) fn counted_code(&self) -> &CountedCode {
+    pub(super) fn counted_code(&self) -> &CountedCode {
         &self.counted_code
     }
 
     /// Records the hashes of the code in the files that last counted.
-    pub(in crate::roster) fn record_code(&mut self, code: &Files) {
+    pub(super) fn record_code(&mut self, code: &Files) {
         self.counted_code.record(&self.counted, code);
     }
 
     /// Forgets all reports and offers, and assumes that each agent has these files.
-    pub(in crate::roster) fn assume_all_have(&mut self, files: Files) {
+    pub(super) fn assume_all_have(&mut self, files: Files) {
         self.agreed = files;
         self.differing.clear();
         self.end();
     }
 
     /// Records the leader's files as older than the newest revision, so that they make no other one.
-    pub(in crate::roster) fn supersede(&mut self, files: Files, agents: &Agents) {
+    pub(super) fn supersede(&mut self, files: Files, agents: &Agents) {
         self.note(&agents.leader, files.clone(), Standing::Leader, false, agents);
         if self.is_due(agents) {
             self.counted.parts.extend(files.parts);
@@ -226,7 +224,7 @@ impl Offers {
     }
 
     /// Forgets the agents that are gone, and notes the files on which all live agents agree.
-    pub(in crate::roster) fn settle(&mut self, agents: &Agents) {
+    pub(super) fn settle(&mut self, agents: &Agents) {
         self.differing.retain(|agent, _| agents.all.contains(agent));
         self.open.retain(|agent, _| agents.all.contains(agent));
         let files = self.files_of(&agents.leader).clone();

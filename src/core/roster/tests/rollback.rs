@@ -114,8 +114,7 @@ fn a_global_default_that_comes_with_the_upgrade_undoes_no_roll_back() {
         let mut cluster = Cluster::new(&[command("a", "good")]);
         cluster.reload(&[command("a", "bad")]);
         let rolled_back = cluster.roll_back("a");
-        // Release 0.3 has recorded no hashes of the code.
-        cluster.roster.edit(&"a".into(), 0, |task| task.record.offers.record_code(&Files::default()));
+        cluster.forget_code_hashes("a");
         let mut spec = command("a", argument);
         spec.run.warn_behind = Some(Duration::from_secs(1));
         spec.run.inherited.0.insert(GlobalDefault::WarnBehind);
@@ -155,11 +154,7 @@ fn a_readme_that_comes_with_the_upgrade_undoes_no_roll_back() {
         let good = cluster.apply_module("good", 0);
         cluster.apply_module("bad", 0);
         cluster.roll_back("m");
-        // Release 0.3 has recorded no hashes of the code.
-        cluster.roster.edit(&"m".into(), 0, |task| {
-            let counted = task.record.offers.counted();
-            task.record.offers = Offers::new(counted.clone(), counted.clone());
-        });
+        cluster.forget_code_hashes("m");
         assert_eq!(cluster.apply_module(code, 1) != good, is_edit);
     }
 }
@@ -209,6 +204,14 @@ fn a_task_upgrade_takes_a_rolled_back_module_only_after_an_edit() {
 }
 
 impl Cluster {
+    /// Leaves the task as release 0.3 stored it, without hashes of the code.
+    fn forget_code_hashes(&mut self, name: &str) {
+        self.roster.edit(&name.into(), 0, |task| {
+            let counted = task.record.offers.counted();
+            task.record.offers = Offers::new(counted.clone(), counted.clone());
+        });
+    }
+
     fn roll_back(&mut self, name: &str) -> TaskSpec {
         self.submit(name, Source::Earlier(None)).unwrap();
         self.roster.task(name).unwrap()
@@ -224,13 +227,13 @@ impl Cluster {
         let mut spec = module(&[]);
         let Work::Terraform(work) = &mut spec.work else { unreachable!() };
         work.module = "/m".to_owned();
-        self.roster.reload(vec![spec], [("m".into(), copy)].into(), &self.leader);
+        self.reconciler().reload(vec![spec], [("m".into(), copy)].into());
         self.run("1");
         self.end_apply("m", Succeeded);
         self.roster.revision("m").unwrap().files().parts["m"]
     }
 
-    fn module_copy(code: &str, run_files: usize) -> ModuleCopy {
+    pub(super) fn module_copy(code: &str, run_files: usize) -> ModuleCopy {
         let digest = Digest::of(&(code, run_files));
         let code = Digest::of(&(code, 0));
         let package =

@@ -43,7 +43,7 @@ impl Site {
 
     fn report(&mut self, agent: usize, standing: Standing) {
         let report = self.roster_of(agent).compare_files(AGENTS[agent]).report;
-        self.cluster.roster.note_report(&report, standing, &self.cluster.leader);
+        self.cluster.reconciler().note_report(&report, standing);
     }
 
     fn edit(&mut self, agent: usize, files: &str) {
@@ -62,8 +62,9 @@ impl Site {
 
     fn lead(&mut self, agent: usize) {
         self.cluster.roster = self.roster_of(agent);
+        self.cluster.adoption = Adoption::default();
         AGENTS[agent].clone_into(&mut self.cluster.leader.agents.leader);
-        self.cluster.roster.note_own(&"t".into(), Standing::Follower, &self.cluster.leader);
+        self.cluster.reconciler().note_own(&"t".into(), Standing::Follower);
     }
 
     /// Checks what each agent would run, and the number of the revision.
@@ -169,11 +170,9 @@ fn agents_that_differed_before_the_upgrade_run_their_own_after_it() {
             settings: None,
             ..site.roster_of(agent).compare_files(AGENTS[agent]).report.tasks["t"].clone()
         });
-        let agents = &site.cluster.leader.agents;
-        site.cluster.roster.edit(&"t".into(), 0, |task| {
-            task.record.offers = Offers::new(first.clone(), first);
-            task.record.offers.note("a2", second, Standing::NewMachine, false, agents);
-        });
+        site.cluster.roster.edit(&"t".into(), 0, |task| task.record.offers = Offers::new(first.clone(), first));
+        let report = Report { agent: "a2".to_owned(), tasks: [("t".into(), second)].into(), ..Report::default() };
+        site.cluster.reconciler().note_report(&report, Standing::NewMachine);
         site.report(1, Standing::Follower);
         site.runs(["a", "b", "a"], 1);
     }

@@ -27,35 +27,6 @@ enum Arrival {
 }
 
 impl Task {
-    /// Notes the files of an agent, and which of its settings are variants. The arguments are those of [`Offers::note`].
-    pub(in crate::roster) fn note_files(
-        &mut self,
-        agent: &str,
-        files: Files,
-        standing: Standing,
-        has_caught_up: bool,
-        agents: &Agents,
-    ) {
-        let Some((own, arrival)) = files.settings.zip(self.arrival(agent, &files, standing, agents)) else {
-            self.record.offers.note(agent, files, standing, has_caught_up, agents);
-            return self.record.offers.forget_variants_of_absent_task(agents);
-        };
-        let history: Vec<Files> = self.revisions.iter().map(|revision| revision.files()).collect();
-        self.record.offers.complete_counted(history.iter().chain([&files]));
-        for setting in Setting::ALL {
-            if let Some(other) = self.stands_for(setting, &own, arrival, &history, agents) {
-                self.record.offers.variants.add(setting, other);
-                self.record.offers.variants.add(setting, own.get(setting));
-            }
-        }
-        let offers = &mut self.record.offers;
-        offers.note(agent, files, standing, has_caught_up, agents);
-        for setting in Setting::ALL {
-            offers.retire_variants(setting, &own, arrival, agents);
-        }
-        offers.end_variants_if_all_agree(agent, agents);
-    }
-
     /// How the agent has got the definition in these files. `None`: it is no news, or it cannot be compared.
     fn arrival(&self, agent: &str, files: &Files, standing: Standing, agents: &Agents) -> Option<Arrival> {
         let offers = &self.record.offers;
@@ -77,37 +48,6 @@ impl Task {
         Some(if makes_revision { Arrival::LeaderEdit(replaced) } else { Arrival::OtherEdit(replaced) })
     }
 
-    /// If the value of a setting in `own` is a new variant, returns the value that it stands for.
-    fn stands_for(
-        &self,
-        setting: Setting,
-        own: &SettingDigests,
-        arrival: Arrival,
-        history: &[Files],
-        agents: &Agents,
-    ) -> Option<Digest> {
-        let offers = &self.record.offers;
-        let value = own.get(setting);
-        // A new task may reach the followers before the leader.
-        let of_another = || offers.settings_of(agents).find(|it| it.rest == own.rest && it.get(setting) != value);
-        let reference = offers.counted.settings.or_else(of_another)?;
-        let mut known = history.iter().filter_map(|files| files.settings).chain([reference]);
-        let has_same_program = own.program == reference.program
-            || self.predates_revisions() && own.program.is_some() && reference.program.is_some();
-        if !has_same_program || known.clone().any(|it| it.get(setting) == value) {
-            return None;
-        }
-        let is_variant = match arrival {
-            Arrival::First => !offers.variants.of(setting).is_empty() || known.any(|it| it.rest == own.rest),
-            Arrival::LeaderEdit(_) => false,
-            Arrival::OtherEdit(replaced) => {
-                let holders = offers.settings_of(agents).filter(|it| it.get(setting) == replaced.get(setting));
-                offers.variants.has(setting, replaced.get(setting)) && holders.count() == 1
-            }
-        };
-        is_variant.then(|| reference.get(setting))
-    }
-
     /// Whether the task is from before cluster version 7, when each agent ran its own program, whatever its name was.
     fn predates_revisions(&self) -> bool {
         !self.record.deleted && self.record.id == TaskId::default()
@@ -115,6 +55,66 @@ impl Task {
 }
 
 impl Offers {
+    /// Notes the files of an agent, and which of its settings are variants. The arguments are those of [`Offers::note`].
+    pub(in crate::roster::adoption) fn note_files(
+        &mut self,
+        task: &Task,
+        agent: &str,
+        files: Files,
+        standing: Standing,
+        has_caught_up: bool,
+        agents: &Agents,
+    ) {
+        let Some((own, arrival)) = files.settings.zip(task.arrival(agent, &files, standing, agents)) else {
+            self.note(agent, files, standing, has_caught_up, agents);
+            return self.forget_variants_of_absent_task(agents);
+        };
+        let history: Vec<Files> = task.revisions.iter().map(|revision| revision.files()).collect();
+        self.complete_counted(history.iter().chain([&files]));
+        for setting in Setting::ALL {
+            if let Some(other) = self.stands_for(task, setting, &own, arrival, &history, agents) {
+                self.variants.add(setting, other);
+                self.variants.add(setting, own.get(setting));
+            }
+        }
+        self.note(agent, files, standing, has_caught_up, agents);
+        for setting in Setting::ALL {
+            self.retire_variants(setting, &own, arrival, agents);
+        }
+        self.end_variants_if_all_agree(agent, agents);
+    }
+
+    /// If the value of a setting in `own` is a new variant, returns the value that it stands for.
+    fn stands_for(
+        &self,
+        task: &Task,
+        setting: Setting,
+        own: &SettingDigests,
+        arrival: Arrival,
+        history: &[Files],
+        agents: &Agents,
+    ) -> Option<Digest> {
+        let value = own.get(setting);
+        // A new task may reach the followers before the leader.
+        let of_another = || self.settings_of(agents).find(|it| it.rest == own.rest && it.get(setting) != value);
+        let reference = self.counted.settings.or_else(of_another)?;
+        let mut known = history.iter().filter_map(|files| files.settings).chain([reference]);
+        let has_same_program = own.program == reference.program
+            || task.predates_revisions() && own.program.is_some() && reference.program.is_some();
+        if !has_same_program || known.clone().any(|it| it.get(setting) == value) {
+            return None;
+        }
+        let is_variant = match arrival {
+            Arrival::First => !self.variants.of(setting).is_empty() || known.any(|it| it.rest == own.rest),
+            Arrival::LeaderEdit(_) => false,
+            Arrival::OtherEdit(replaced) => {
+                let holders = self.settings_of(agents).filter(|it| it.get(setting) == replaced.get(setting));
+                self.variants.has(setting, replaced.get(setting)) && holders.count() == 1
+            }
+        };
+        is_variant.then(|| reference.get(setting))
+    }
+
     /// The variants of the task.
     pub(in crate::roster) fn variants(&self) -> &Variants {
         &self.variants

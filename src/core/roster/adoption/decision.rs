@@ -1,0 +1,160 @@
+//! The answers of the state machine: adopt, wait or ignore.
+
+use super::{Files, Standing, Subject};
+use crate::revision::{Cause, Digest};
+use crate::roster::TaskRevision;
+use crate::roster::supplied::portable;
+use crate::roster::task_revision::PROVIDERS_PART;
+use crate::rules::Rule;
+
+/// What happens to an agent's files of one task.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Decision {
+    /// These files take effect. The leader has them too.
+    Adopt(Files, Effect),
+    /// The change is pending until these agents have loaded it.
+    Wait(Vec<String>),
+    /// The files change nothing.
+    Ignore(Ignored),
+}
+
+/// What adopted files do to their task.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Effect {
+    /// They create or change the task.
+    Revise {
+        /// The new revision.
+        revision: Box<TaskRevision>,
+        /// Whether the config defines the task. A task of the API takes only its module and providers from files.
+        with_definition: bool,
+    },
+    /// They remove the task.
+    Remove,
+    /// A deployment, rollback or deletion stands, because nobody edited the task itself.
+    KeepOverride,
+}
+
+/// Why files change nothing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Ignored {
+    /// They are in effect already, or were reported before.
+    Unchanged,
+    /// They differ from the files in effect, but are not an edit of up-to-date files.
+    Outdated,
+    /// The module on disk belongs to a config that is not loaded.
+    NeedsReload,
+    /// The revision changed after the leader read the module. The change stays pending until the next reading.
+    StaleReading,
+}
+
+impl Subject<'_> {
+    /// Decides on the files that `agent` last reported.
+    pub(in crate::roster) fn decide(&self, agent: &str) -> Decision {
+        let offers = &self.task.record.offers;
+        let agents = &self.leader.agents;
+        if offers.is_due(agents) {
+            if self.roster.needs_reload(self.name) {
+                Decision::Ignore(Ignored::NeedsReload)
+            } else {
+                self.decide_alone()
+            }
+        } else if let Some(missing) = offers.waits_for(agent, agents) {
+            Decision::Wait(missing)
+        } else if offers.is_counted(offers.files_of(agent)) {
+            Decision::Ignore(Ignored::Unchanged)
+        } else {
+            Decision::Ignore(Ignored::Outdated)
+        }
+    }
+
+    /// Decides on the files of a cluster's first leader. `None`: they don't define the task, or other files have.
+    pub(in crate::roster) fn decide_first(&self) -> Option<Decision> {
+        if self.task.record.offers.counted().definition.is_some() || self.roster.own.spec(self.name).is_none() {
+            None
+        } else if self.leader.stores_modules && self.roster.needs_reload(self.name) {
+            Some(Decision::Ignore(Ignored::NeedsReload))
+        } else {
+            Some(self.decide_alone())
+        }
+    }
+
+    /// Whether the leader's files take effect just because they differ, as when each agent runs its own files.
+    pub(in crate::roster) fn leader_decides_alone(&self, standing: Standing) -> bool {
+        if self.leader.stores_modules && self.roster.rules.keep(Rule::FilesCountByChanging) {
+            return false;
+        }
+        let files = self.own_files();
+        // Below cluster version 7 a deletion does not say which files it hides, so a leader without the task keeps it.
+        let never_had_task = standing == Standing::NewMachine && files.definition.is_none();
+        !never_had_task && !self.task.record.offers.is_counted(&files)
+    }
+
+    /// Decides on the leader's files without regard to other agents.
+    pub(in crate::roster) fn decide_alone(&self) -> Decision {
+        let Self { name, task, roster, leader } = self;
+        let files = self.own_files();
+        if leader.stores_modules {
+            if let Some(files) = self.under_override(&files) {
+                return Decision::Adopt(files, Effect::KeepOverride);
+            }
+            if self.own_copy().is_some_and(|copy| copy.packed.is_none() && copy.differs_from(task)) {
+                return Decision::Ignore(Ignored::StaleReading);
+            }
+        }
+        if !roster.rules.keep(Rule::FilesMayGoBack) && task.revisions.iter().any(|earlier| earlier.files() == files) {
+            return Decision::Ignore(Ignored::Outdated);
+        }
+        let Some(mut revision) = self.own_revision() else { return Decision::Adopt(files, Effect::Remove) };
+        let source = |it: &TaskRevision| it.providers.definition(&it.spec).map(|it| it.digest());
+        let has_same_source = task.wanted().is_some_and(|wanted| source(wanted) == source(&revision));
+        revision.cause = if has_same_source { Cause::Edit } else { Cause::Definition };
+        revision.by = format!("files of {}", leader.agents.leader);
+        let with_definition = roster.own.defines(name, task);
+        Decision::Adopt(files, Effect::Revise { revision: revision.into(), with_definition })
+    }
+
+    /// The files to record if an operator has overridden the leader's `files`, and nobody has edited the task in them since.
+    fn under_override(&self, files: &Files) -> Option<Files> {
+        let task = &self.task;
+        let counted = task.record.offers.counted();
+        if files.definition != counted.definition && !self.has_counted_block() {
+            return None;
+        }
+        let is_no_edit = |(key, digest): (&String, &Digest)| {
+            if counted.parts.get(key).is_none_or(|before| before == digest) {
+                true
+            } else if key == PROVIDERS_PART {
+                // Other version constraints are a correction only if the operator has overridden the former ones.
+                task.newest().is_some_and(|newest| counted.parts.get(key) == Some(&Digest::of(&newest.providers)))
+            } else {
+                self.own_copy().is_some_and(|copy| task.has_counted_code(key, copy))
+            }
+        };
+        // A task of the API may have taken the name of the deleted one.
+        let is_deleted = self.roster.own.redefines(self.name, task) && (task.record.deleted || !task.is_of_files());
+        let mut parts = counted.parts.clone();
+        if !is_deleted {
+            if !task.overrides_files() || !files.parts.iter().all(is_no_edit) {
+                return None;
+            }
+            parts.extend(files.parts.clone());
+        }
+        Some(Files { parts, ..*files })
+    }
+
+    /// Whether the leader's files have the block and the variables that last took effect.
+    fn has_counted_block(&self) -> bool {
+        let Self { name, task, roster, .. } = self;
+        let code = roster.own.code(name, task);
+        let counted = task.record.offers.counted();
+        let counted_code = task.record.offers.counted_code();
+        if counted_code.knows_block(counted) {
+            return counted_code.has_same_block(counted, &code);
+        }
+        // Release 0.3 records no such hash, so compare with the revision that it has made of those files.
+        let Some((own, revision)) = roster.own.spec(name).zip(task.last_of_files()) else { return false };
+        let mut former = portable(&revision.spec);
+        former.run.inherited.clone_from(&own.run.inherited);
+        Some(Digest::of(&former)) == counted.definition && Some(former.block_digest()) == code.definition
+    }
+}
