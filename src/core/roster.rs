@@ -313,7 +313,8 @@ impl Roster {
     pub(crate) fn set_stored(&mut self, name: &TaskName, task: Task) {
         if task.is_empty() {
             Arc::make_mut(&mut self.tasks).remove(name);
-        } else {
+        } else if self.tasks.get(name).is_none_or(|stored| **stored != task) {
+            // This copies the map while a snapshot shares it.
             Arc::make_mut(&mut self.tasks).insert(name.clone(), task.into());
         }
     }

@@ -70,14 +70,20 @@ impl Roster {
 
     /// Only [`Comparison::definitions`], which needs no reading of modules.
     pub fn differences(&self) -> BTreeMap<TaskName, Differs> {
-        let differs =
-            |name: &TaskName| match (self.own.digest(name), self.entry(name).record.offers.counted().definition) {
-                (own, counted) if own == counted => None,
-                (None, _) => Some(Differs::MissingHere),
-                (_, None) if !self.has(name) => Some(Differs::OnlyHere),
-                _ => Some(Differs::Changed),
+        let mut differences = BTreeMap::new();
+        let unstored = Task::default();
+        let only_own = self.own.specs().iter().map(|spec| &spec.name).filter(|name| !self.tasks.contains_key(*name));
+        let stored = self.tasks.iter().map(|(name, task)| (name, task.as_ref()));
+        for (name, task) in stored.chain(only_own.map(|name| (name, &unstored))) {
+            let how = match (self.own.digest(name), task.record.offers.counted().definition) {
+                (own, counted) if own == counted => continue,
+                (None, _) => Differs::MissingHere,
+                (_, None) if task.wanted().is_none() => Differs::OnlyHere,
+                _ => Differs::Changed,
             };
-        self.names().into_iter().filter_map(|name| differs(&name).map(|how| (name, how))).collect()
+            differences.insert(name.clone(), how);
+        }
+        differences
     }
 
     /// Whether the only news for a task since `before` is a directory whose module it does not run, as when a leader catches
