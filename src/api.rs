@@ -42,11 +42,11 @@ pub(crate) use self::routes::{Endpoint, endpoints};
 pub use self::server::backend::{RunListener, serve_runs, serve_runs_on};
 use self::server::forward::serve_forwarded;
 pub use self::server::leader::answer_state;
-pub use self::server::listen::Addr;
 use self::server::listen::Listener;
 use self::server::{guard, respond};
 pub use self::server::{listen, tls};
 use crate::agent::handle::{ClusterSnapshot, Forwarded, Handle};
+pub use crate::listener::Addr;
 use crate::peer::address::listen_hint;
 use crate::report::audit::Trail;
 
@@ -168,7 +168,7 @@ pub fn serve(
     forwarded: mpsc::Receiver<Forwarded>,
     shutdown: CancellationToken,
 ) -> Result<Server, ServeError> {
-    let tls = settings.tls.as_ref().map(|tls| tls.load_for(Some(handle.metrics.clone()))).transpose()?;
+    let tls = settings.tls.as_ref().map(|tls| tls::Served::load(tls, handle.metrics.clone())).transpose()?;
     let (tls, certificate) = tls.unzip();
     let bind = |source| ServeError::Bind { addr: settings.addr.clone(), source };
     let (listener, addr) = Listener::bind(&settings.addr).map_err(bind)?;

@@ -11,6 +11,7 @@ pub use quorate_core::{
 // Layer 1: the clocks, users' text and secrets, and trust in certificates.
 pub mod build_commit;
 pub mod clock;
+pub mod listener;
 pub mod plain_text;
 pub mod secret;
 pub mod text_file;

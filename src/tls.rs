@@ -17,6 +17,7 @@ mod p521;
 mod pinned;
 mod probe;
 mod refusal;
+pub mod server;
 mod verify;
 
 use std::path::PathBuf;

@@ -2,20 +2,7 @@
 
 use std::time::Duration;
 
-/// Limits of simultaneous connections to the API.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Limits {
-    /// All clients together.
-    pub connections: usize,
-    /// One client: an IPv4 address, an IPv6 network of 64 bits, or a user on a Unix socket.
-    pub per_client: usize,
-}
-
-impl Default for Limits {
-    fn default() -> Self {
-        Self { connections: 768, per_client: 200 }
-    }
-}
+pub use crate::listener::Limits;
 
 /// The limits for runs: each step of a run has one or two connections, and tens of steps may be in progress. Other
 /// local programs can connect too. At the limit, idle connections are closed first, and those of runs are not idle.

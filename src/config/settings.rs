@@ -11,11 +11,11 @@ use quorate_proto::identity::AgentRole;
 
 use super::diagnostic::Diagnostic;
 use super::object_context::ObjectContext;
-use crate::api::tls::Tls;
-use crate::api::{Addr, Limits};
+use crate::listener::{Addr, Limits};
 use crate::report::logging::LogSettings;
 use crate::report::{audit, notify, telemetry};
 use crate::source::{consul, vault};
+use crate::tls::server::Tls;
 use crate::{access, cluster, definition, task, terraform};
 
 /// Port of the API.

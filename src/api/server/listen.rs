@@ -3,63 +3,17 @@
 //! Everybody who can write to the socket file controls every task, so only its owner can. The agent replaces a socket
 //! that a killed agent left, but not one on which another process listens.
 
-use std::fmt;
 use std::io;
-use std::net::{SocketAddr, TcpListener};
+use std::net::TcpListener;
 use std::os::unix::fs::FileTypeExt as _;
 use std::os::unix::net::{UnixListener, UnixStream};
-use std::path::{Path, PathBuf};
-use std::str::FromStr;
+use std::path::Path;
 
 use rustix::fs::Mode;
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType};
 
 use crate::api::limits;
-
-/// The address of the API.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Addr {
-    /// An IP address and a port.
-    Tcp(SocketAddr),
-    /// The path of a socket; absolute.
-    Unix(PathBuf),
-}
-
-impl Addr {
-    /// The IP address, when it is one.
-    pub fn tcp(&self) -> Option<SocketAddr> {
-        match self {
-            Self::Tcp(addr) => Some(*addr),
-            Self::Unix(_) => None,
-        }
-    }
-}
-
-impl From<SocketAddr> for Addr {
-    fn from(addr: SocketAddr) -> Self {
-        Self::Tcp(addr)
-    }
-}
-
-impl FromStr for Addr {
-    type Err = std::net::AddrParseError;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        match text.strip_prefix("unix://") {
-            Some(path) => Ok(Self::Unix(path.into())),
-            None => text.parse().map(Self::Tcp),
-        }
-    }
-}
-
-impl fmt::Display for Addr {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Tcp(addr) => addr.fmt(f),
-            Self::Unix(path) => write!(f, "unix://{}", path.display()),
-        }
-    }
-}
+use crate::listener::Addr;
 
 /// A bound listener.
 #[derive(Debug)]

@@ -7,7 +7,6 @@ use quorate_proto::identity::AgentRole;
 use serde::Serialize;
 
 use super::rollout::{BlocksSummary, RolloutSummary};
-use crate::api::tls::Tls;
 use crate::clock;
 use crate::cluster::settings::LeadershipMode;
 use crate::config::settings::{AtRest, HighAvailability, Settings};
@@ -15,6 +14,7 @@ use crate::definition::cron::Upcoming;
 use crate::definition::duration::show;
 use crate::definition::spec::{Condition, Executors, RunOn, TaskSpec, Work};
 use crate::secret::has_secret_argument;
+use crate::tls::server::Tls;
 
 /// The summary of a valid configuration.
 #[derive(Debug, Clone, Serialize)]

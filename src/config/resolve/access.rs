@@ -6,12 +6,12 @@ use std::path::Path;
 use super::choice;
 use super::http_addr::SOCKET_MAX;
 use crate::access::{Anonymous, CertificateRule, OPENABLE, PATTERNS_MAX, Role, Rules, check_pattern};
-use crate::api::Addr;
-use crate::api::tls::Tls;
 use crate::config::diagnostic::{Diagnostic, Problems};
 use crate::config::raw::RawRoot;
 use crate::config::raw::access::{RawAccess, RawByCertificate};
 use crate::config::read::{Spanned, nearest};
+use crate::listener::Addr;
+use crate::tls::server::Tls;
 
 /// Converts the block to rules. `None`: access is not controlled.
 pub(super) fn access(raw: &RawRoot, tls: Option<&Tls>, data_dir: &Path, problems: &mut Problems) -> Option<Rules> {

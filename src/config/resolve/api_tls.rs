@@ -1,10 +1,11 @@
 //! `tls` at the top level: the API's own certificate.
 
 use super::{ConfigContext, given};
-use crate::api::tls::{Authorities, Tls, TlsError};
 use crate::config::diagnostic::{Diagnostic, Problems};
 use crate::config::raw::{RawApiTls, RawRoot};
 use crate::config::read::Spanned;
+use crate::tls::Authorities;
+use crate::tls::server::{Tls, TlsError};
 
 /// Converts the block to settings, and reads and checks its files. `None`: plain HTTP, or an error was added.
 pub(super) fn api_tls(raw: &RawRoot, world: &ConfigContext<'_>, problems: &mut Problems) -> Option<Tls> {

@@ -3,13 +3,13 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use super::{ConfigContext, address};
-use crate::api::Addr;
-use crate::api::tls::Tls;
 use crate::config::diagnostic::{Diagnostic, Problems};
 use crate::config::raw::RawRoot;
 use crate::config::read::Spanned;
 use crate::config::settings::{HTTP_ADDR, HTTP_PORT};
 use crate::config::span::Format;
+use crate::listener::Addr;
+use crate::tls::server::Tls;
 
 /// Longest path of a socket that the kernel accepts.
 pub(super) const SOCKET_MAX: usize = 107;

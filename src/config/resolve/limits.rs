@@ -1,9 +1,9 @@
 //! `limits`: the limits of connections to the API.
 
-use crate::api::Limits;
 use crate::config::diagnostic::{Diagnostic, Problems};
 use crate::config::raw::RawLimits;
 use crate::config::read::Spanned;
+use crate::listener::Limits;
 
 /// Reads the block. Missing keys have their defaults.
 pub(super) fn limits(raw: Option<&Spanned<RawLimits>>, problems: &mut Problems) -> Limits {

@@ -1,0 +1,85 @@
+//! TLS settings of the API server: reads the certificate, key and CAs from PEM files and validates them.
+//!
+//! `quorate config check` and the server use the same functions, so the server starts if the check passes.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use rustls::ServerConfig;
+use rustls::server::ResolvesServerCert;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+
+use super::{Authorities, FileError, certificates, private_key, provider};
+
+/// The `tls` block.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Tls {
+    /// PEM file with the certificate of the API, then those of its authorities.
+    pub cert: PathBuf,
+    /// PEM file with its private key.
+    pub key: PathBuf,
+    /// `verify_incoming`: clients must present a certificate of one of these authorities.
+    pub clients: Option<Authorities>,
+}
+
+/// Why TLS cannot be used. Nothing was started.
+#[derive(Debug, thiserror::Error)]
+pub enum TlsError {
+    /// A file or directory cannot be used.
+    #[error(transparent)]
+    File(#[from] FileError),
+    /// Both files are valid, but do not belong together.
+    #[error("the key in {} does not belong to the certificate in {}", .key.display(), .cert.display())]
+    Pair {
+        /// Path of the certificate.
+        cert: PathBuf,
+        /// Path of the key.
+        key: PathBuf,
+    },
+}
+
+impl TlsError {
+    /// The key of the `tls` block that is wrong.
+    pub fn key(&self) -> &'static str {
+        match self {
+            Self::File(file) => file.key,
+            Self::Pair { .. } => "key",
+        }
+    }
+}
+
+impl Tls {
+    /// Reads and checks all files.
+    pub fn load(&self) -> Result<ServerConfig, TlsError> {
+        self.server_config(Arc::new(SingleCertAndKey::from(self.pair()?)))
+    }
+
+    /// Builds a server configuration that takes its certificate from `resolver`.
+    pub fn server_config(&self, resolver: Arc<dyn ResolvesServerCert>) -> Result<ServerConfig, TlsError> {
+        let builder = ServerConfig::builder_with_provider(provider())
+            .with_safe_default_protocol_versions()
+            .map_err(|error| wrong("cert", &self.cert, &error))?;
+        let builder = match &self.clients {
+            Some(authorities) => builder.with_client_cert_verifier(authorities.client_verifier()?),
+            None => builder.with_no_client_auth(),
+        };
+        Ok(builder.with_cert_resolver(resolver))
+    }
+
+    /// Reads the certificate and the key, and checks that they belong together.
+    pub fn pair(&self) -> Result<CertifiedKey, TlsError> {
+        let chain = certificates("cert", &self.cert)?;
+        if chain.is_empty() {
+            return Err(wrong("cert", &self.cert, &"there is no certificate in PEM form in it"));
+        }
+        let key = private_key(&self.key)?;
+        CertifiedKey::from_der(chain, key, &provider()).map_err(|error| match error {
+            rustls::Error::InconsistentKeys(_) => TlsError::Pair { cert: self.cert.clone(), key: self.key.clone() },
+            error => wrong("cert", &self.cert, &error),
+        })
+    }
+}
+
+fn wrong(key: &'static str, path: &Path, why: &dyn std::fmt::Display) -> TlsError {
+    TlsError::File(FileError { key, path: path.to_owned(), why: why.to_string() })
+}
