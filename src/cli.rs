@@ -53,10 +53,10 @@ use std::process::ExitCode;
 
 use clap::error::ErrorKind;
 use clap::{CommandFactory, Parser, Subcommand};
+use quorate_daemon::{env, exit};
 
 use self::exit::Exit;
 use self::program::{OldForm, Program};
-use crate::daemon::{env, exit};
 
 /// Highly available network automation: runs your tasks on exactly one of N agents.
 #[derive(Debug, Parser)]

@@ -1,4 +1,4 @@
-//! Checks the layers of ARCHITECTURE.md: a module uses only modules of lower layers, and the pure modules stay pure.
+//! Checks the rules of ARCHITECTURE.md that the compiler cannot: the layers within the core, and its purity.
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot read the sources shall stop")]
 
@@ -69,22 +69,6 @@ const CORE: &[(&str, &[&str])] = &[
     ),
 ];
 
-/// The modules of the agent by layer, the lowest first. Each may use the core and the modules of lower layers.
-const LAYERS: &[&[&str]] = &[
-    &["plain_text", "secret"],
-    &["text_file"],
-    &["clock", "tls"],
-    &["http_client"],
-    &["guardian", "report", "source", "store", "terraform"],
-    &["peer"],
-    &["run"],
-    &["agent"],
-    &["api"],
-    &["config"],
-    &["daemon"],
-    &["cli"],
-];
-
 /// Words that pure modules must not have outside comments.
 const IMPURE: &[&str] = &[
     "Instant::now",
@@ -104,7 +88,7 @@ const IMPURE: &[&str] = &[
 ];
 
 #[test]
-fn modules_use_only_lower_layers() {
+fn core_modules_use_only_lower_layers() {
     let mut wrong = Vec::new();
     let declared =
         lines_of("src/core/lib").into_iter().filter(|(_, _, text)| text.trim_start_matches("pub ").starts_with("mod "));
@@ -113,12 +97,6 @@ fn modules_use_only_lower_layers() {
         let is_in_core =
             |named: &str| named == "cluster" || (named != "extensible" && CORE.iter().any(|(name, _)| *name == named));
         wrong.extend(uses_of("src/core", module, |named| is_in_core(named) && !may.contains(&named)));
-    }
-    for (layer, modules) in LAYERS.iter().enumerate() {
-        let is_not_lower = |named: &str| LAYERS[layer..].iter().any(|modules| modules.contains(&named));
-        for module in *modules {
-            wrong.extend(uses_of("src", module, is_not_lower));
-        }
     }
     assert!(wrong.is_empty(), "a module uses a higher layer:\n{}", wrong.join("\n"));
 }
@@ -170,7 +148,7 @@ fn http_clients_are_built_in_one_place() {
     };
     let found = lines_of("src").into_iter().filter(|(_, _, text)| builds(text));
     let files: Vec<_> = found.map(|(file, ..)| file).collect();
-    assert!(matches!(&files[..], [only] if only.ends_with("src/http_client.rs")), "{files:?}");
+    assert!(matches!(&files[..], [only] if only.ends_with("src/base/http_client.rs")), "{files:?}");
 }
 
 #[test]

@@ -16,19 +16,19 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use quorate_base::clock;
+use quorate_cluster::{Lease, View};
+use quorate_core::access::Caller;
+use quorate_core::access::{Identity, Locked, Lockout, Record, Rules, ScopedRoles, TokenTable, Unknown};
+use quorate_peer::api_request::ApiRequest;
+use quorate_peer::control::Control;
+use quorate_peer::replica::Replica;
 use quorate_proto::Stamp;
 use tokio::sync::{Mutex as AsyncMutex, watch};
 use tokio::time::MissedTickBehavior;
 use tracing::{debug, info, warn};
 
 pub use self::token_store::{CreatedToken, NewToken, TokenStoreError};
-use crate::access::Caller;
-use crate::access::{Identity, Locked, Lockout, Record, Rules, ScopedRoles, TokenTable, Unknown};
-use crate::clock;
-use crate::cluster::{Lease, View};
-use crate::peer::api_request::ApiRequest;
-use crate::peer::control::Control;
-use crate::peer::replica::Replica;
 
 /// Register prefix of tokens.
 const TOKEN: &str = "token/";

@@ -6,15 +6,15 @@ mod saves;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_base::clock;
+use quorate_cluster::{Lease, View};
+use quorate_peer::gossip::command::ProposeError;
+use quorate_peer::replica::Replica;
 use quorate_proto::Epoch;
 use tokio::sync::watch;
 
 pub use self::restores::{Outcome, RestoreOptions, Restores};
 pub use self::saves::Saves;
-use crate::clock;
-use crate::cluster::{Lease, View};
-use crate::peer::gossip::command::ProposeError;
-use crate::peer::replica::Replica;
 
 /// The size of the pieces in which a snapshot moves between agents.
 pub const PIECE: usize = 2 << 20;

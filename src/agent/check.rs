@@ -4,15 +4,15 @@
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 
+use quorate_core::definition::TaskSpec;
+use quorate_core::definition::spec::Work;
+use quorate_peer::{address, gossip};
 use quorate_proto::MemberId;
+use quorate_run::runner::machine::program;
+use quorate_run::runner::run_user::RunUser;
+use quorate_store::{OpenError, Store};
 
 use super::driver::StartError;
-use crate::definition::TaskSpec;
-use crate::definition::spec::Work;
-use crate::peer::{address, gossip};
-use crate::run::runner::machine::program;
-use crate::run::runner::run_user::RunUser;
-use crate::store::{OpenError, Store};
 
 /// Checks that this agent could use a data directory.
 pub fn data_dir(path: &Path, id: &MemberId) -> Result<(), StartError> {
@@ -35,7 +35,7 @@ pub fn network(bind: SocketAddr, advertise: Option<SocketAddr>) -> Result<(), St
 
 /// Checks that this directory exists or can be created, so that runs can have their directories in it.
 pub fn directory(path: &Path) -> std::io::Result<()> {
-    crate::store::check_directory(path)
+    quorate_store::check_directory(path)
 }
 
 /// The problems on this machine that stop the runs of a task: the user, the directory and the program. `path`: the
@@ -52,7 +52,7 @@ pub fn runs(spec: &TaskSpec, path: &str) -> Vec<String> {
 }
 
 /// The same for the program of an inventory, which has no directory.
-pub fn polls(inventory: &crate::source::inventory::Settings, path: &str) -> Vec<String> {
+pub fn polls(inventory: &quorate_source::inventory::Settings, path: &str) -> Vec<String> {
     let user = inventory.run.run_as.as_ref().and_then(|run_as| RunUser::find(run_as).err());
     user.into_iter().chain(inventory.command().first().and_then(|name| program(name, path).err())).collect()
 }

@@ -18,7 +18,14 @@ mod states_read;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use quorate_core::coordinator;
+use quorate_core::delegation::DelegationTiming;
+use quorate_core::rules::Rules;
+use quorate_core::task;
+use quorate_peer::api_request::Forwarded;
 use quorate_proto::identity::AgentRole;
+use quorate_run::state::RunCredentials;
+use quorate_run::state::service::ClusterState;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -34,13 +41,6 @@ use super::handle::Handle;
 use super::notices;
 use super::settings::{Mode, Settings};
 use super::watchdog::Watchdog;
-use crate::coordinator;
-use crate::delegation::DelegationTiming;
-use crate::peer::api_request::Forwarded;
-use crate::rules::Rules;
-use crate::run::state::RunCredentials;
-use crate::run::state::service::ClusterState;
-use crate::task;
 
 /// Requests of the API that wait for the agent.
 const REQUEST_QUEUE: usize = 256;
@@ -140,12 +140,12 @@ fn coordinator_settings(settings: &Settings, is_shared: bool) -> coordinator::Se
         },
         executor: is_shared.then(|| settings.runs.executor.clone()),
         delegation: DelegationTiming::of(&settings.cluster.timing.lease),
-        machine: crate::roster::Machine {
+        machine: quorate_core::roster::Machine {
             is_clustered: settings.network.is_some(),
             working_dir: settings.runs.working_dir.clone(),
-            providers: crate::run::revisions::providers(&settings.runs.terraform),
+            providers: quorate_run::revisions::providers(&settings.runs.terraform),
         },
-        committing_providers: committing.map(crate::terraform::Provider::id).collect(),
+        committing_providers: committing.map(quorate_terraform::Provider::id).collect(),
         rules: Rules::default(),
     }
 }

@@ -8,13 +8,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chrono::DateTime;
+use quorate_peer::replica::Replica;
 use quorate_proto::message::Entry;
 use quorate_proto::{Epoch, MemberId};
 use serde::{Deserialize, Serialize};
 use tracing::debug;
 
 use super::past_leader::PastLeader;
-use crate::peer::replica::Replica;
 
 /// Register prefix.
 const PREFIX: &str = "epochs/";

@@ -3,10 +3,9 @@
 //!
 //! The fields `why`, `by` and `to` are deprecated names of `reason` and `member`. They stay in the lines that had them.
 
+use quorate_cluster::Event;
 use quorate_proto::MemberId;
 use tracing::{debug, error, info, warn};
-
-use crate::cluster::Event;
 
 /// Writes one event down.
 pub(super) fn log(event: &Event) {

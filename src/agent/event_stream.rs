@@ -8,11 +8,11 @@ use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use chrono::{DateTime, Utc};
+use quorate_cluster::view::MemberChange;
+use quorate_core::coordinator::{Recap, TaskEvent};
 use quorate_proto::MemberId;
 
 use super::snapshot::ClusterSnapshot;
-use crate::cluster::view::MemberChange;
-use crate::coordinator::{Recap, TaskEvent};
 
 /// Limit of stored entries: some minutes of a busy cluster.
 const ENTRIES_MAX: usize = 2_000;

@@ -3,6 +3,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_base::clock;
+use quorate_cluster::Lease;
+pub use quorate_core::access::Caller;
+pub use quorate_peer::api_request::{ApiRequest, ApiResponse, ForwardError, Forwarded};
+pub use quorate_peer::forward::Forward;
+pub use quorate_report::health::{Check, Health};
+pub use quorate_report::metrics::text::MetricsText;
+pub use quorate_report::tasks_snapshot::{ExecutorView, SourceFault, SourceReport, TasksSnapshot};
+use quorate_run::logs;
+use quorate_run::state::service::ClusterState;
 use tokio::sync::{mpsc, watch};
 
 use super::access::Authorizer;
@@ -10,25 +20,14 @@ use super::backup::Backup;
 use super::event_stream::EventStream;
 use super::keyring;
 use super::member_health::MemberHealthService;
-use super::request;
-use crate::clock;
-use crate::cluster::Lease;
-use crate::run::logs;
-use crate::run::state::service::ClusterState;
-
 pub use super::past_leader::{LEADERSHIPS_MAX, PastLeader};
+use super::request;
 pub use super::request::{
     Answer, AskError, CancelledReport, ChangeError, FromAnswer, InputsView, LastKnown, Message, Plan, ReloadReport,
     ReplyTo, Request, RunMode,
 };
 pub use super::settings::TaskObjects;
 pub use super::snapshot::ClusterSnapshot;
-pub use crate::access::Caller;
-pub use crate::peer::api_request::{ApiRequest, ApiResponse, ForwardError, Forwarded};
-pub use crate::peer::forward::Forward;
-pub use crate::report::health::{Check, Health};
-pub use crate::report::metrics::text::MetricsText;
-pub use crate::report::tasks_snapshot::{ExecutorView, SourceFault, SourceReport, TasksSnapshot};
 
 /// Timeout of a request to the agent. A hand-over waits for the grace of runs.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_mins(1);
@@ -47,7 +46,7 @@ pub struct Handle {
     /// Saves and restores snapshots; `None`: this agent stores no data.
     pub backup: Option<Arc<Backup>>,
     /// The sources of this agent.
-    pub sources: Arc<crate::source::Registry>,
+    pub sources: Arc<quorate_source::Registry>,
     /// The latest events.
     pub event_stream: Arc<EventStream>,
     /// Reads runs and their logs.

@@ -1,6 +1,6 @@
 //! The requests of operators about the traffic keys of the cluster.
 //!
-//! The agreed keys are in a register ([`crate::keyring`]). When it is on this agent's disk, [`follow`] passes the keys
+//! The agreed keys are in a register ([`quorate_core::keyring`]). When it is on this agent's disk, [`follow`] passes the keys
 //! to everything that encrypts. [`KeyringService`] says which member has which key, and makes changes, on the leader
 //! only.
 
@@ -8,24 +8,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quorate_base::clock;
+use quorate_cluster::member::MemberState;
+use quorate_cluster::settings::LeadershipMode;
+use quorate_cluster::view::MemberView;
+use quorate_cluster::{Lease, View};
+use quorate_core::keyring::{Agreed, Change, MemberKeyState, MemberKeyStates, REGISTER, Refusal, decide, find};
+use quorate_peer::api_request::{ApiRequest, ApiResponse};
+use quorate_peer::at_rest::AtRest;
+use quorate_peer::control::Control;
+use quorate_peer::gossip::command::{Command, ProposeError};
+use quorate_peer::replica::{Replica, keep_sealed};
+use quorate_peer::traffic_keys::{TrafficKeys, read};
 use quorate_proto::at_rest::{KeyId, of_cluster_key};
 use quorate_proto::message::Entry;
 use quorate_proto::seal::{Fingerprint, Key};
 use quorate_proto::{Epoch, MemberId};
 use tokio::sync::{mpsc, watch};
-
-use crate::clock;
-use crate::cluster::member::MemberState;
-use crate::cluster::settings::LeadershipMode;
-use crate::cluster::view::MemberView;
-use crate::cluster::{Lease, View};
-use crate::keyring::{Agreed, Change, MemberKeyState, MemberKeyStates, REGISTER, Refusal, decide, find};
-use crate::peer::api_request::{ApiRequest, ApiResponse};
-use crate::peer::at_rest::AtRest;
-use crate::peer::control::Control;
-use crate::peer::gossip::command::{Command, ProposeError};
-use crate::peer::replica::{Replica, keep_sealed};
-use crate::peer::traffic_keys::{TrafficKeys, read};
 
 /// Path on which an agent is asked for its keys. Only over the control connection.
 pub const PATH: &str = "/internal/keyring";
@@ -319,11 +318,11 @@ fn resolve(wanted: KeyringRequest, now: &Agreed) -> Result<Change, Refusal> {
 
 #[cfg(test)]
 mod tests {
+    use quorate_peer::at_rest::Source;
+    use quorate_peer::replica::testing::leading;
     use quorate_proto::seal::Ring;
 
     use super::*;
-    use crate::peer::at_rest::Source;
-    use crate::peer::replica::testing::leading;
 
     fn key(byte: u8) -> Key {
         Key::from_bytes(&[byte; 32]).unwrap()

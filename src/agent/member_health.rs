@@ -9,25 +9,25 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quorate_base::clock;
+use quorate_cluster::View;
+use quorate_cluster::member::MemberState;
+use quorate_cluster::view::MemberView;
+use quorate_core::coordinator::{Ability, AbilityReport, BlockedTasks, CheckFailures};
+use quorate_peer::api_request::{ApiRequest, ApiResponse};
+use quorate_peer::control::Control;
+use quorate_peer::replica::Replica;
 use quorate_proto::identity::AgentRole;
 use quorate_proto::{Epoch, MemberId};
+use quorate_report::health::{Health, StandbyReport};
+use quorate_report::metrics::text::MetricsText;
+use quorate_run::revisions::Survey;
+use quorate_source::limit::Limit;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, watch};
 
 use super::epochs;
 use super::past_leader::PastLeader;
-use crate::clock;
-use crate::cluster::View;
-use crate::cluster::member::MemberState;
-use crate::cluster::view::MemberView;
-use crate::coordinator::{Ability, AbilityReport, BlockedTasks, CheckFailures};
-use crate::peer::api_request::{ApiRequest, ApiResponse};
-use crate::peer::control::Control;
-use crate::peer::replica::Replica;
-use crate::report::health::{Health, StandbyReport};
-use crate::report::metrics::text::MetricsText;
-use crate::run::revisions::Survey;
-use crate::source::limit::Limit;
 
 /// Path for requests about the health of an agent. Only over the control connection.
 pub const PATH: &str = "/internal/vitals";
@@ -167,7 +167,7 @@ impl MemberHealthService {
             not_ready: self.health.borrow().not_ready.clone(),
             certificate_expiry: self.metrics.api_certificate_expiry(),
             registration_warning: self.registration_warning.borrow().clone(),
-            commit: crate::build_commit::ours().map(str::to_owned),
+            commit: quorate_base::build_commit::ours().map(str::to_owned),
             survey: self.survey.borrow().clone(),
         }
     }

@@ -13,8 +13,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chrono::{DateTime, SecondsFormat, Utc};
+use quorate_base::clock;
+use quorate_cluster::Lease;
+use quorate_cluster::member::MemberState;
+use quorate_cluster::view::MemberChange;
+use quorate_core::coordinator::{Happened, TaskEvent};
+use quorate_core::task::report::{RunResult, Status, TaskReport};
+use quorate_core::task::{ObstacleKind, Trigger};
+use quorate_guardian::run_env;
+use quorate_peer::replica::Replica;
 use quorate_proto::message::Entry as Register;
 use quorate_proto::{MemberId, codec};
+use quorate_report::metrics::Metrics;
+use quorate_report::notify::{self, Kind, Notice, Sender, Subject, Undelivered};
+use quorate_report::tasks_snapshot::TasksSnapshot;
 use tokio::sync::watch;
 use tracing::{debug, info, warn};
 
@@ -22,18 +34,6 @@ use self::rejection::Rejection;
 use super::event_stream::{ClusterEvent, Entry, EventStream};
 use super::settings::{Mode, Settings};
 use super::snapshot::ClusterSnapshot;
-use crate::clock;
-use crate::cluster::Lease;
-use crate::cluster::member::MemberState;
-use crate::cluster::view::MemberChange;
-use crate::coordinator::{Happened, TaskEvent};
-use crate::guardian::run_env;
-use crate::peer::replica::Replica;
-use crate::report::metrics::Metrics;
-use crate::report::notify::{self, Kind, Notice, Sender, Subject, Undelivered};
-use crate::report::tasks_snapshot::TasksSnapshot;
-use crate::task::report::{RunResult, Status, TaskReport};
-use crate::task::{ObstacleKind, Trigger};
 
 /// Register prefix of the delivered notices.
 const PREFIX: &str = "notified/";

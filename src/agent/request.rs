@@ -6,18 +6,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use chrono::{DateTime, Utc};
+use quorate_core::coordinator::Deployment;
+pub use quorate_core::coordinator::{Answer, CancelledReport, ChangeError, InputsView, Plan, Request, RunMode};
+use quorate_core::records::Pause;
+use quorate_core::rollout::wait;
+use quorate_core::roster::{self, Differs};
+use quorate_core::task::manual::ManualResult;
+use quorate_core::task::{RunId, TaskName};
 use quorate_proto::MemberId;
+use quorate_report::tasks_snapshot::TasksSnapshot;
+use quorate_run::plans::{PlanDetail, PlanView};
 use tokio::sync::{mpsc, oneshot};
-
-use crate::coordinator::Deployment;
-pub use crate::coordinator::{Answer, CancelledReport, ChangeError, InputsView, Plan, Request, RunMode};
-use crate::records::Pause;
-use crate::report::tasks_snapshot::TasksSnapshot;
-use crate::rollout::wait;
-use crate::roster::{self, Differs};
-use crate::run::plans::{PlanDetail, PlanView};
-use crate::task::manual::ManualResult;
-use crate::task::{RunId, TaskName};
 
 /// Where the loop sends its answer.
 pub type ReplyTo<T> = oneshot::Sender<Result<T, ChangeError>>;
@@ -35,7 +34,7 @@ pub enum Message {
     /// Read the plan of a task (leader only).
     ShowPlan(TaskName, ReplyTo<PlanDetail>),
     /// Read the stored files of a revision's module.
-    ReadModule(Arc<roster::TaskRevision>, ReplyTo<crate::revision::Content>),
+    ReadModule(Arc<roster::TaskRevision>, ReplyTo<quorate_core::revision::Content>),
     /// Read this agent's own data about the tasks, while there is no leader.
     LastKnown(ReplyTo<LastKnown>),
     /// Check that the loop answers.
@@ -108,7 +107,7 @@ answers! {
     Deployment: Answer::Deployment(report) => report;
     Option<String>: Answer::Held(why) => why;
     Option<Arc<Pause>>: Answer::Pause(pause) => pause;
-    crate::rollout::Outputs: Answer::Outputs(outputs) => outputs;
+    quorate_core::rollout::Outputs: Answer::Outputs(outputs) => outputs;
     Result<wait::Status, wait::WaitError>: Answer::Wait(status) => status;
     Result<Vec<wait::Location>, wait::WaitError>: Answer::Locations(locations) => locations;
     InputsView: Answer::Inputs(inputs) => inputs;

@@ -6,25 +6,23 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use quorate_core::access;
+pub use quorate_core::coordinator::Mode;
+use quorate_core::definition::spec::{Executor, Executors, RunEnv, TaskSpec};
+use quorate_core::rollout::Blocks;
+use quorate_core::task::LogBounds;
+use quorate_peer::{at_rest, tiebreaker};
 use quorate_proto::MemberId;
 use quorate_proto::seal::Ring;
-
-pub use crate::coordinator::Mode;
-use crate::definition::spec::{Executor, Executors, RunEnv, TaskSpec};
-use crate::peer::{at_rest, tiebreaker};
-use crate::rollout::Blocks;
-use crate::run::Secrets;
-pub use crate::run::revisions::ConfigOnDisk;
-use crate::task::LogBounds;
-use crate::terraform;
-use crate::{access, cluster, source};
+use quorate_run::Secrets;
+pub use quorate_run::revisions::ConfigOnDisk;
 
 /// Reads the configuration again, for a reload. Implemented where files are read.
 pub trait Reload: ConfigOnDisk {
     /// The tasks that the files define now, or why they cannot be read (the text of a report; nothing changes then).
     fn load(&self) -> Result<Reloaded, String>;
     /// The variable files of the tasks. Each [`Self::load`] adds to this list.
-    fn variable_files(&self) -> terraform::revision::VariableFiles;
+    fn variable_files(&self) -> quorate_terraform::revision::VariableFiles;
 }
 
 /// Converts task objects of the API. Implemented where the configuration is read.
@@ -41,7 +39,7 @@ pub struct Reloaded {
     /// The tasks, in order of configuration.
     pub tasks: Vec<TaskSpec>,
     /// The inventories.
-    pub inventories: Vec<source::inventory::Settings>,
+    pub inventories: Vec<quorate_source::inventory::Settings>,
     /// The targets and windows.
     pub blocks: Blocks,
     /// Changed settings, other than tasks, that need a restart.
@@ -72,7 +70,7 @@ pub struct Settings {
     /// The data on disk.
     pub storage: Storage,
     /// The cluster it belongs to; a cluster of one without `network`.
-    pub cluster: cluster::Settings,
+    pub cluster: quorate_cluster::Settings,
     /// The network settings; `None`: a single agent without connections.
     pub network: Option<Network>,
     /// Which tasks exist, and when they run.
@@ -117,9 +115,9 @@ pub struct TaskSettings {
     /// Reads the files again; `None`: there are none.
     pub reload: Option<Arc<dyn Reload>>,
     /// The settings of Consul, for the tasks that use it.
-    pub consul: Option<source::consul::Settings>,
+    pub consul: Option<quorate_source::consul::Settings>,
     /// The inventories that tasks may name.
-    pub inventories: Vec<source::inventory::Settings>,
+    pub inventories: Vec<quorate_source::inventory::Settings>,
     /// Whether a new leader runs every task, even if nothing has changed.
     pub take_over_all: bool,
     /// Limit of simultaneous runs.
@@ -140,9 +138,9 @@ pub struct RunSettings {
     /// The path of this program, to start the guardian.
     pub exe: PathBuf,
     /// The settings of Terraform.
-    pub terraform: terraform::Settings,
+    pub terraform: quorate_terraform::Settings,
     /// Terraform's access to Consul for its state, if needed.
-    pub consul_backend: Option<terraform::ConsulAccess>,
+    pub consul_backend: Option<quorate_terraform::ConsulAccess>,
     /// The environment variables and secrets of runs.
     pub environment: RunEnvironment,
 }
@@ -164,7 +162,7 @@ pub struct RunEnvironment {
 #[derive(Debug, Clone)]
 pub struct Reporting {
     /// The receivers of notices.
-    pub notify: Vec<crate::report::notify::Settings>,
+    pub notify: Vec<quorate_report::notify::Settings>,
     /// The collector of traces.
-    pub telemetry: Option<crate::report::telemetry::Settings>,
+    pub telemetry: Option<quorate_report::telemetry::Settings>,
 }

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use chrono::{DateTime, Utc};
+use quorate_base::clock;
+use quorate_cluster::View;
+use quorate_cluster::member::MemberState;
 use quorate_proto::MemberId;
 use quorate_proto::identity::AgentRole;
 
 use super::past_leader::{LEADERSHIPS_MAX, PastLeader};
-use crate::clock;
-use crate::cluster::View;
-use crate::cluster::member::MemberState;
 
 /// The cluster as this agent sees it, with wall-clock times for people.
 #[derive(Debug, Clone)]
@@ -174,7 +174,7 @@ const LOWEST_ID: &str = "lowest id alive";
 const LOWER_ID: &str = "the lower id";
 
 /// Why the leader leads now. `at_election` is the stored reason, whose claims about IDs may be out of date.
-pub(crate) fn current_reason(at_election: &str, view: &View) -> String {
+pub fn current_reason(at_election: &str, view: &View) -> String {
     let compares_ids = at_election == LOWEST_ID || at_election.starts_with(LOWER_ID);
     match &view.lower_ids {
         Some(lower) if compares_ids || at_election.is_empty() => lower.clone(),
@@ -195,8 +195,12 @@ mod tests {
         let mut see = |epoch: u64, leader: Option<&str>, a1: MemberState| {
             let members = [("a1", a1), ("a2", MemberState::Alive)];
             let reason = if leader.is_none() { "no majority" } else { "" }.to_owned();
-            let view =
-                View { observer: id("a2"), leader: leader.map(id), reason, ..crate::samples::view(epoch, &members) };
+            let view = View {
+                observer: id("a2"),
+                leader: leader.map(id),
+                reason,
+                ..quorate_cluster::samples::view(epoch, &members)
+            };
             history.snapshot(&view, false).leaderships.clone()
         };
         see(1, Some("a1"), MemberState::Alive);
@@ -222,7 +226,8 @@ mod tests {
             let mut history = ClusterHistory::new(true, None);
             let id = |name: &str| MemberId::new(name).unwrap();
             let members = [("a1", MemberState::Alive), ("a2", before)];
-            let view = View { observer: id(observer), leader: Some(id("a2")), ..crate::samples::view(1, &members) };
+            let view =
+                View { observer: id(observer), leader: Some(id("a2")), ..quorate_cluster::samples::view(1, &members) };
             history.snapshot(&view, false);
             let last_release = how.map(|how| (id("a2"), how));
             let view = View { leader: Some(id("a1")), last_release, ..view };

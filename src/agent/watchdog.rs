@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
+use quorate_peer::replica::Replica;
 use tokio::sync::mpsc;
 
 use super::request::{self, Message};
-use crate::peer::replica::Replica;
 
 /// The longest time in which a healthy agent answers. A busy machine may need long, and the watchdog has its own
 /// timeout.

@@ -15,28 +15,30 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use chrono::{DateTime, Utc};
+use quorate_core::state::Summary;
 
-pub(crate) use self::states::without_task as states_without_task;
-pub(crate) use self::zones::need_definitions;
+pub use self::states::without_task as states_without_task;
+pub use self::zones::need_definitions;
 use super::bodies::{Cluster, ClusterTasksBody, ProblemBody, Subject, TaskObject};
-use crate::state::Summary;
 
 /// The most names that a text lists.
 const NAMED_MAX: usize = 8;
 
 /// The answers from which the list is made. `Err` has the reason why one is missing.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Answers<'a> {
+pub struct Answers<'a> {
     /// With the health of the members.
-    pub(crate) cluster: &'a Cluster,
-    pub(crate) tasks: Result<&'a ClusterTasksBody, &'a str>,
-    pub(crate) states: Result<&'a [Summary], &'a str>,
+    pub cluster: &'a Cluster,
+    /// The tasks, or why they could not be read.
+    pub tasks: Result<&'a ClusterTasksBody, &'a str>,
+    /// The Terraform states, or why they could not be read.
+    pub states: Result<&'a [Summary], &'a str>,
     /// May be empty unless [`need_definitions`].
-    pub(crate) definitions: &'a [TaskObject],
+    pub definitions: &'a [TaskObject],
 }
 
 /// Everything that needs a person, the most urgent first.
-pub(crate) fn problems(answers: Answers<'_>, now: DateTime<Utc>) -> Vec<ProblemBody> {
+pub fn problems(answers: Answers<'_>, now: DateTime<Utc>) -> Vec<ProblemBody> {
     let Answers { cluster, tasks, states, definitions } = answers;
     let mut found = members::problems(cluster, now);
     found.extend(zones::problem(cluster, definitions));
@@ -95,7 +97,7 @@ fn wording(problem: &ProblemBody) -> Vec<String> {
 }
 
 /// Such as `a, b, c and 40 more`.
-pub(crate) fn listed(names: &[impl AsRef<str>]) -> String {
+pub fn listed(names: &[impl AsRef<str>]) -> String {
     let first: Vec<&str> = names.iter().take(NAMED_MAX).map(AsRef::as_ref).collect();
     match names.len() - first.len() {
         0 => first.join(", "),

@@ -34,6 +34,9 @@ mod sync;
 mod tasks;
 mod wait;
 
+pub use quorate_core::roster::Differs;
+use quorate_core::state::Summary;
+
 pub use self::access::{
     AccessBody, TokenBody, TokenMade, TokenRevoked, TokenRole, TokenSelf, TokenText, TokenWanted, Tokens,
 };
@@ -50,7 +53,7 @@ pub use self::inputs::InputsBody;
 pub use self::inventories::{InventoryBody, LeftOutBody, UnmatchedNameBody};
 pub use self::keyring::{Keyring, KeyringChanged, KeyringKey, KeyringMember, NamedKey};
 pub use self::leadership::{ClusterVersionBody, LeadershipBody, MemberHealthBody, ReplicationFaultBody, WitnessBody};
-pub(crate) use self::log_notice::LogNotice;
+pub use self::log_notice::LogNotice;
 pub use self::manual::{DestroyResult, InspectResult, TerraformResult, TerraformWanted};
 pub use self::members::{ForceLeaveWanted, Left};
 pub use self::pause::{PauseBody, PauseStatus, PauseWanted};
@@ -69,8 +72,6 @@ pub use self::tasks::{
     TrialPlan,
 };
 pub use self::wait::{AwaitedTask, InstanceBody, InstanceTask, WaitBody};
-pub use crate::roster::Differs;
-use crate::state::Summary;
 
 /// `GET /v1/status/cluster`; with `details`, `GET /v1/cluster`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,11 +1,12 @@
 //! Feeds arbitrary bytes to the API as a request, for `fuzz/` and `tests/fuzz_brief.rs`.
 
+use quorate_agent::handle::{ApiRequest, Caller};
+use quorate_core::definition::duration;
+use quorate_core::state::Content;
+
 use super::handlers::query::{flag, form_pairs};
 use super::handlers::{executors, patch};
 use super::routes::Operation;
-use crate::agent::handle::{ApiRequest, Caller};
-use crate::definition::duration;
-use crate::state::Content;
 
 /// Answers a request: the method, a space, the target, a line break, the body. Returns whether anything accepted the
 /// body.

@@ -8,11 +8,11 @@ use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
 /// The request header with which a client accepts a wrapped response.
-pub(crate) const HEADER: &str = "x-quorate-heartbeat";
+pub const HEADER: &str = "x-quorate-heartbeat";
 /// The value of that header: the version of the format.
-pub(crate) const VERSION: &str = "1";
+pub const VERSION: &str = "1";
 /// The content type of a wrapped response.
-pub(crate) const MEDIA_TYPE: &str = "application/vnd.quorate.heartbeat";
+pub const MEDIA_TYPE: &str = "application/vnd.quorate.heartbeat";
 /// One heartbeat.
 pub(crate) const BEAT: Bytes = Bytes::from_static(b"\n");
 
@@ -21,16 +21,19 @@ const LINE_MAX: usize = 4096;
 
 /// The parts of a response head that the CLI reads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Head {
-    pub(crate) status: u16,
+pub struct Head {
+    /// The HTTP status code.
+    pub status: u16,
     /// Whether an agent without a leader answered from its own data.
-    pub(crate) stale: bool,
+    pub stale: bool,
 }
 
 /// A part of the real response.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Frame {
+pub enum Frame {
+    /// The status and headers of the response.
     Head(Head),
+    /// A part of the response body.
     Data(Bytes),
     /// Marks the response as complete. A proxy may pass on a truncated body as if it were whole.
     End,
@@ -61,22 +64,23 @@ impl Frame {
 /// The error for a body that is not a sequence of frames.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("its response has an invalid frame")]
-pub(crate) struct InvalidFrame;
+pub struct InvalidFrame;
 
 /// Splits a wrapped body into frames. A data frame is returned in the pieces in which it arrives.
 #[derive(Debug, Default)]
-pub(crate) struct Decoder {
+pub struct Decoder {
     buffer: BytesMut,
     data_left: usize,
 }
 
 impl Decoder {
-    pub(crate) fn push(&mut self, bytes: &[u8]) {
+    /// Appends received bytes.
+    pub fn push(&mut self, bytes: &[u8]) {
         self.buffer.extend_from_slice(bytes);
     }
 
     /// Returns the next frame, or `None` if more bytes are needed.
-    pub(crate) fn next_frame(&mut self) -> Result<Option<Frame>, InvalidFrame> {
+    pub fn next_frame(&mut self) -> Result<Option<Frame>, InvalidFrame> {
         while self.data_left == 0 {
             let Some(length) = self.buffer.iter().position(|byte| *byte == b'\n') else {
                 return if self.buffer.len() > LINE_MAX { Err(InvalidFrame) } else { Ok(None) };

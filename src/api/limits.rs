@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-pub use crate::listener::Limits;
+pub use quorate_base::listener::Limits;
 
 /// The limits for runs: each step of a run has one or two connections, and tens of steps may be in progress. Other
 /// local programs can connect too. At the limit, idle connections are closed first, and those of runs are not idle.
@@ -54,19 +54,20 @@ pub(crate) struct Body {
 pub(super) const BODY: Body = Body { bytes: 1 << 20, within: Duration::from_secs(15) };
 
 /// The limits for a request about a Terraform state that is sent to the leader as one message.
-pub(super) const STATE_BODY: Body = Body { bytes: crate::state::WHOLE_MAX, within: Duration::from_mins(1) };
+pub(super) const STATE_BODY: Body = Body { bytes: quorate_core::state::WHOLE_MAX, within: Duration::from_mins(1) };
 
 /// The limits for a task with its module in base64.
-pub(super) const DEPLOY_BODY: Body = Body { bytes: crate::revision::FILES_SIZE_MAX / 3 * 4 + BODY.bytes, ..STATE_BODY };
+pub(super) const DEPLOY_BODY: Body =
+    Body { bytes: quorate_core::revision::FILES_SIZE_MAX / 3 * 4 + BODY.bytes, ..STATE_BODY };
 
 /// The limits for a new Terraform state.
-pub(super) const STATE_CONTENT: Body = Body { bytes: crate::state::CONTENT_MAX, within: Duration::from_mins(5) };
+pub(super) const STATE_CONTENT: Body = Body { bytes: quorate_core::state::CONTENT_MAX, within: Duration::from_mins(5) };
 
 /// The limits for a call between agents about a state. It has the same content, and the caller and purpose.
 pub(super) const STATE_CALL_BODY: Body = Body { bytes: STATE_BODY.bytes + (64 << 10), ..STATE_BODY };
 
 /// The limits for one piece of a snapshot.
-pub(super) const SNAPSHOT_BODY: Body = Body { bytes: crate::agent::backup::PIECE, within: Duration::from_mins(1) };
+pub(super) const SNAPSHOT_BODY: Body = Body { bytes: quorate_agent::backup::PIECE, within: Duration::from_mins(1) };
 
 /// Longest time for which a request of a run is repeated while there is no leader, whatever its own `retry_window` is.
 pub(super) const RETRY_WINDOW_MAX: Duration = Duration::from_mins(10);
@@ -98,7 +99,7 @@ pub(super) const WAIT_MAX: Duration = Duration::from_mins(10);
 pub(super) const WAIT_DEFAULT: Duration = Duration::from_mins(5);
 
 /// Timeout of a command to the agent.
-pub(super) const COMMAND_TIMEOUT: Duration = crate::agent::handle::REQUEST_TIMEOUT;
+pub(super) const COMMAND_TIMEOUT: Duration = quorate_agent::handle::REQUEST_TIMEOUT;
 
 /// How long a request that ends a run waits for that end. It is less than [`COMMAND_TIMEOUT`], so that there is time
 /// for the answer.

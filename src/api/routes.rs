@@ -21,7 +21,13 @@ mod operation;
 mod reference;
 mod route;
 
-pub(crate) use self::endpoint::Endpoint;
+use quorate_agent::access::USED_PATH;
+use quorate_agent::driver::files::DIFFERENCES_PATH;
+use quorate_agent::keyring::PATH as KEYRING_PATH;
+use quorate_agent::member_health::PATH as VITALS_PATH;
+use quorate_run::state::service::PATH as STATE_PATH;
+
+pub use self::endpoint::Endpoint;
 pub(crate) use self::operation::Operation;
 use self::route::{
     ADMIN, ADMIN_NAMED, ADMIN_TASK, ADMIN_WHOLE, BY_METHOD, OPERATE, OPERATE_TASK, OPERATE_WHOLE, READ, READ_TASK,
@@ -36,11 +42,6 @@ use super::handlers::{
 use super::handlers::{state_resources, wait};
 use super::limits::{DEPLOY_BODY, SNAPSHOT_BODY, STATE_BODY, STATE_CALL_BODY, STATE_CONTENT};
 use super::ui;
-use crate::agent::access::USED_PATH;
-use crate::agent::driver::files::DIFFERENCES_PATH;
-use crate::agent::keyring::PATH as KEYRING_PATH;
-use crate::agent::member_health::PATH as VITALS_PATH;
-use crate::run::state::service::PATH as STATE_PATH;
 
 /// The label of all requests about one Terraform state.
 const STATE: &str = "/v1/cluster/state/{name}";
@@ -135,7 +136,7 @@ routes! {
     POST "/v1/tasks/{name}/run", RUN_TASK => leader async tasks::run, OPERATE_TASK, [slashes, audit("task.run")] =>
         describe("runTask", "Run a task now; an addition to CTS")
             .flag("force", "true: run although the cluster is paused or the window of the task is closed.")
-            .answers::<crate::api::bodies::RunRequested>(202, "It runs, or runs next.")
+            .answers::<crate::bodies::RunRequested>(202, "It runs, or runs next.")
             .fails(&[404, 409, 500]);
     POST "/v1/tasks/{name}/cancel", CANCEL_TASK => leader async cancel::cancel, OPERATE_TASK,
         [slashes, audit("task.cancel")] =>

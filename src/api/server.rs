@@ -40,6 +40,9 @@ use actix_http::body::MessageBody;
 use actix_service::{IntoServiceFactory, Service, ServiceFactory, map_config};
 use actix_web::dev::{AppConfig, ServiceResponse};
 use actix_web::rt::{System, SystemRunner};
+use quorate_agent::handle::MetricsText;
+use quorate_base::clock;
+use quorate_peer::keepalive::set_keepalive;
 use rustix::net::sockopt;
 use tokio::net::{TcpListener, TcpStream, UnixListener};
 use tokio::sync::Notify;
@@ -50,9 +53,6 @@ use self::connections::{Client, CloseReason, Id, Table};
 use self::listen::Listener;
 use self::stream::{Stream, TableEntry, Watched};
 use super::limits::{self, Limits};
-use crate::agent::handle::MetricsText;
-use crate::clock;
-use crate::peer::keepalive::set_keepalive;
 
 /// A listener with its TLS settings and limits.
 #[derive(Debug)]

@@ -3,5 +3,5 @@
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    quorate::guardian::main()
+    quorate_guardian::main()
 }

@@ -5,13 +5,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
+use quorate_core::definition::duration;
 
 use super::client_error::ClientError;
 use super::env;
 use super::output::print_stderr;
 use super::tls::Trust;
 use super::token_source::Token;
-use crate::definition::duration;
 
 /// The default address of an agent.
 pub(super) const DEFAULT: &str = "http://localhost:8558";

@@ -13,6 +13,10 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use quorate_api::Endpoint;
+use quorate_api::bodies::{ErrorBody, ErrorCode, Failure};
+use quorate_api::endpoints::GET_EXECUTORS;
+use quorate_base::tls::TlsProblem;
 use reqwest::{RequestBuilder, StatusCode};
 use serde_json::Value;
 use tokio::runtime::Runtime;
@@ -25,10 +29,6 @@ use super::client_error::ClientError;
 use super::color::{clean, clean_lines};
 use super::leader_wait::LeaderWait;
 use super::token_source::Token;
-use crate::api::Endpoint;
-use crate::api::bodies::{ErrorBody, ErrorCode, Failure};
-use crate::api::endpoints::GET_EXECUTORS;
-use crate::tls::TlsProblem;
 
 /// Timeout of an answer: the agent itself needs up to 65 s for commands.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(75);
@@ -383,7 +383,7 @@ mod tests {
     fn a_refusal_has_its_reason_and_the_request() {
         let status = StatusCode::BAD_REQUEST;
         let (message, request_id) = ("no".to_owned(), Some("r-1".to_owned()));
-        let code = crate::api::bodies::ErrorCode::Invalid;
+        let code = quorate_api::bodies::ErrorCode::Invalid;
         let refusal = ClientError::Refusal { status, code, message, request_id, hint: String::new(), change: None };
         assert_eq!(refusal.with_reason(), "400 Bad Request: no, see logs for more details (Request ID: r-1)");
         assert_eq!(refusal.to_string(), "request returned 400 status code with error: no");

@@ -1,13 +1,13 @@
 //! Errors of requests to an agent, as text.
 
+use quorate_agent::handle::AskError;
+use quorate_api::bodies::ErrorCode;
+use quorate_base::tls::TlsProblem;
 use reqwest::StatusCode;
 
 use super::color::clean_lines;
 use super::tls::explain;
 use super::token_source::TokenError;
-use crate::agent::handle::AskError;
-use crate::api::bodies::ErrorCode;
-use crate::tls::TlsProblem;
 
 /// Why a request to an agent failed.
 #[derive(Debug, thiserror::Error)]

@@ -1,7 +1,8 @@
 //! Colours for terminals, and removal of control characters from text of other machines.
 
+use quorate_base::plain_text::is_control;
+
 use super::{env, output};
-use crate::plain_text::is_control;
 
 /// The meaning of a text, from which its colour follows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

@@ -5,17 +5,17 @@ mod init;
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
+use quorate_config::{Program, REPORT_WIDTH, Settings};
+use quorate_core::definition::spec::Work;
+use quorate_daemon::preflight::{self, StartResources};
+use quorate_daemon::start_problem::StartProblem;
+use quorate_daemon::{inventories, stored_id};
+use quorate_terraform::binary::{self, BinaryError};
 
 use super::config_args::ConfigArgs;
 use super::env::Environment;
 use super::exit::Exit;
 use super::output::{Failure, print_stdout};
-use crate::config::{self, Program, REPORT_WIDTH, Settings};
-use crate::daemon::preflight::{self, StartResources};
-use crate::daemon::start_problem::StartProblem;
-use crate::daemon::{inventories, stored_id};
-use crate::definition::spec::Work;
-use crate::terraform::binary::{self, BinaryError};
 
 /// Commands about the configuration.
 #[derive(Debug, Subcommand)]
@@ -61,7 +61,7 @@ fn check(args: &CheckArgs) -> ExitCode {
     }
     let world = Environment::read();
     let mut check =
-        config::check(&args.config.files, &args.config.overrides(), &world.env, &world.hostname, &world.cwd);
+        quorate_config::check(&args.config.files, &args.config.overrides(), &world.env, &world.hostname, &world.cwd);
     if let Some(settings) = &mut check.settings {
         let kept = stored_id::keep(settings);
         if let Some(summary) = &mut check.summary {

@@ -3,8 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-
-use crate::config::Overrides;
+use quorate_config::Overrides;
 
 /// The flags that select and override the configuration.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Args)]

@@ -4,16 +4,16 @@
 use std::time::Duration;
 
 use clap::Args;
+use quorate_api::bodies::{Cluster, DrainWanted, Drained, Executors};
+use quorate_api::endpoints::{DRAIN, GET_CLUSTER, GET_EXECUTORS};
+use quorate_base::clock;
+use quorate_core::definition::duration;
 use serde_json::json;
 
 use super::address::Address;
 use super::client::Client;
 use super::color::clean;
 use super::output::{Failure, pretty, print_stdout};
-use crate::api::bodies::{Cluster, DrainWanted, Drained, Executors};
-use crate::api::endpoints::{DRAIN, GET_CLUSTER, GET_EXECUTORS};
-use crate::clock;
-use crate::definition::duration;
 
 /// Interval of the requests while waiting.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

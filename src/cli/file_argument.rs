@@ -6,7 +6,7 @@ use std::os::fd::AsFd as _;
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
-use crate::text_file::{self, ReadError};
+use quorate_base::text_file::{self, ReadError};
 
 /// Opens a file or standard input.
 pub(super) fn open(path: &Path) -> io::Result<File> {

@@ -1,6 +1,9 @@
 //! `quorate inventory`.
 
 use clap::{Args, Subcommand};
+use quorate_api::bodies::{InventoryBody, UnmatchedNameBody};
+use quorate_api::endpoints::{GET_INVENTORY, REFRESH_INVENTORY};
+use quorate_base::clock;
 use serde_json::{Map, Value, json};
 
 use super::address::Address;
@@ -9,9 +12,6 @@ use super::color::{Color, clean};
 use super::output::{Failure, pretty, print_stdout};
 use super::table::{Table, plain};
 use super::time;
-use crate::api::bodies::{InventoryBody, UnmatchedNameBody};
-use crate::api::endpoints::{GET_INVENTORY, REFRESH_INVENTORY};
-use crate::clock;
 
 /// Commands about inventories.
 #[derive(Debug, Subcommand)]

@@ -5,6 +5,11 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
+use quorate_api::Endpoint;
+use quorate_api::bodies::{Keyring, KeyringChanged, KeyringMember};
+use quorate_api::endpoints::{GET_KEYRING, INSTALL_KEY, REMOVE_KEY, USE_KEY};
+use quorate_base::text_file::{self, SECRET_MAX};
+use quorate_core::keyring::{key_of_text, key_text};
 use serde_json::{Value, json};
 
 use super::address::Address;
@@ -15,11 +20,6 @@ use super::keygen;
 use super::list_args::ListArgs;
 use super::output::{Failure, pretty, print_message, print_stdout};
 use super::table::{Table, cell, plain};
-use crate::api::Endpoint;
-use crate::api::bodies::{Keyring, KeyringChanged, KeyringMember};
-use crate::api::endpoints::{GET_KEYRING, INSTALL_KEY, REMOVE_KEY, USE_KEY};
-use crate::keyring::{key_of_text, key_text};
-use crate::text_file::{self, SECRET_MAX};
 
 /// Commands about keys.
 #[derive(Debug, Subcommand)]
@@ -229,8 +229,9 @@ fn create(file: &Path, key: &str) -> std::io::Result<bool> {
 
 #[cfg(test)]
 mod tests {
+    use quorate_api::bodies::KeyringKey;
+
     use super::*;
-    use crate::api::bodies::KeyringKey;
 
     fn member(id: &str, unknown: Option<&str>) -> KeyringMember {
         let unknown = unknown.map(str::to_owned);

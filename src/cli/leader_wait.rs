@@ -3,9 +3,10 @@
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use quorate_base::clock;
+use quorate_core::definition::duration;
+
 use super::output::print_stderr;
-use crate::clock;
-use crate::definition::duration;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 

@@ -2,6 +2,9 @@
 
 use chrono::{DateTime, FixedOffset};
 use clap::Args;
+use quorate_api::bodies::{Cluster, LeadershipBody};
+use quorate_api::endpoints::GET_CLUSTER;
+use quorate_base::clock;
 use serde_json::json;
 
 use super::address::Address;
@@ -10,9 +13,6 @@ use super::color::{Color, Style};
 use super::output::{Failure, pretty, print_stdout};
 use super::table::{Table, cell, plain};
 use super::time;
-use crate::api::bodies::{Cluster, LeadershipBody};
-use crate::api::endpoints::GET_CLUSTER;
-use crate::clock;
 
 /// Lines of one reason.
 const REASON_LINES: usize = 3;

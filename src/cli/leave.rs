@@ -3,6 +3,8 @@
 use std::io::{BufRead as _, IsTerminal as _};
 
 use clap::Args;
+use quorate_api::bodies::{Cluster, ForceLeaveWanted, Left, SteppedDown};
+use quorate_api::endpoints::{FORCE_LEAVE, GET_CLUSTER, LEAVE, STEP_DOWN};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde_json::{Value, json};
 
@@ -11,8 +13,6 @@ use super::client::Client;
 use super::color::clean;
 use super::confirm::Approval;
 use super::output::{Failure, pretty, print_stdout};
-use crate::api::bodies::{Cluster, ForceLeaveWanted, Left, SteppedDown};
-use crate::api::endpoints::{FORCE_LEAVE, GET_CLUSTER, LEAVE, STEP_DOWN};
 
 /// Flags of `leave`.
 #[derive(Debug, Args)]

@@ -2,6 +2,9 @@
 
 use chrono::{DateTime, FixedOffset};
 use clap::Args;
+use quorate_api::bodies::{Cluster, ExecutorBody, Executors, Member};
+use quorate_api::endpoints::{GET_CLUSTER, GET_EXECUTORS};
+use quorate_base::clock;
 
 use super::address::Address;
 use super::client::Client;
@@ -11,9 +14,6 @@ use super::output::{Failure, pretty, print_stdout};
 use super::table::{Table, cell, plain, yes};
 use super::watch::{RenderedReport, watch};
 use super::{status, time};
-use crate::api::bodies::{Cluster, ExecutorBody, Executors, Member};
-use crate::api::endpoints::{GET_CLUSTER, GET_EXECUTORS};
-use crate::clock;
 
 /// Flags of `members`.
 #[derive(Debug, Args)]
@@ -148,7 +148,7 @@ cts-03  down   yes    no      -            10.0.0.3:8559   10.0.0.3:8558  0.1.0 
     fn the_cluster_version_follows_with_the_agents_that_hold_it_down() {
         let (mut cluster, now) = status::samples::sample();
         let held_by = vec!["cts-02".to_owned(), "cts-03".to_owned()];
-        let version = crate::api::bodies::ClusterVersionBody { version: 1, newest: 6, held_by, too_old: Vec::new() };
+        let version = quorate_api::bodies::ClusterVersionBody { version: 1, newest: 6, held_by, too_old: Vec::new() };
         cluster.details.as_mut().unwrap().cluster_version = Some(version);
         let text = render(&cluster, &[], now, Color { enabled: false });
         assert!(text.ends_with("\n\nVersion  cluster version 1; held below 6 by cts-02, cts-03\n"), "{text}");

@@ -2,10 +2,11 @@
 
 use std::io::{ErrorKind, IsTerminal, Write};
 
+use quorate_base::plain_text;
+
 use super::color::clean_shown;
 use super::exit::Exit;
 use super::program::Program;
-use crate::plain_text;
 
 /// The error of a command.
 #[derive(Debug, thiserror::Error)]

@@ -2,6 +2,11 @@
 
 use chrono::{DateTime, FixedOffset};
 use clap::Args;
+use quorate_api::Endpoint;
+use quorate_api::bodies::{PauseBody, PauseStatus, PauseWanted};
+use quorate_api::endpoints::{GET_PAUSE, PAUSE, RESUME};
+use quorate_base::clock;
+use quorate_core::definition::duration;
 use serde_json::json;
 
 use super::address::Address;
@@ -11,11 +16,6 @@ use super::output::{Failure, pretty, print_stdout};
 use super::status::sync;
 use super::table::WIDTH;
 use super::time;
-use crate::api::Endpoint;
-use crate::api::bodies::{PauseBody, PauseStatus, PauseWanted};
-use crate::api::endpoints::{GET_PAUSE, PAUSE, RESUME};
-use crate::clock;
-use crate::definition::duration;
 
 /// Flags of `pause`.
 #[derive(Debug, Args)]

@@ -4,7 +4,7 @@
 use std::ffi::OsStr;
 use std::path::Path;
 
-use crate::build_commit;
+use quorate_base::build_commit;
 
 /// The name and version of CTS that this program is compatible with.
 const CTS: &str = "consul-terraform-sync";

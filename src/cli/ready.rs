@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use clap::Args;
+use quorate_api::endpoints::{GET_LIVE, GET_READY};
+use quorate_base::clock;
+use quorate_core::definition::duration;
 use serde::Deserialize;
 
 use super::address::Address;
 use super::client::Client;
 use super::color::clean;
 use super::output::{Failure, pretty, print_stdout};
-use crate::api::endpoints::{GET_LIVE, GET_READY};
-use crate::clock;
-use crate::definition::duration;
 
 /// Interval of the requests while waiting.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);

@@ -1,13 +1,13 @@
 //! `quorate reload`.
 
 use clap::Args;
+use quorate_api::bodies::Reloaded as Body;
+use quorate_api::endpoints::RELOAD;
 
 use super::address::Address;
 use super::client::Client;
 use super::color::clean;
 use super::output::{Failure, pretty, print_stdout};
-use crate::api::bodies::Reloaded as Body;
-use crate::api::endpoints::RELOAD;
 
 /// Flags of `reload`.
 #[derive(Debug, Args)]
@@ -69,8 +69,9 @@ fn text(body: &Body) -> String {
 mod tests {
     use std::collections::BTreeMap;
 
+    use quorate_api::bodies::Differs;
+
     use super::*;
-    use crate::api::bodies::Differs;
 
     #[test]
     fn a_deleted_task_does_not_wait() {

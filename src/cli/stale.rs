@@ -1,9 +1,9 @@
 //! Output while there is no leader: the last known tasks and their age.
 
 use chrono::{DateTime, FixedOffset};
+use quorate_api::bodies::ClusterTasksBody;
 
 use super::time;
-use crate::api::bodies::ClusterTasksBody;
 
 /// The age of the answer as text; `None`: it is the leader's. `leader`: one that is known, but did not answer.
 pub(super) fn age(tasks: &ClusterTasksBody, leader: Option<&str>, now: DateTime<FixedOffset>) -> Option<String> {

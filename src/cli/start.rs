@@ -1,16 +1,16 @@
-//! `quorate start`: the flags of an agent, which [`crate::daemon`] runs.
+//! `quorate start`: the flags of an agent, which [`quorate_daemon`] runs.
 
 use std::io::IsTerminal as _;
 use std::process::ExitCode;
 
 use clap::{ArgAction, Args};
+use quorate_agent::settings::Mode;
+use quorate_config::REPORT_WIDTH;
+use quorate_daemon::Refused;
 
 use super::config_args::ConfigArgs;
 use super::exit::Exit;
 use super::output::{Failure, print_stderr};
-use crate::agent::settings::Mode;
-use crate::config::REPORT_WIDTH;
-use crate::daemon::{self, Refused};
 
 /// Flags of `start`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Args)]
@@ -62,8 +62,8 @@ pub fn run(args: &StartArgs) -> ExitCode {
             print_stderr(&format!("==> Warning: {flag} has no effect: it is only for CTS"));
         }
     }
-    let flags = daemon::Flags { auto_reload: args.auto_reload_config, paused: args.paused };
-    let exit = match daemon::run(&args.config.files, args.config.overrides(), args.mode(), flags) {
+    let flags = quorate_daemon::Flags { auto_reload: args.auto_reload_config, paused: args.paused };
+    let exit = match quorate_daemon::run(&args.config.files, args.config.overrides(), args.mode(), flags) {
         Ok(exit) => exit,
         Err(Refused::Configuration(report)) => {
             print_stderr(&report.render(std::io::stderr().is_terminal(), REPORT_WIDTH));

@@ -6,6 +6,12 @@ use std::path::{Path, PathBuf};
 
 use chrono::{DateTime, FixedOffset};
 use clap::{Args, Subcommand};
+use quorate_api::bodies::{States, TaskState};
+use quorate_api::endpoints::{DISMISS_STATE, GET_STATE, GET_STATE_HISTORY, GET_STATES, PUSH_STATE, RESTORE_STATE};
+use quorate_base::clock;
+use quorate_base::text_file::ReadError;
+use quorate_core::state::holds::size_warning;
+use quorate_core::state::{CONTENT_MAX, SetAsideSummary, Summary, VersionSummary};
 
 use super::address::Address;
 use super::client::Client;
@@ -14,12 +20,6 @@ use super::list_args::ListArgs;
 use super::output::{Failure, pretty, print_stderr, print_stdout, print_stdout_bytes};
 use super::table::{Table, cell, plain};
 use super::time;
-use crate::api::bodies::{States, TaskState};
-use crate::api::endpoints::{DISMISS_STATE, GET_STATE, GET_STATE_HISTORY, GET_STATES, PUSH_STATE, RESTORE_STATE};
-use crate::clock;
-use crate::state::holds::size_warning;
-use crate::state::{CONTENT_MAX, SetAsideSummary, Summary, VersionSummary};
-use crate::text_file::ReadError;
 
 /// Lines of the note about a state that was not saved. It contains a command, which must not be cut.
 const ERRORED_LINES: usize = 8;
@@ -311,9 +311,10 @@ pub(super) fn size(bytes: u64) -> String {
 
 #[cfg(test)]
 mod tests {
+    use quorate_core::state::LockSummary;
+
     use super::super::status::samples::sample;
     use super::*;
-    use crate::state::LockSummary;
 
     const NO_COLOUR: Color = Color { enabled: false };
 
@@ -343,7 +344,7 @@ mod tests {
             agent: "cts-02".to_owned(),
             path,
             found_ms: 0,
-            orphaned: crate::state::Unencoded(None),
+            orphaned: quorate_core::state::Unencoded(None),
             text: "task fw: a run of cts-02 could not save its state".to_owned(),
             command,
         };

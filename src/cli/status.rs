@@ -16,8 +16,14 @@ mod tests;
 
 use chrono::{DateTime, FixedOffset};
 use clap::Args;
+use quorate_api::bodies::{AccessBody, Cluster, ClusterTasksBody, ExecutorBody, ProblemBody, WitnessBody};
+use quorate_base::clock;
 use serde_json::Value;
 
+use self::attention::Section;
+pub(super) use self::holds::holds;
+use self::tasks::task_table;
+pub(super) use self::tasks::{activity, add_reason, ended, run_took, status, status_style};
 use super::address::Address;
 use super::client::Client;
 use super::client_error::ClientError;
@@ -27,13 +33,6 @@ use super::stale;
 use super::table::{Cell, Table, WIDTH, cell, plain, wrap, yes};
 use super::time;
 use super::watch::{RenderedReport, watch};
-use crate::api::bodies::{AccessBody, Cluster, ClusterTasksBody, ExecutorBody, ProblemBody, WitnessBody};
-use crate::clock;
-
-use self::attention::Section;
-pub(super) use self::holds::holds;
-use self::tasks::task_table;
-pub(super) use self::tasks::{activity, add_reason, ended, run_took, status, status_style};
 
 /// Width of the column with the names of lines.
 const INDENT: usize = 9;

@@ -26,9 +26,14 @@ use std::collections::BTreeMap;
 
 use chrono::{DateTime, FixedOffset};
 use clap::{Args, Subcommand};
+use quorate_api::bodies::{ClusterTaskBody, ClusterTasksBody, DriftBody, PlanBody, TaskChange};
+use quorate_api::endpoints::GET_CLUSTER_TASKS;
+use quorate_base::clock;
+use quorate_core::definition::cron::Upcoming;
 use serde_json::Value;
 
 pub(super) use self::follow::current;
+use self::names::one_name;
 use super::address::Address;
 use super::client::Client;
 use super::color::{Color, Style, clean};
@@ -38,12 +43,6 @@ use super::stale;
 use super::status::{activity, add_reason, ended, holds, run_took, status, status_style, sync};
 use super::table::{Table, WIDTH, cell, plain, wrap, yes};
 use super::time;
-use crate::api::bodies::{ClusterTaskBody, ClusterTasksBody, DriftBody, PlanBody, TaskChange};
-use crate::api::endpoints::GET_CLUSTER_TASKS;
-use crate::clock;
-use crate::definition::cron::Upcoming;
-
-use self::names::one_name;
 
 /// Maximum lines of an error. `status` shows fewer.
 const ERROR_LINES: usize = 20;

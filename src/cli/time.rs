@@ -1,8 +1,7 @@
 //! Times and durations as people write and read them.
 
 use chrono::{DateTime, FixedOffset, TimeDelta};
-
-use crate::definition::duration;
+use quorate_core::definition::duration;
 
 /// Converts days and weeks to hours, because agents before 0.4 read only Go's units.
 pub(super) fn in_hours(text: &str) -> String {

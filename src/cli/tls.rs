@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use crate::tls::{Authorities, Client, TlsProblem};
+use quorate_base::tls::{Authorities, Client, TlsProblem};
 
 /// The trusted authorities and the client certificate.
 #[derive(Debug, PartialEq, Eq)]

@@ -7,6 +7,12 @@ use std::path::PathBuf;
 
 use chrono::{DateTime, FixedOffset};
 use clap::{Args, Subcommand};
+use quorate_api::bodies::{TokenBody, TokenMade, TokenSelf, TokenText, Tokens};
+use quorate_api::endpoints::{
+    BOOTSTRAP_TOKEN, CREATE_TOKEN, GET_OWN_TOKEN, GET_TOKEN, GET_TOKENS, REVOKE_TOKEN, ROTATE_TOKEN,
+};
+use quorate_base::clock;
+use quorate_config::Overrides;
 use serde_json::{Value, json};
 
 use super::address::Address;
@@ -20,12 +26,6 @@ use super::output::{Failure, pretty, print_stderr, print_stdout};
 use super::table::{Table, cell, plain};
 use super::time;
 use super::time::in_hours;
-use crate::api::bodies::{TokenBody, TokenMade, TokenSelf, TokenText, Tokens};
-use crate::api::endpoints::{
-    BOOTSTRAP_TOKEN, CREATE_TOKEN, GET_OWN_TOKEN, GET_TOKEN, GET_TOKENS, REVOKE_TOKEN, ROTATE_TOKEN,
-};
-use crate::clock;
-use crate::config::{self, Overrides};
 
 /// Commands about tokens.
 #[derive(Debug, Subcommand)]
@@ -161,8 +161,8 @@ fn socket(args: &BootstrapArgs) -> Result<PathBuf, Failure> {
     let dir = match &args.data_dir {
         Some(dir) => dir.clone(),
         None if args.config.is_empty() => {
-            let default = PathBuf::from(config::DATA_DIR);
-            if !default.join(config::ADMIN_SOCKET).exists()
+            let default = PathBuf::from(quorate_config::DATA_DIR);
+            if !default.join(quorate_config::ADMIN_SOCKET).exists()
                 && let Ok(Some(socket)) | Err(socket) = super::client::local::find_socket()
             {
                 return Ok(socket);
@@ -171,13 +171,13 @@ fn socket(args: &BootstrapArgs) -> Result<PathBuf, Failure> {
         }
         None => {
             let overrides = Overrides::default();
-            let settings = config::load(&args.config, &overrides, &world.env, &world.hostname, &world.cwd);
+            let settings = quorate_config::load(&args.config, &overrides, &world.env, &world.hostname, &world.cwd);
             settings
-                .map_err(|report| Failure::with(Exit::Config, report.render(false, crate::config::REPORT_WIDTH)))?
+                .map_err(|report| Failure::with(Exit::Config, report.render(false, quorate_config::REPORT_WIDTH)))?
                 .data_dir
         }
     };
-    Ok(world.cwd.join(dir).join(config::ADMIN_SOCKET))
+    Ok(world.cwd.join(dir).join(quorate_config::ADMIN_SOCKET))
 }
 
 fn create(args: &CreateArgs) -> Result<(), Failure> {
@@ -374,7 +374,7 @@ mod tests {
         who.access = true;
         who.anonymous = "deny".to_owned();
         let tasks = vec!["web-*".to_owned()];
-        who.roles.push(crate::api::bodies::TokenRole { role: "operate".to_owned(), tasks });
+        who.roles.push(quorate_api::bodies::TokenRole { role: "operate".to_owned(), tasks });
         let text = render_self(&who);
         assert!(text.contains("operate for the tasks web-*") && text.contains("may do nothing"), "{text}");
     }

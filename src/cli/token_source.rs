@@ -4,9 +4,9 @@
 
 use std::path::Path;
 
-use crate::access::Secret;
-use crate::secret::SecretString;
-use crate::text_file::{self, SECRET_MAX};
+use quorate_base::secret::SecretString;
+use quorate_base::text_file::{self, SECRET_MAX};
+use quorate_core::access::Secret;
 
 /// A token to send, and where it came from.
 #[derive(Debug, Clone, PartialEq, Eq)]

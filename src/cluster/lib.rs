@@ -22,6 +22,8 @@ pub mod membership;
 mod missing;
 pub mod output;
 mod run_id;
+#[cfg(feature = "testing")]
+pub mod samples;
 pub mod settings;
 pub mod tiebreaker;
 pub mod tolerance;

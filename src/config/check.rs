@@ -3,13 +3,13 @@
 mod rollout;
 mod summary;
 
+use quorate_base::plain_text;
 use serde::Serialize;
 
 pub use self::rollout::{BlocksSummary, RolloutSummary};
 pub use self::summary::{ClusterSummary, Summary, TaskSummary};
 use super::diagnostic::{Diagnostic, Report};
 use super::settings::Settings;
-use crate::plain_text;
 
 /// The outcome of a check, for people with [`Check::render`] and for machines with serde.
 #[derive(Debug, Clone, Serialize)]
@@ -65,7 +65,7 @@ pub struct Finding {
 
 impl Finding {
     /// The words between a task and the reason why it cannot run, in a message.
-    pub(crate) const CANNOT_RUN: &str = "cannot run:";
+    pub const CANNOT_RUN: &str = "cannot run:";
 }
 
 impl From<&Diagnostic> for Finding {

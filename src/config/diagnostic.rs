@@ -8,9 +8,9 @@ use std::sync::Arc;
 use miette::{
     GraphicalReportHandler, GraphicalTheme, LabeledSpan, MietteError, NamedSource, SourceCode, SourceSpan, SpanContents,
 };
+use quorate_base::plain_text;
 
 use super::span::{SourceFile, Span};
-use crate::plain_text;
 
 /// Errors that are reported at once. A file with more is probably the wrong file.
 const ERRORS_MAX: usize = 100;

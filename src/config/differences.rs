@@ -3,14 +3,15 @@
 //!
 //! The whole list is in `docs/cts-differences.md`.
 
+use quorate_core::definition::cron::weekdays_that_cts_misreads;
+use quorate_core::definition::spec::{Condition, ModuleInput, Services, Work};
+
 use super::diagnostic::Diagnostic;
 use super::raw::RawRoot;
 use super::read::Spanned;
 use super::resolve::ConfigContext;
 use super::settings::{HTTP_ADDR, Settings};
 use super::span::Span;
-use crate::definition::cron::weekdays_that_cts_misreads;
-use crate::definition::spec::{Condition, ModuleInput, Services, Work};
 
 /// All differences, grouped by topic.
 pub(super) fn of(raw: &RawRoot, settings: &Settings, world: &ConfigContext<'_>) -> Vec<Diagnostic> {

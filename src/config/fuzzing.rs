@@ -6,12 +6,12 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use quorate_terraform::settings;
 use serde_json::Value;
 
 use super::object_context::ObjectContext;
 use super::task_object::{from_object, to_object};
 use super::{Overrides, load_text};
-use crate::terraform::settings;
 
 /// A directory that does not exist, so that no input can read a file.
 const MISSING_DIR: &str = "/nonexistent/quorate";

@@ -24,10 +24,11 @@ mod lexer;
 use std::ops::Range;
 use std::sync::Arc;
 
+use lexer::{Lexer, Reading, Token};
+
 use super::diagnostic::Diagnostic;
 use super::span::{SourceFile, Span};
 use super::tree::{Entry, Kind, Object, Value};
-use lexer::{Lexer, Reading, Token};
 
 /// Deepest nesting, where each label is a level; keeps hostile text from exhausting the stack.
 /// A real configuration has about six levels.

@@ -2,8 +2,7 @@
 
 use std::path::PathBuf;
 
-use crate::definition::spec::Buffer;
-use crate::terraform;
+use quorate_core::definition::spec::Buffer;
 
 /// The settings of the configuration that affect a task.
 #[derive(Debug, Clone, PartialEq)]
@@ -21,5 +20,5 @@ pub struct ObjectContext {
     /// Whether there are other members to watch.
     pub in_cluster: bool,
     /// The driver, with the providers that tasks may name.
-    pub terraform: terraform::Settings,
+    pub terraform: quorate_terraform::Settings,
 }

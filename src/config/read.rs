@@ -8,12 +8,12 @@ mod collections;
 mod labelled;
 mod scalar;
 
+pub(super) use collections::Many;
+pub(super) use labelled::Labelled;
+
 use super::diagnostic::{Diagnostic, Problems};
 use super::span::{Format, Span};
 use super::tree::{Entry, Kind, Object, Value};
-
-pub(super) use collections::Many;
-pub(super) use labelled::Labelled;
 
 /// A value with its places.
 #[derive(Debug, Clone, PartialEq)]
@@ -205,23 +205,23 @@ pub(super) fn nearest<'a>(word: &str, known: &[&'a str]) -> Option<&'a str> {
 macro_rules! raw {
     ($($(#[$meta:meta])* $name:ident { $($field:ident: $ty:ty = $key:literal),* $(,)? })*) => {
         /// The keys of all these blocks.
-        pub(in crate::config) const KEYS: &[&str] = &[$($($key,)*)*];
+        pub(crate) const KEYS: &[&str] = &[$($($key,)*)*];
         $(
         $(#[$meta])*
         #[derive(Debug, Clone, Default, PartialEq)]
-        pub(in crate::config) struct $name {
+        pub(crate) struct $name {
             /// Keys that exist but could not be read. They must not be reported as missing.
-            pub(in crate::config) broken: Vec<&'static str>,
-            $(pub(in crate::config) $field: Option<$crate::config::read::Spanned<$ty>>,)*
+            pub(crate) broken: Vec<&'static str>,
+            $(pub(crate) $field: Option<$crate::read::Spanned<$ty>>,)*
         }
 
-        impl $crate::config::read::Read for $name {
+        impl $crate::read::Read for $name {
             fn read(
-                value: &$crate::config::tree::Value,
+                value: &$crate::tree::Value,
                 path: &str,
-                problems: &mut $crate::config::diagnostic::Problems,
+                problems: &mut $crate::diagnostic::Problems,
             ) -> Option<Self> {
-                let object = $crate::config::read::object(value, path, problems)?;
+                let object = $crate::read::object(value, path, problems)?;
                 Some(Self::from_object(object, path, problems))
             }
 
@@ -229,7 +229,7 @@ macro_rules! raw {
                 self.broken.extend(later.broken);
                 $(match (&mut self.$field, later.$field) {
                     (Some(mine), Some(later)) => {
-                        $crate::config::read::Read::absorb(&mut mine.value, later.value);
+                        $crate::read::Read::absorb(&mut mine.value, later.value);
                         mine.span = later.span;
                         mine.key = later.key;
                     }
@@ -241,15 +241,15 @@ macro_rules! raw {
 
         impl $name {
             /// Reads a block's content.
-            pub(in crate::config) fn from_object(
-                object: &$crate::config::tree::Object,
+            pub(crate) fn from_object(
+                object: &$crate::tree::Object,
                 path: &str,
-                problems: &mut $crate::config::diagnostic::Problems,
+                problems: &mut $crate::diagnostic::Problems,
             ) -> Self {
                 let mut raw = Self::default();
-                $crate::config::read::known(object, &[$($key),*], path, problems);
+                $crate::read::known(object, &[$($key),*], path, problems);
                 $({
-                    let (read, broken) = $crate::config::read::field(object, $key, path, problems);
+                    let (read, broken) = $crate::read::field(object, $key, path, problems);
                     raw.$field = read;
                     if broken {
                         raw.broken.push($key);

@@ -10,10 +10,11 @@
 
 use std::ops::Range;
 
+use quorate_base::plain_text::is_control;
+use quorate_base::secret::{is_secret_name, looks_like_secret};
+
 use super::raw;
 use super::read::nearest;
-use crate::plain_text::is_control;
-use crate::secret::{is_secret_name, looks_like_secret};
 
 /// Blocks and keys in which any value may be a secret.
 const SECRET_BLOCKS: [&str; 9] =

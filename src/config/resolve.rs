@@ -43,19 +43,18 @@ mod work;
 use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
 
+pub(super) use buffer::api as api_buffer;
+pub(super) use paths::own_overlaps;
 use quorate_proto::MemberId;
 use quorate_proto::ids::MEMBER_ID_MAX;
+use quorate_report::logging::{LogFormat, LogLevel, LogSettings};
+pub(super) use task::{default_times, one as one_task};
 
 use super::diagnostic::{Diagnostic, Problems};
 use super::object_context::ObjectContext;
 use super::raw::RawRoot;
 use super::read::{Spanned, nearest};
 use super::settings::{ApiSettings, EnvNames, Metadata, Reporting, RunSettings, Settings, Sources};
-use crate::report::logging::{LogFormat, LogLevel, LogSettings};
-
-pub(super) use buffer::api as api_buffer;
-pub(super) use paths::own_overlaps;
-pub(super) use task::{default_times, one as one_task};
 
 /// Default of `max_parallel`, the same as in the module `task`.
 const MAX_PARALLEL: u16 = 8;
@@ -89,7 +88,7 @@ pub(super) fn settings(raw: &RawRoot, world: &ConfigContext<'_>, problems: &mut 
     service::blocks(raw, problems);
     let http_tls = api_tls::api_tls(raw, world, problems);
     let http_addr = http_addr::http_addr(raw, http_tls.as_ref(), world, problems);
-    let data_dir = world.path(raw.data_dir.as_ref().map_or(crate::config::DATA_DIR, |dir| &dir.value));
+    let data_dir = world.path(raw.data_dir.as_ref().map_or(crate::DATA_DIR, |dir| &dir.value));
     let access = access::access(raw, http_tls.as_ref(), &data_dir, problems);
     let insecure = access::exposed(raw, &http_addr, http_tls.as_ref(), access.as_ref(), problems);
     let cluster = cluster::high_availability(raw, world, problems);
@@ -127,7 +126,7 @@ pub(super) fn settings(raw: &RawRoot, world: &ConfigContext<'_>, problems: &mut 
         problems.add(Diagnostic::error(message).at(&span, "asks Vault").help(help));
     }
     let backend = terraform.backend.as_ref().is_some_and(|backend| backend.kind == "consul");
-    let queries = tasks.iter().any(|task| task.sources().contains(&crate::definition::SourceId::Consul));
+    let queries = tasks.iter().any(|task| task.sources().contains(&quorate_core::definition::SourceId::Consul));
     let witness = cluster.as_ref().is_some_and(|ha| ha.witness.is_some());
     let asked = raw.consul.is_some() || asks.consul || backend || queries || witness;
     let settings = Settings {

@@ -5,18 +5,20 @@ use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
+use quorate_base::listener::{Addr, Limits};
+use quorate_base::tls::server::Tls;
+use quorate_core::access;
+use quorate_core::definition;
+use quorate_core::task;
 use quorate_proto::MemberId;
 use quorate_proto::at_rest::Keys;
 use quorate_proto::identity::AgentRole;
+use quorate_report::logging::LogSettings;
+use quorate_report::{audit, notify, telemetry};
+use quorate_source::{consul, vault};
 
 use super::diagnostic::Diagnostic;
 use super::object_context::ObjectContext;
-use crate::listener::{Addr, Limits};
-use crate::report::logging::LogSettings;
-use crate::report::{audit, notify, telemetry};
-use crate::source::{consul, vault};
-use crate::tls::server::Tls;
-use crate::{access, cluster, definition, task, terraform};
 
 /// Port of the API.
 pub const HTTP_PORT: u16 = 8558;
@@ -51,9 +53,9 @@ pub struct Settings {
     /// In order of configuration.
     pub tasks: Vec<definition::spec::TaskSpec>,
     /// The targets and windows that tasks name.
-    pub blocks: crate::rollout::Blocks,
+    pub blocks: quorate_core::rollout::Blocks,
     /// The driver and its providers.
-    pub terraform: terraform::Settings,
+    pub terraform: quorate_terraform::Settings,
     /// The servers from which tasks get data and secrets.
     pub sources: Sources,
 }
@@ -66,7 +68,7 @@ pub struct Sources {
     /// Otherwise, the Consul of the environment or at the default address. It is only read, by tasks that are added later.
     pub default_consul: Option<consul::Settings>,
     /// The `inventory` blocks.
-    pub inventories: Vec<crate::source::inventory::Settings>,
+    pub inventories: Vec<quorate_source::inventory::Settings>,
     /// Vault, when an address is known.
     pub vault: Option<vault::Settings>,
 }
@@ -158,9 +160,9 @@ pub struct EnvNames {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HighAvailability {
     /// The settings of the cluster core.
-    pub cluster: cluster::Settings,
+    pub cluster: quorate_cluster::Settings,
     /// The profile of the timing.
-    pub profile: cluster::settings::Profile,
+    pub profile: quorate_cluster::settings::Profile,
     /// The address for gossip and control connections.
     pub bind: SocketAddr,
     /// The address for other agents. `None`: `bind` is unspecified, so the agent takes the address of this

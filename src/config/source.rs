@@ -8,10 +8,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use quorate_base::text_file::{self, ReadError};
+
 use super::diagnostic::{Diagnostic, Problems};
 use super::read::Spanned;
 use super::span::{Format, SourceFile};
-use crate::text_file::{self, ReadError};
 
 /// Maximum size of a file. A configuration has some kilobytes, so a larger file is probably the wrong one.
 pub(super) const FILE_MAX: u64 = 4 << 20;

@@ -6,6 +6,8 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use quorate_base::text_file;
+use quorate_core::definition::TaskSpec;
 use regex::bytes::Regex;
 use serde_json::{Value, json};
 
@@ -19,8 +21,6 @@ use super::source;
 use super::span::{Format, SourceFile};
 use super::task_object::whole;
 use super::{Diagnostic, Report, hcl1, json as json_text, repeated};
-use crate::definition::TaskSpec;
-use crate::{terraform, text_file};
 
 /// The ends of names of Terraform's own files, which may lie beside those of tasks.
 const OF_TERRAFORM: [&str; 4] = [".tfvars.json", ".tf.json", ".terraform.lock.hcl", ".tftest.hcl"];
@@ -159,7 +159,7 @@ fn resolve(block: &Spanned<RawTask>, path: PathBuf, mut odd: Vec<Diagnostic>, cw
         cwd: cwd.to_owned(),
         in_cluster: true,
         inventories: None,
-        terraform: terraform::Settings::default(),
+        terraform: quorate_terraform::Settings::default(),
     };
     let env = BTreeMap::new();
     let world = ConfigContext { env: &env, hostname: "", cwd };

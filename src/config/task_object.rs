@@ -8,7 +8,11 @@ mod show;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use quorate_core::definition::duration;
+use quorate_core::definition::spec::{Buffer, Condition, TaskSpec};
 use serde_json::{Map, Value};
+pub use show::to_object;
+pub(super) use show::whole;
 
 use super::diagnostic::{Problems, Severity};
 use super::json;
@@ -18,11 +22,6 @@ use super::raw::task::RawTask;
 use super::read::Spanned;
 use super::resolve::{ConfigContext, api_buffer, one_task, own_overlaps};
 use super::span::{Format, SourceFile, Span};
-use crate::definition::duration;
-use crate::definition::spec::{Buffer, Condition, TaskSpec};
-
-pub use show::to_object;
-pub(super) use show::whole;
 
 /// The fields of a task object: every key of a task, except those that confine its runs or name paths of an agent.
 const FIELDS: [&str; 32] = [

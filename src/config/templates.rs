@@ -5,10 +5,11 @@
 
 use std::collections::BTreeSet;
 
+use quorate_terraform::template::{is_template, is_template_variable, looks_like_template, variables};
+
 use super::diagnostic::{Diagnostic, Problems};
 use super::settings::EnvNames;
 use super::tree::{Kind, Object, Value};
-use crate::terraform::template::{is_template, is_template_variable, looks_like_template, variables};
 
 /// Keys with the agent's own secrets. Templates in them are filled in when the agent starts. `*` is any label.
 const AGENT_SECRET_KEYS: [&[&str]; 8] = [

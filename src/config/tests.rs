@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use quorate_cluster::settings::{LeadershipMode, Profile};
+use quorate_core::definition::spec::{Buffer, Condition, Work};
+
 use super::*;
-use crate::cluster::settings::{LeadershipMode, Profile};
-use crate::definition::spec::{Buffer, Condition, Work};
 
 mod consul;
 mod dialects;
@@ -64,7 +65,7 @@ fn the_documented_default_is_the_default() {
 fn secrets_of_notices_come_from_elsewhere_and_are_the_agents_own() {
     let text = "notify \"ops\" {\n webhook = \"https://x/{{ env \\\"FW\\\" }}\"\n secret = \"{{ env \\\"FW\\\" }}\"\n}";
     let settings = good(text);
-    let crate::report::notify::Transport::Webhook { url, secret, .. } = &settings.reporting.notify[0].transport else {
+    let quorate_report::notify::Transport::Webhook { url, secret, .. } = &settings.reporting.notify[0].transport else {
         panic!("a webhook")
     };
     assert_eq!((url.expose(), secret.clone()), ("https://x/s3cret", Some("s3cret".into())));

@@ -1,7 +1,7 @@
 //! Describes the credentials that the API requires, for the log line with its address.
 
 /// The credentials that the API requires.
-pub(super) fn required(settings: &crate::config::Settings, http: &crate::api::Settings) -> String {
+pub(super) fn required(settings: &quorate_config::Settings, http: &quorate_api::Settings) -> String {
     let certificates = http.tls.as_ref().is_some_and(|tls| tls.clients.is_some());
     let shows = if certificates { ", clients must show a certificate" } else { "" };
     match (&settings.api.access, &http.admin) {

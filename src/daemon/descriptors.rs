@@ -6,14 +6,12 @@
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use crate::api;
-
 /// Files and sockets for gossip, control connections, the store, large values, Consul, and the listener for runs.
 const NON_API_DESCRIPTORS: u64 = 2_048;
 
 /// Raises the limit of open files to what the agent may need. Returns the limits for the API, which are lower (with a
 /// warning) if the machine does not allow enough files.
-pub(super) fn make_room(wanted: api::Limits) -> api::Limits {
+pub(super) fn make_room(wanted: quorate_api::Limits) -> quorate_api::Limits {
     let needed = wanted.connections as u64 + NON_API_DESCRIPTORS;
     let now = getrlimit(Resource::Nofile);
     // `None` means that there is no limit.
@@ -43,10 +41,10 @@ pub(super) fn make_room(wanted: api::Limits) -> api::Limits {
 }
 
 /// The API gets what the other users of descriptors leave, but at least half of all.
-fn fitting(wanted: api::Limits, descriptors: u64) -> api::Limits {
+fn fitting(wanted: quorate_api::Limits, descriptors: u64) -> quorate_api::Limits {
     let left = descriptors.saturating_sub(NON_API_DESCRIPTORS).max(descriptors / 2).max(1);
     let connections = wanted.connections.min(usize::try_from(left).unwrap_or(usize::MAX));
-    api::Limits { connections, per_client: wanted.per_client.min(connections) }
+    quorate_api::Limits { connections, per_client: wanted.per_client.min(connections) }
 }
 
 #[cfg(test)]
@@ -56,7 +54,7 @@ mod tests {
     #[test]
     fn the_api_gets_the_remaining_descriptors_or_half_of_all() {
         let fits = |descriptors| {
-            let limits = fitting(api::Limits { connections: 768, per_client: 200 }, descriptors);
+            let limits = fitting(quorate_api::Limits { connections: 768, per_client: 200 }, descriptors);
             (limits.connections, limits.per_client)
         };
         assert_eq!(fits(1 << 20), (768, 200));

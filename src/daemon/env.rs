@@ -12,9 +12,8 @@ use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::os::unix::process::CommandExt as _;
 use std::sync::OnceLock;
 
+use quorate_guardian::core_dumps;
 use rustix::fs::{MemfdFlags, memfd_create};
-
-use crate::guardian::core_dumps;
 
 /// Name of the memory file with the secret variables, and the beginning of its name in `/proc/self/fd`.
 const MEMFD_NAME: &str = "quorate-environment";
@@ -28,7 +27,7 @@ const SECRET_PREFIX: &str = "TF_TOKEN_";
 static TAKEN: OnceLock<Vec<(OsString, OsString)>> = OnceLock::new();
 
 /// The value of a variable; `None` if it is absent, empty or not text.
-pub(crate) fn read(name: &str) -> Option<String> {
+pub fn read(name: &str) -> Option<String> {
     let all = all();
     let found = all.into_iter().find(|(found, _)| found == name);
     found.and_then(|(_, value)| value.into_string().ok()).filter(|value| !value.is_empty())
@@ -48,18 +47,18 @@ pub(crate) fn texts() -> BTreeMap<String, String> {
 
 /// The environment in which a configuration is read.
 #[derive(Debug)]
-pub(crate) struct Environment {
+pub struct Environment {
     /// Variables that are text.
-    pub(crate) env: BTreeMap<String, String>,
+    pub env: BTreeMap<String, String>,
     /// Host name of this machine; `localhost` if it has none.
-    pub(crate) hostname: String,
+    pub hostname: String,
     /// Relative paths start here.
-    pub(crate) cwd: std::path::PathBuf,
+    pub cwd: std::path::PathBuf,
 }
 
 impl Environment {
     /// The current environment.
-    pub(crate) fn read() -> Self {
+    pub fn read() -> Self {
         let hostname = rustix::system::uname().nodename().to_string_lossy().into_owned();
         Self {
             env: texts(),

@@ -2,15 +2,16 @@
 
 use std::sync::Arc;
 
+use quorate_config::{Finding, Settings};
+use quorate_run::runner::{Environment, lister};
+use quorate_source::inventory::Answer;
+
 use super::env;
 use super::providers::{self, AtRun, TemplateClients};
 use super::start_problem::StartProblem;
-use crate::config::{Finding, Settings};
-use crate::run::runner::{Environment, lister};
-use crate::source::inventory::Answer;
 
 /// A note for each inventory that answers, and an error for each other one.
-pub(crate) fn poll(settings: &Settings) -> Vec<Finding> {
+pub fn poll(settings: &Settings) -> Vec<Finding> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let found = runtime.map_err(Into::into).and_then(|runtime| runtime.block_on(poll_all(settings.clone())));
     found.unwrap_or_else(|error| vec![StartProblem::error(format!("no inventory was polled: {error}")).finding()])
@@ -18,7 +19,7 @@ pub(crate) fn poll(settings: &Settings) -> Vec<Finding> {
 
 async fn poll_all(mut settings: Settings) -> Result<Vec<Finding>, Box<dyn std::error::Error>> {
     // The secrets of providers are not read.
-    settings.terraform = crate::terraform::Settings::default();
+    settings.terraform = quorate_terraform::Settings::default();
     let clients = TemplateClients::of(&settings.sources).await;
     let (settings, clients) = providers::fetched(settings, &env::texts(), clients).await?;
     let environment = Environment {

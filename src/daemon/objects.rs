@@ -2,12 +2,11 @@
 
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
+use quorate_agent::handle::TaskObjects;
+use quorate_config::ObjectContext;
+use quorate_config::task_object::{from_object, to_object};
+use quorate_core::definition::TaskSpec;
 use serde_json::Value;
-
-use crate::agent::handle::TaskObjects;
-use crate::config::ObjectContext;
-use crate::config::task_object::{from_object, to_object};
-use crate::definition::TaskSpec;
 
 /// Converts task objects with the settings of this agent.
 #[derive(Debug, Clone)]

@@ -8,43 +8,39 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 
+use quorate_agent::{StartError, check};
+use quorate_api::Addr;
+use quorate_base::secret::has_secret_argument;
+use quorate_cluster::settings::LeadershipMode;
+use quorate_config::Finding;
+use quorate_config::{ADMIN_SOCKET, Settings};
+use quorate_core::definition::spec::{TaskSpec, Work};
+use quorate_core::revision::Definition;
+use quorate_report::audit::{self, LogFile};
+use quorate_report::notify;
+use quorate_report::syslog::{Socket, Syslog};
+use quorate_report::telemetry;
+use quorate_run::runner::machine::DEFAULT_PATH;
+use quorate_source::{consul, vault};
+use quorate_terraform::revision::{Sources, VariableFiles};
+use quorate_terraform::template::{self, Lookup, RunTexts};
+use quorate_terraform::{handler, module_syntax, module_variables, workspace};
+
 use super::exit::Exit;
 use super::start_problem::{StartProblem, chain};
-use crate::agent::{StartError, check};
-use crate::api;
-use crate::api::listen::Addr;
-use crate::cluster::settings::LeadershipMode;
-use crate::config::Finding;
-use crate::config::{ADMIN_SOCKET, Settings};
-use crate::definition::spec::{TaskSpec, Work};
-use crate::report::audit::{self, LogFile};
-use crate::report::notify;
-use crate::report::syslog::{Socket, Syslog};
-use crate::report::telemetry;
-use crate::revision::Definition;
-use crate::run::runner::machine::DEFAULT_PATH;
-use crate::secret::has_secret_argument;
-use crate::source::{consul, vault};
-use crate::terraform::revision::{Sources, VariableFiles};
-use crate::terraform::template::{self, Lookup, RunTexts};
-use crate::terraform::{handler, module_syntax, module_variables, workspace};
 
 /// The resources that a start will use.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct StartResources {
+pub struct StartResources {
     /// The data directory. `start` does not check it here, because it opens it next and reports its errors then.
-    pub(crate) data_dir: bool,
+    pub data_dir: bool,
     /// The addresses of the API and of gossip.
-    pub(crate) listens: bool,
+    pub listens: bool,
 }
 
 /// Returns all problems.
-pub(crate) fn start_problems(
-    settings: &Settings,
-    env: &BTreeMap<String, String>,
-    uses: StartResources,
-) -> Vec<StartProblem> {
-    let mut found = Vec::from_iter(crate::clock::local_zone().problem.map(StartProblem::note));
+pub fn start_problems(settings: &Settings, env: &BTreeMap<String, String>, uses: StartResources) -> Vec<StartProblem> {
+    let mut found = Vec::from_iter(quorate_base::clock::local_zone().problem.map(StartProblem::note));
     let mut add = |outcome: Result<(), StartProblem>| found.extend(outcome.err());
     if uses.data_dir {
         add(check::data_dir(&settings.data_dir, &settings.id).map_err(|error| StartProblem::of(&error)));
@@ -125,7 +121,7 @@ pub(crate) fn start_problems(
 }
 
 /// Warnings about the files that revisions will store. An agent gives them when it stores a revision.
-pub(crate) fn stored_files(settings: &Settings) -> Vec<StartProblem> {
+pub fn stored_files(settings: &Settings) -> Vec<StartProblem> {
     if settings.cluster.as_ref().is_some_and(|ha| ha.cluster.mode == LeadershipMode::Alive) {
         return Vec::new();
     }
@@ -140,7 +136,7 @@ pub(crate) fn stored_files(settings: &Settings) -> Vec<StartProblem> {
 }
 
 /// Warnings about arguments that revisions will store, and that look like secrets. They do not repeat the argument.
-pub(crate) fn stored_arguments(settings: &Settings) -> Vec<StartProblem> {
+pub fn stored_arguments(settings: &Settings) -> Vec<StartProblem> {
     let warning = |task: &TaskSpec| {
         let (key, argv) = match &task.work {
             Work::Command { argv } => ("command", argv),
@@ -180,9 +176,9 @@ fn secrets_missing(task: &TaskSpec, settings: &Settings, env: &BTreeMap<String, 
 }
 
 fn api(settings: &Settings) -> Result<(), StartProblem> {
-    api::listen::check(&settings.api.addr).map_err(|source| {
+    quorate_api::listen::check(&settings.api.addr).map_err(|source| {
         let in_use = source.kind() == ErrorKind::AddrInUse;
-        let text = chain(&api::ServeError::Bind { addr: settings.api.addr.clone(), source });
+        let text = chain(&quorate_api::ServeError::Bind { addr: settings.api.addr.clone(), source });
         StartProblem { text, exit: (!in_use).then_some(Exit::Config), is_met_again: in_use }
     })
 }
@@ -198,10 +194,10 @@ fn admin_socket(settings: &Settings) -> Result<(), StartProblem> {
         let text = format!("http_addr is {addr}, which is the socket of the local administrator: choose another path");
         return Err(StartProblem::error(text));
     }
-    match api::listen::check(&addr) {
+    match quorate_api::listen::check(&addr) {
         // The start creates the data directory, and only the agent that has locked it listens there.
         Err(source) if !matches!(source.kind(), ErrorKind::NotFound | ErrorKind::AddrInUse) => {
-            Err(StartProblem::error(chain(&api::ServeError::AdminSocket { path, source })))
+            Err(StartProblem::error(chain(&quorate_api::ServeError::AdminSocket { path, source })))
         }
         Ok(()) | Err(_) => Ok(()),
     }

@@ -8,17 +8,16 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use percent_encoding::percent_decode_str;
-use serde_json::Value;
-
-use crate::config::{Settings, Sources};
-use crate::run::{RunLeases, RunValues, Secrets};
-use crate::secret::without_credentials;
-use crate::source::consul::settings::Credentials;
-use crate::source::{consul, vault};
-use crate::terraform::template::{
+use quorate_base::secret::without_credentials;
+use quorate_config::{Settings, Sources};
+use quorate_run::{RunLeases, RunValues, Secrets};
+use quorate_source::consul::settings::Credentials;
+use quorate_source::{consul, vault};
+use quorate_terraform::template::{
     DynamicError, Filled, Lookup, RunTexts, TextLocation, Texts, Visit, fill, fill_here, lookups,
 };
-use crate::terraform::{ConsulAccess, ConsulTls};
+use quorate_terraform::{ConsulAccess, ConsulTls};
+use serde_json::Value;
 
 /// The wait before Vault is asked again for new credentials for Consul.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -179,7 +178,7 @@ impl AtRun {
         if leases.is_empty() {
             return Ok(RunLeases::default());
         }
-        let variables = RunTexts { settings: crate::terraform::Settings::default(), ..texts.clone() };
+        let variables = RunTexts { settings: quorate_terraform::Settings::default(), ..texts.clone() };
         let (note, used) = std::sync::mpsc::channel();
         let known = |lookup| {
             let answer = answers.get(&lookup).cloned().unwrap_or_default();
@@ -206,15 +205,19 @@ impl Secrets for AtRun {
     }
 }
 
-impl Texts for Credentials {
+/// The Consul credentials of the configuration, which may contain templates.
+#[derive(Clone)]
+struct CredentialTexts(Credentials);
+
+impl Texts for CredentialTexts {
     fn each(&mut self, visit: &mut Visit<'_>) -> Result<(), DynamicError> {
         let place = |key: &str| TextLocation { block: "consul".to_owned(), key: key.to_owned(), is_strict: true };
         let mut one = |key: &str, text: &mut String| {
             let place = place(key);
             visit(&place, text).map_err(|why| DynamicError::Template(place.clone(), why))
         };
-        one("token", self.token.expose_mut())?;
-        if let Some((user, password)) = &mut self.auth {
+        one("token", self.0.token.expose_mut())?;
+        if let Some((user, password)) = &mut self.0.auth {
             one("auth.username", user)?;
             one("auth.password", password.expose_mut())?;
         }
@@ -231,15 +234,15 @@ pub(super) async fn fetched(
     mut asked: TemplateClients,
 ) -> Result<(Settings, TemplateClients), DynamicError> {
     if let Some(consul) = &mut settings.sources.consul {
-        let templates = Credentials { token: consul.token.clone(), auth: consul.auth.clone() };
+        let templates = CredentialTexts(Credentials { token: consul.token.clone(), auth: consul.auth.clone() });
         if !lookups(&templates, asked.vault.is_some())?.is_empty() {
             asked.wait_for_token(&templates, TOKEN_WAIT_AT_START).await;
             let (filled, Fetched { leases, .. }) = asked.fill(&templates, env).await?;
             if !leases.is_empty() {
-                consul.leased.set(filled.texts.clone());
+                consul.leased.set(filled.texts.0.clone());
                 tokio::spawn(replace_expiring(asked.clone(), templates, env.clone(), consul.leased.clone(), leases));
             }
-            (consul.token, consul.auth) = (filled.texts.token, filled.texts.auth);
+            (consul.token, consul.auth) = (filled.texts.0.token, filled.texts.0.auth);
         }
     }
     if let Some(consul) = settings.sources.consul_for_tasks() {
@@ -254,7 +257,7 @@ pub(super) async fn fetched(
 /// ones are not revoked, because runs may still use them.
 async fn replace_expiring(
     asked: TemplateClients,
-    templates: Credentials,
+    templates: CredentialTexts,
     env: BTreeMap<String, String>,
     shared: consul::settings::Leased,
     mut leases: BTreeMap<Lookup, vault::Lease>,
@@ -275,7 +278,7 @@ async fn replace_expiring(
             tokio::time::sleep(RETRY_PAUSE).await;
         };
         tracing::info!("the agent has new credentials for Consul from Vault");
-        shared.set(filled.texts);
+        shared.set(filled.texts.0);
         old.extend(std::mem::replace(&mut leases, fetched.leases).into_values());
         old.retain(|lease| !lease.is_over());
     }

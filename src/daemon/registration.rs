@@ -9,14 +9,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use quorate_agent::handle::Handle;
+use quorate_config::Settings;
+use quorate_source::consul::{Client, ConsulError, Registrar};
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use tokio::task::JoinHandle;
 
 pub(super) use self::address::unreachable_check;
-use crate::agent::handle::Handle;
-use crate::config::Settings;
-use crate::source::consul::{Client, ConsulError, Registrar};
 
 /// How long an agent without a leader waits before it registers anyway.
 const LEADER_WAIT: Duration = Duration::from_secs(10);

@@ -2,13 +2,14 @@
 
 use std::path::PathBuf;
 
+use quorate_agent::settings::{ConfigOnDisk, Reload, Reloaded};
+use quorate_config::{Overrides, REPORT_WIDTH, Settings};
+use quorate_core::definition::TaskSpec;
+use quorate_terraform::revision::VariableFiles;
+
 use super::env::Environment;
 use super::objects::Objects;
 use super::service_manager::ServiceManager;
-use crate::agent::settings::{ConfigOnDisk, Reload, Reloaded};
-use crate::config::{self, Overrides, REPORT_WIDTH, Settings};
-use crate::definition::TaskSpec;
-use crate::terraform::revision::VariableFiles;
 
 /// The source of the configuration, to read it again.
 #[derive(Debug)]
@@ -39,7 +40,7 @@ impl Files {
 impl ConfigOnDisk for Files {
     fn tasks(&self) -> Option<Vec<TaskSpec>> {
         let world = Environment::read();
-        config::load_tasks(&self.paths, &self.overrides, &world.env, &world.hostname, &world.cwd)
+        quorate_config::load_tasks(&self.paths, &self.overrides, &world.env, &world.hostname, &world.cwd)
     }
 }
 
@@ -57,7 +58,7 @@ impl Reload for Files {
 
 impl Files {
     fn read(&self, world: &Environment) -> Result<Reloaded, String> {
-        let mut settings = config::load(&self.paths, &self.overrides, &world.env, &world.hostname, &world.cwd)
+        let mut settings = quorate_config::load(&self.paths, &self.overrides, &world.env, &world.hostname, &world.cwd)
             .map_err(|report| report.render(false, REPORT_WIDTH))?;
         if !settings.metadata.is_id_given {
             settings.id = self.running.id.clone(); // A restart would keep it too.
@@ -82,7 +83,7 @@ fn without_tasks(mut settings: Settings) -> Settings {
     // The files do not define it. A rotated token file must not ask for a restart of an agent that uses no Consul.
     settings.sources.default_consul = None;
     settings.api.objects.inventories = None;
-    settings.blocks = crate::rollout::Blocks::default();
+    settings.blocks = quorate_core::rollout::Blocks::default();
     settings.api.objects.buffer = None;
     settings.api.objects.timezone = None;
     settings.metadata.warnings = Vec::new();
@@ -130,8 +131,9 @@ fn changed(running: &Settings, now: &Settings) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
+    use quorate_agent::handle::TaskObjects as _;
+
     use super::*;
-    use crate::agent::handle::TaskObjects as _;
 
     /// An agent that was started with `before`, and the result of its reload with `after`.
     fn reload(before: &str, after: &str) -> (Objects, Reloaded) {
@@ -139,7 +141,7 @@ mod tests {
         let path = dir.path().join("a.hcl");
         std::fs::write(&path, before).unwrap();
         let (paths, overrides) = (vec![path.clone()], Overrides::default());
-        let running = config::load(&paths, &overrides, &Environment::read().env, "host", dir.path()).unwrap();
+        let running = quorate_config::load(&paths, &overrides, &Environment::read().env, "host", dir.path()).unwrap();
         let objects = Objects::new(running.api.objects.clone());
         let files = Files::new(paths, overrides, &running, ServiceManager::default(), objects.clone());
         std::fs::write(&path, after).unwrap();
@@ -168,7 +170,8 @@ mod tests {
             let block = format!("task {{ name = \"a\" command = [\"true\"] {keys} }}");
             std::fs::write(dir.path().join("a.hcl"), block).unwrap();
             std::fs::write(dir.path().join("b.hcl"), other_file).unwrap();
-            let tasks = config::load_tasks(&[dir.path().into()], &Overrides::default(), &[].into(), "host", dir.path());
+            let tasks =
+                quorate_config::load_tasks(&[dir.path().into()], &Overrides::default(), &[].into(), "host", dir.path());
             tasks.unwrap()[0].block_digest()
         };
         let defaults = r#"buffer_period { min = "7s" } timezone = "Asia/Tokyo" warn_behind = "1h""#;

@@ -15,12 +15,12 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_agent::Watchdog;
+use quorate_agent::handle::{ClusterSnapshot, Handle};
+use quorate_base::clock;
 use tokio::sync::watch;
 
 use super::env;
-use crate::agent::Watchdog;
-use crate::agent::handle::{ClusterSnapshot, Handle};
-use crate::clock;
 
 /// The variables that the service manager sets.
 pub(super) const VARIABLES: [&str; 3] = ["NOTIFY_SOCKET", "WATCHDOG_USEC", "WATCHDOG_PID"];

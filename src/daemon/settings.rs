@@ -4,6 +4,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_agent::settings::{
+    ApiSettings, Mode, Network, Reload, Reporting, RunEnvironment, RunSettings, Storage, TaskSettings,
+};
+use quorate_cluster::settings::{LeadershipMode, LeaseTiming, Profile, Timing};
+use quorate_peer::at_rest::Source;
+use quorate_peer::tiebreaker;
 use quorate_proto::identity::AgentRole;
 use quorate_proto::seal::{Key, Ring, RingError};
 
@@ -11,27 +17,24 @@ use super::env;
 use super::objects::Objects;
 use super::providers::{self, AtRun, TemplateClients};
 use super::service_manager;
-use crate::agent::settings::{
-    ApiSettings, Mode, Network, Reload, Reporting, RunEnvironment, RunSettings, Storage, TaskSettings,
-};
-use crate::cluster::settings::{LeadershipMode, LeaseTiming, Profile, Timing};
-use crate::peer::at_rest::Source;
-use crate::peer::tiebreaker;
-use crate::{agent, api, cluster, config};
 
 /// Settings of the API.
-pub(super) fn of_http(settings: &config::Settings) -> api::Settings {
+pub(super) fn of_http(settings: &quorate_config::Settings) -> quorate_api::Settings {
     let ha = settings.cluster.as_ref();
     let registration = settings.sources.consul.as_ref().and_then(|consul| consul.registration.as_ref());
-    let redirect = ha.is_some_and(|ha| ha.follower_requests == config::FollowerRequests::Redirect);
-    api::Settings {
+    let redirect = ha.is_some_and(|ha| ha.follower_requests == quorate_config::FollowerRequests::Redirect);
+    quorate_api::Settings {
         addr: settings.api.addr.clone(),
         allowed_hosts: ha.map(|ha| ha.instance_address.clone()).filter(|host| !host.is_empty()).into_iter().collect(),
-        follower_requests: if redirect { api::FollowerRequests::Redirect } else { api::FollowerRequests::Forward },
+        follower_requests: if redirect {
+            quorate_api::FollowerRequests::Redirect
+        } else {
+            quorate_api::FollowerRequests::Forward
+        },
         tls: settings.api.tls.clone(),
         limits: settings.api.limits,
         audit: None,
-        admin: settings.api.access.is_some().then(|| settings.data_dir.join(config::ADMIN_SOCKET)),
+        admin: settings.api.access.is_some().then(|| settings.data_dir.join(quorate_config::ADMIN_SOCKET)),
         insecure: settings.api.insecure,
         service_name: registration.map_or_else(String::new, |it| it.service_name.clone()),
     }
@@ -45,7 +48,7 @@ fn single_agent_timing() -> Timing {
 }
 
 /// `None` only if no key is configured. A wrong key is an error, so that it never causes traffic in plain text.
-fn ring(keys: &[config::ClusterKey]) -> Result<Option<Ring>, RingError> {
+fn ring(keys: &[quorate_config::ClusterKey]) -> Result<Option<Ring>, RingError> {
     if keys.is_empty() {
         return Ok(None);
     }
@@ -59,12 +62,12 @@ fn is_of_service_manager(name: &std::ffi::OsStr) -> bool {
 
 /// Settings of the agent.
 pub(super) fn of_runtime(
-    settings: config::Settings,
+    settings: quorate_config::Settings,
     objects: Objects,
     reload: Option<Arc<dyn Reload>>,
     asked: TemplateClients,
-) -> Result<agent::Settings, RingError> {
-    let single = || cluster::Settings {
+) -> Result<quorate_agent::Settings, RingError> {
+    let single = || quorate_cluster::Settings {
         name: settings.id.to_string(),
         expect: 1,
         seeds: Vec::new(),
@@ -76,7 +79,7 @@ pub(super) fn of_runtime(
         founds_paused: false,
         role: AgentRole::Agent,
         tiebreaker: false,
-        version: cluster::version::NEWEST,
+        version: quorate_cluster::version::NEWEST,
     };
     let ring = settings.cluster.as_ref().map(|ha| ring(&ha.keys)).transpose()?.flatten();
     let network = settings.cluster.as_ref().map(|ha| Network { bind: ha.bind, advertise: ha.advertise, ring });
@@ -90,7 +93,7 @@ pub(super) fn of_runtime(
         Some(keys) => Source::File(keys),
         None => Source::Cluster { seals: at_rest.seals() },
     });
-    Ok(agent::Settings {
+    Ok(quorate_agent::Settings {
         mode: Mode::Daemon,
         cluster: settings.cluster.as_ref().map_or_else(single, |ha| ha.cluster.clone()),
         network,

@@ -1,12 +1,12 @@
 //! Signal handling of a running agent.
 
+use quorate_report::audit::Trail;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use super::exit::Exit;
 use super::service_manager::ServiceManager;
-use crate::report::audit::Trail;
 
 /// SIGTERM, SIGINT and SIGQUIT stop the agent cleanly; a second signal stops it at once. SIGHUP reloads the
 /// configuration. Signals are caught from the call on; the returned future handles them.

@@ -1,12 +1,13 @@
 //! Problems that prevent a start, with the same texts in `start` and `config check`.
 
+use quorate_agent::StartError;
+use quorate_config::Finding;
+
 use super::exit::Exit;
-use crate::agent::StartError;
-use crate::config::Finding;
 
 /// A problem that prevents a start or a run.
 #[derive(Debug)]
-pub(crate) struct StartProblem {
+pub struct StartProblem {
     /// The text that `start` logs.
     pub(crate) text: String,
     /// The exit code of `start`; `None` if the start goes on.
@@ -20,7 +21,8 @@ impl StartProblem {
         Self { text, exit: Some(Exit::Config), is_met_again: false }
     }
 
-    pub(crate) fn note(text: String) -> Self {
+    /// Creates an informational note, which does not prevent startup.
+    pub fn note(text: String) -> Self {
         Self { text, exit: None, is_met_again: false }
     }
 
@@ -30,7 +32,7 @@ impl StartProblem {
     }
 
     /// As `config check` shows it.
-    pub(crate) fn finding(self) -> Finding {
+    pub fn finding(self) -> Finding {
         Finding {
             severity: match (self.exit, self.is_met_again) {
                 (Some(_), _) => "error",

@@ -8,14 +8,12 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_guardian::core_dumps;
 use quorate_proto::codec;
+use quorate_run::state::RunCredentials;
+use quorate_run::state::relay::{RelaySettings, StateRelay, print_stderr};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio_util::sync::CancellationToken;
-
-use crate::api;
-use crate::guardian::core_dumps;
-use crate::run::state::RunCredentials;
-use crate::run::state::relay::{RelaySettings, StateRelay, print_stderr};
 
 /// The agent takes no connections if some are waiting at so many checks in a row, with this pause between them.
 const UNSERVED: (u32, Duration) = (6, Duration::from_millis(50));
@@ -50,9 +48,9 @@ fn serve(settings: RelaySettings) {
     let served = match socket.ok().filter(|socket| socket.local_addr().is_ok()) {
         Some(socket) => {
             wait_until_unserved(&socket);
-            api::serve_runs_on(socket, relay, credentials, CancellationToken::new())
+            quorate_api::serve_runs_on(socket, relay, credentials, CancellationToken::new())
         }
-        None => api::serve_runs(settings.port, relay, credentials, CancellationToken::new()),
+        None => quorate_api::serve_runs(settings.port, relay, credentials, CancellationToken::new()),
     };
     if let Err(error) = served {
         print_stderr(format_args!("runs cannot save their Terraform state without their agent: {error}"));

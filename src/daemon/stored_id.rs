@@ -2,12 +2,12 @@
 //!
 //! So an agent stays the same member when its host name changes, as that of a container does.
 
-use crate::agent::check;
-use crate::config::Settings;
+use quorate_agent::check;
+use quorate_config::Settings;
 
 /// Uses the stored id if none is configured. Returns a text for the operator if it is not the default. A directory that
 /// cannot be read changes nothing here, because the agent opens it next and reports the error.
-pub(crate) fn keep(settings: &mut Settings) -> Option<String> {
+pub fn keep(settings: &mut Settings) -> Option<String> {
     if settings.metadata.is_id_given {
         return None;
     }

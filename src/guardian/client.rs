@@ -14,6 +14,8 @@ use std::process::Stdio;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use quorate_cluster::Lease;
+use quorate_cluster::Now;
 use quorate_proto::Epoch;
 use rustix::process::{getpid, set_child_subreaper};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -32,8 +34,6 @@ use super::orphans::{self, KnownRun};
 use super::server::{CORE_LIMIT, NO_CGROUPS};
 use super::spawn_request::Spawn;
 use super::{program, reaper, tree};
-use crate::cluster::Lease;
-use crate::cluster::Now;
 
 /// Notices that wait to be received.
 const NOTICE_QUEUE: usize = 256;

@@ -17,13 +17,13 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
 
+use quorate_base::clock;
 use rustix::process::{Signal, getpid};
 use uuid::Uuid;
 
 use super::cgroup::{self, Cgroup};
 use super::signals;
 use super::tree::{self, Proc, Table};
-use crate::clock;
 
 /// The beginning of the name of a record. Each guardian has its own, because it may outlive the start of the next agent.
 const PREFIX: &str = "guardian-";

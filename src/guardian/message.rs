@@ -4,11 +4,10 @@ use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use quorate_cluster::Now;
 use quorate_proto::Epoch;
 use quorate_proto::bincode_derive::{Decode, Encode};
 use uuid::Uuid;
-
-use crate::cluster::Now;
 
 /// Identifies a run: its task and its id.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]

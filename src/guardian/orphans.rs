@@ -13,6 +13,7 @@ use std::io;
 use std::thread;
 use std::time::Duration;
 
+use quorate_base::clock;
 use rustix::process::{Pid, Signal, WaitOptions, getpid, waitpid};
 
 use super::cgroup::Cgroup;
@@ -21,7 +22,6 @@ use super::leftovers::RecordedRun;
 use super::message::RunKey;
 use super::signals;
 use super::tree::{self, Members, Proc, Table, Tree};
-use crate::clock;
 
 /// Time limit for killing. It takes one round, or a few if a process forks without end. A process that lasts longer
 /// hangs in the kernel.

@@ -19,13 +19,13 @@ pub(super) const BUILT_FROM: u64 = number(&[
     env!("CARGO_PKG_VERSION").as_bytes(),
     include_bytes!("limits.rs"),
     include_bytes!("cgroup.rs"),
-    include_bytes!("../clock.rs"),
+    include_bytes!("../base/clock.rs"),
     include_bytes!("core_dumps.rs"),
     include_bytes!("environment.rs"),
     include_bytes!("frames.rs"),
     include_bytes!("launch.rs"),
     include_bytes!("message.rs"),
-    include_bytes!("../guardian.rs"),
+    include_bytes!("lib.rs"),
     include_bytes!("spawn_request.rs"),
     include_bytes!("signals.rs"),
     include_bytes!("stderr.rs"),
@@ -84,7 +84,7 @@ mod tests {
 
     #[test]
     fn every_source_of_the_guardian_is_counted() {
-        let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/guardian");
+        let dir = Path::new(env!("CARGO_MANIFEST_DIR"));
         let own = include_str!("program.rs");
         let names = |dir: &Path| {
             let entries = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().file_name());
@@ -94,7 +94,7 @@ mod tests {
         let server = names(&dir.join("server")).into_iter().map(|name| format!("server/{name}"));
         // These are the agent's side.
         let agents = ["client.rs", "leftovers.rs", "orphans.rs", "program.rs", "reaper.rs"];
-        let here = names(&dir).into_iter().filter(|name| !agents.contains(&name.as_str()));
+        let here = names(dir).into_iter().filter(|name| !agents.contains(&name.as_str()));
         for file in server.chain(here) {
             assert!(own.contains(&format!("include_bytes!(\"{file}\")")), "{file} is not part of BUILT_FROM");
         }

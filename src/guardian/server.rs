@@ -24,6 +24,8 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
+use quorate_base::clock;
+use quorate_cluster::Now;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::Errno;
 use rustix::process::{Signal, WaitOptions, WaitStatus, getpid, set_child_subreaper, setsid, wait};
@@ -42,8 +44,6 @@ use super::message::{Cause, Exit, FromGuardian, OnDeath, RunKey, ToGuardian};
 use super::stderr::print_stderr;
 use super::tree::Members;
 use super::{core_dumps, launch, program};
-use crate::clock;
-use crate::cluster::Now;
 
 /// Limit of runs at once. An agent has tens of tasks with one run each. More is a defect that must not harm the
 /// machine.

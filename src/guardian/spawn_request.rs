@@ -7,12 +7,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use quorate_core::task::speculative::task_of;
 use quorate_proto::Epoch;
 
 use super::environment::{EPOCH, RUN_ID, TASK};
 use super::launch;
 use super::message::{EncodedSpawn, Ends, Launch, RunKey};
-use crate::task::speculative::task_of;
 
 /// One run to start.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -9,11 +9,11 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
 
+use quorate_cluster::Success;
 use tokio::sync::mpsc;
 use tracing::warn;
 
 use super::leftovers;
-use crate::cluster::Success;
 
 const PREFIX: &str = "succeeded-";
 /// An agent that has read a file may end before it stores the success. So it deletes only the files of this age.
@@ -76,8 +76,9 @@ fn read(data_dir: &Path, mut take: impl FnMut(Success)) -> io::Result<()> {
 mod tests {
     use std::time::SystemTime;
 
+    use quorate_core::task::RunId;
+
     use super::*;
-    use crate::task::RunId;
 
     #[test]
     fn each_start_reads_a_success_until_one_finds_it_old() {

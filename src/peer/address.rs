@@ -6,9 +6,8 @@
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
+use quorate_cluster::membership::{Routes, has_family};
 use tokio::net::{TcpListener, TcpSocket};
-
-use crate::cluster::membership::{Routes, has_family};
 
 /// Addresses for documentation. No host has them, so they ask for the default routes.
 const WORLD_V4: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), 9);

@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
+use quorate_core::access::Caller;
 use quorate_proto::MemberId;
 use tokio::sync::oneshot;
-
-use crate::access::Caller;
 
 /// A request that only the leader can answer, as the client sent it.
 #[derive(Clone, PartialEq, Eq, quorate_proto::bincode_derive::Encode, quorate_proto::bincode_derive::Decode)]
@@ -25,7 +24,7 @@ pub struct ApiRequest {
 
 impl ApiRequest {
     /// A request that the agent `me` makes in its own name.
-    pub(crate) fn of_member(me: &MemberId, method: &str, target: &str, body: Vec<u8>) -> Self {
+    pub fn of_member(me: &MemberId, method: &str, target: &str, body: Vec<u8>) -> Self {
         let (method, target) = (method.to_owned(), target.to_owned());
         Self { method, target, body, request_id: String::new(), caller: Caller::member(me) }
     }

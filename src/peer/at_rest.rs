@@ -18,6 +18,9 @@
 use std::fmt;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 
+use quorate_cluster::{Feature, View};
+use quorate_core::keyring::Agreed;
+use quorate_core::records::is_encrypted;
 use quorate_proto::Epoch;
 use quorate_proto::at_rest::{KeyId, Keys, OpenError, START, of_cluster_key};
 use quorate_proto::message::Entry;
@@ -25,9 +28,6 @@ use tokio::sync::watch;
 use tracing::warn;
 
 use super::traffic_keys::TrafficKeys;
-use crate::cluster::{Feature, View};
-use crate::keyring::Agreed;
-use crate::records::is_encrypted;
 
 /// The source of the keys.
 #[derive(Debug, Clone, Default)]
@@ -257,12 +257,12 @@ pub const HEADER_SIZE: usize = START;
 
 #[cfg(test)]
 mod tests {
+    use quorate_cluster::leadership::registers::{TIEBREAKER_KEY, VERSION_KEY};
+    use quorate_core::keyring::REGISTER;
     use quorate_proto::message::VOTERS_KEY;
     use quorate_proto::seal::{Key, Ring};
 
     use super::*;
-    use crate::cluster::leadership::registers::{TIEBREAKER_KEY, VERSION_KEY};
-    use crate::keyring::REGISTER;
 
     const VALUE: &[u8] = b"{\"origin\":{}}";
 
@@ -313,7 +313,7 @@ mod tests {
     fn nothing_is_sealed_or_unsealed_before_the_cluster_version_allows_it() {
         let at_rest = of_cluster(&[1], None);
         let before = sealed(&at_rest, "task/a");
-        let (view, views) = watch::channel(Arc::new(crate::samples::view(1, &[])));
+        let (view, views) = watch::channel(Arc::new(quorate_cluster::samples::view(1, &[])));
         at_rest.follow(views);
         view.send_modify(|view| Arc::make_mut(view).version.stored = 1);
         assert_eq!(sealed(&at_rest, "task/a"), VALUE);

@@ -10,13 +10,13 @@
 use std::collections::BTreeMap;
 use std::sync::mpsc;
 
+use quorate_core::commit::Place;
 use quorate_proto::BlobHash;
 use quorate_proto::message::{Entry, INLINE_MAX, Put, VALUE_MAX, Value};
+use quorate_store::{StoreError, Whole};
 
 use super::gossip::command::Command;
 use super::persist;
-use crate::commit::Place;
-use crate::store::{self, StoreError, Whole};
 
 /// Limit of the keys and inline values of one proposal in bytes. They must fit into one message, with room to spare.
 const BATCH_MAX: usize = 8 * 1024 * 1024;
@@ -26,7 +26,7 @@ const BATCH_MAX: usize = 8 * 1024 * 1024;
 pub struct Blobs {
     jobs: mpsc::Sender<Job>,
     /// The files, for reading.
-    pub files: store::Blobs,
+    pub files: quorate_store::Blobs,
 }
 
 #[derive(Debug)]
@@ -68,7 +68,7 @@ pub fn needs_disk(entries: &[Entry]) -> Result<bool, String> {
 
 /// Starts the thread. `failed` gets an error of the disk, unless the disk is only full.
 pub fn start(
-    files: store::Blobs,
+    files: quorate_store::Blobs,
     disk: persist::Store,
     commands: tokio::sync::mpsc::Sender<Command>,
     failed: tokio::sync::mpsc::UnboundedSender<String>,
@@ -96,7 +96,7 @@ pub fn start(
 }
 
 struct Work {
-    files: store::Blobs,
+    files: quorate_store::Blobs,
     disk: persist::Store,
     installs: u64,
     /// New contents that the core may not know yet, with the number of the message about them.

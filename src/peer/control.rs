@@ -20,9 +20,11 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use quorate_base::clock;
 use quorate_proto::MemberId;
 use quorate_proto::noise::{Channel, Handshake};
 use quorate_proto::seal::{Fingerprint, Ring, SenderKeys};
+use quorate_report::metrics::Metrics;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 use tokio::sync::{Mutex, OnceCell, Semaphore, mpsc, oneshot, watch};
@@ -33,18 +35,14 @@ pub use self::contact::Contact;
 pub use self::contents::Transfer;
 use self::frames::{CALLERS_PATH, CALLERS_TIMEOUT, Frame, Unsigned, next, write};
 use self::inbound::{Inbound, lock, run};
-
 use super::api_request::{ApiRequest, ApiResponse, Forwarded};
 use super::gossip::command::Command;
 use super::keepalive::{set_keepalive, set_peer_timeout};
 use super::traffic_keys::TrafficKeys;
 use super::unknown_senders::UnknownSenders;
-use crate::clock;
-use crate::report::metrics::Metrics;
-use crate::store;
 
 /// The path of requests about delegated runs. They have their own queue, and the API does not answer them.
-pub(crate) const RUNS_PATH: &str = "/internal/runs";
+pub const RUNS_PATH: &str = "/internal/runs";
 /// Timeout for a peer to connect, and to prove that it has the key.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long messages of the core may stay unacknowledged. TCP doubles its pauses during a partition, so the old connection
@@ -117,7 +115,7 @@ struct Shared {
     own: watch::Receiver<SocketAddr>,
     outbound: Outbound,
     handlers: Handlers,
-    blobs: store::Blobs,
+    blobs: quorate_store::Blobs,
     sending: Semaphore,
 }
 
@@ -162,7 +160,7 @@ pub struct Dependencies {
     /// for requests of clients.
     pub runs: mpsc::Sender<Forwarded>,
     /// Large values.
-    pub blobs: store::Blobs,
+    pub blobs: quorate_store::Blobs,
     /// Addresses of members and seeds.
     pub known: watch::Receiver<Arc<BTreeSet<IpAddr>>>,
     /// Counters.

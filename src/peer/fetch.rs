@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use quorate_proto::BlobHash;
+use quorate_store::{StoreError, Whole};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tracing::debug;
@@ -16,7 +17,6 @@ use super::blobs::Blobs;
 use super::control::{Control, Transfer};
 use super::gossip::command::Command;
 use super::persist;
-use crate::store::{StoreError, Whole};
 
 /// Limit of simultaneous transfers.
 const TRANSFERS_MAX: usize = 4;

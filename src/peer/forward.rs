@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_base::clock;
+use quorate_cluster::{Feature, View};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::api_request::{ApiRequest, ApiResponse, ForwardError};
 use super::control::{Control, TooOld};
-use crate::clock;
-use crate::cluster::{Feature, View};
 
 /// Limit of requests that wait to be sent.
 const QUEUE: usize = 64;
@@ -29,7 +29,7 @@ pub struct Forward {
 }
 
 /// Starts the task that sends the requests. It ends with the last sender.
-pub(crate) fn start(control: Control, views: watch::Receiver<Arc<View>>) -> mpsc::Sender<Forward> {
+pub fn start(control: Control, views: watch::Receiver<Arc<View>>) -> mpsc::Sender<Forward> {
     let (sender, mut requests) = mpsc::channel(QUEUE);
     tokio::spawn(async move {
         while let Some(forward) = requests.recv().await {

@@ -20,7 +20,23 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use addresses::Addresses;
+use command::{Command, ProposeError};
+use death_notice::{Datagrams, DeathNotices};
+use encryption::Encryption;
+use poller::Poller;
+use quorate_base::clock;
+use quorate_cluster::leadership::{PastLeaders, Released};
+use quorate_cluster::membership::Stats;
+use quorate_cluster::settings::LeadershipMode;
+use quorate_cluster::{Cluster, Event, Lease, Output, Success, View};
+use quorate_core::rules::Rules;
 use quorate_proto::seal::PLAIN_MAX;
+use quorate_report::metrics::{Direction, Metrics};
+use registers::Waiting;
+pub use ring::KeyRegister;
+use thread::Drift;
+pub use thread::{bind, start};
 use tokio::sync::{mpsc, watch};
 use tracing::debug;
 
@@ -29,23 +45,6 @@ use super::control::Outgoing;
 use super::fetch::Fetch;
 use super::persist::Store;
 use super::tiebreaker::Ask;
-use crate::clock;
-use crate::cluster::leadership::{PastLeaders, Released};
-use crate::cluster::membership::Stats;
-use crate::cluster::settings::LeadershipMode;
-use crate::cluster::{Cluster, Event, Lease, Output, Success, View};
-use crate::report::metrics::{Direction, Metrics};
-use crate::rules::Rules;
-
-use addresses::Addresses;
-use command::{Command, ProposeError};
-use death_notice::{Datagrams, DeathNotices};
-use encryption::Encryption;
-use poller::Poller;
-use registers::Waiting;
-pub use ring::KeyRegister;
-use thread::Drift;
-pub use thread::{bind, start};
 
 /// Limit of commands that are handled after each wake-up. They are handled whatever woke the thread, so that a flood of
 /// datagrams does not delay them.
@@ -264,7 +263,7 @@ impl Core {
                 Output::Event(Event::LeaseGained(lease)) => {
                     // The coordinator must begin with the view of this leadership.
                     self.publish();
-                    let keyring = self.cluster.registers().get(crate::keyring::REGISTER);
+                    let keyring = self.cluster.registers().get(quorate_core::keyring::REGISTER);
                     let keyring = keyring.and_then(|(_, value)| Some(value.as_ref()?.inline()?.to_vec()));
                     let released = self.cluster.released().clone();
                     let leaderships = self.cluster.leaderships().clone();
@@ -285,7 +284,7 @@ impl Core {
         if let Some(generation) = self.cluster.adopt() {
             self.storage.store.adopt(generation);
         }
-        self.storage.key_register.watch(self.cluster.registers().get(crate::keyring::REGISTER));
+        self.storage.key_register.watch(self.cluster.registers().get(quorate_core::keyring::REGISTER));
         self.publish();
     }
 

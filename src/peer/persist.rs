@@ -10,14 +10,14 @@ use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
+use quorate_base::clock;
+use quorate_cluster::Ticket;
+use quorate_cluster::durable::Change;
 use quorate_proto::{Generation, MemberId};
+use quorate_report::metrics::Metrics;
 use tracing::error;
 
 use super::gossip::command::Command;
-use crate::clock;
-use crate::cluster::Ticket;
-use crate::cluster::durable::Change;
-use crate::report::metrics::Metrics;
 
 /// Interval of the check for free space while the disk is full.
 const FULL_CHECK_PERIOD: Duration = Duration::from_millis(500);
@@ -79,7 +79,7 @@ impl Store {
 
 /// Starts the thread. `failed` gets an error of the disk. After that nothing is written.
 pub fn start(
-    mut store: crate::store::Store,
+    mut store: quorate_store::Store,
     commands: tokio::sync::mpsc::Sender<Command>,
     failed: tokio::sync::mpsc::UnboundedSender<String>,
     metrics: Arc<Metrics>,

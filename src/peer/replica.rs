@@ -2,30 +2,28 @@
 //!
 //! The copy is current while this agent leads (R11: read while it may act, after recovery). On other agents it can be
 //! behind. On the leader a read returns committed values only, and by default it first waits for earlier writes of its
-//! keys ([`crate::commit`]).
+//! keys ([`quorate_core::commit`]).
 //!
 //! Only this module encrypts values on their way to the registers and decrypts them when they are read ([`AtRest`]). If
 //! one value cannot be decrypted, the whole answer is an error, so that nobody treats the value as missing.
 
 mod reseal;
-#[cfg(test)]
-pub(crate) mod testing;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
 
 use std::future::Future;
 use std::io;
 
 use futures_util::future::try_join_all;
+use quorate_core::commit::Freshness;
+use quorate_core::records::{Register, Values};
 use quorate_proto::message::{Entry, Value};
 use quorate_proto::{Epoch, Stamp};
+pub use reseal::keep_sealed;
 use tokio::sync::{mpsc, oneshot};
 
 use super::at_rest::{AtRest, HEADER_SIZE, Unreadable};
 use super::gossip::command::{Command, ProposeError, Reading};
-use crate::commit::Freshness;
-use crate::records::{Register, Values};
-use crate::store;
-
-pub use reseal::keep_sealed;
 
 /// Limit of attempts to read a register whose contents are replaced at the same time.
 const READ_ATTEMPTS: usize = 3;
@@ -136,7 +134,7 @@ impl Replica {
     }
 
     /// Whether the gossip thread answers a request for the registers with this prefix.
-    pub(crate) async fn answers(&self, prefix: &str) -> bool {
+    pub async fn answers(&self, prefix: &str) -> bool {
         self.read(prefix, 0).await.is_some()
     }
 
@@ -152,7 +150,7 @@ impl Replica {
 
     async fn opened(&self, prefix: &str, wanted: impl Fn(&str) -> bool) -> Result<Vec<(String, Vec<u8>)>, Unreadable> {
         let at_rest = self.at_rest.clone();
-        let open = move |key: &str, value: Value, files: &store::Blobs| {
+        let open = move |key: &str, value: Value, files: &quorate_store::Blobs| {
             whole(key, value, files).map(|kept| at_rest.open(key, kept))
         };
         let loaded = self.load(prefix, usize::MAX, wanted, open).await;
@@ -165,7 +163,7 @@ impl Replica {
         prefix: &str,
         most: usize,
         wanted: impl Fn(&str) -> bool,
-        take: impl Fn(&str, Value, &store::Blobs) -> io::Result<T> + Clone + Send + 'static,
+        take: impl Fn(&str, Value, &quorate_store::Blobs) -> io::Result<T> + Clone + Send + 'static,
     ) -> Vec<(String, Stamp, T)> {
         let mut why = String::new();
         for _ in 0..READ_ATTEMPTS {
@@ -199,7 +197,7 @@ impl Replica {
 }
 
 /// A value in its stored form.
-fn whole(_: &str, value: Value, files: &store::Blobs) -> io::Result<Vec<u8>> {
+fn whole(_: &str, value: Value, files: &quorate_store::Blobs) -> io::Result<Vec<u8>> {
     match value {
         Value::Inline(bytes) => Ok(bytes),
         Value::Blob { hash, len } => files.read(hash, len),
@@ -207,7 +205,7 @@ fn whole(_: &str, value: Value, files: &store::Blobs) -> io::Result<Vec<u8>> {
 }
 
 /// The first bytes of a value.
-fn start(_: &str, value: Value, files: &store::Blobs) -> io::Result<Vec<u8>> {
+fn start(_: &str, value: Value, files: &quorate_store::Blobs) -> io::Result<Vec<u8>> {
     match value {
         Value::Inline(bytes) => Ok(bytes),
         Value::Blob { hash, .. } => files.start(hash, HEADER_SIZE),
@@ -221,8 +219,8 @@ mod tests {
     use quorate_proto::{Instance, MemberId, Seq};
 
     use super::*;
-    use crate::peer::at_rest::Source;
-    use crate::peer::traffic_keys::TrafficKeys;
+    use crate::at_rest::Source;
+    use crate::traffic_keys::TrafficKeys;
 
     fn replica(keys: &[[u8; 32]]) -> (Replica, mpsc::Receiver<Command>) {
         let (commands, core) = mpsc::channel(8);
@@ -253,7 +251,7 @@ mod tests {
     async fn one_value_that_cannot_be_opened_is_an_error_of_the_whole_answer() {
         let dir = tempfile::tempdir().unwrap();
         let (agent, instance) = (MemberId::new("a1").unwrap(), Instance([1; 16]));
-        let (store, _) = store::Store::open(dir.path(), &agent, instance, 0).unwrap();
+        let (store, _) = quorate_store::Store::open(dir.path(), &agent, instance, 0).unwrap();
         let files = store.blobs().clone();
         let (replica, mut core) = replica(&[[1; 32]]);
         let other = Keys::new(&[[2; 32]], true);

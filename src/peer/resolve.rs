@@ -6,16 +6,16 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_base::clock;
+use quorate_cluster::View;
+use quorate_cluster::member::MemberState;
+use quorate_cluster::membership::has_family;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 use tracing::{debug, info};
 
 use super::address::Listener;
 use super::gossip::command::Command;
-use crate::clock;
-use crate::cluster::View;
-use crate::cluster::member::MemberState;
-use crate::cluster::membership::has_family;
 
 /// How long a name may delay the start of the agent.
 const START_TIMEOUT: Duration = Duration::from_secs(2);
@@ -29,7 +29,7 @@ const INCOMPLETE_INTERVAL: Duration = Duration::from_secs(5);
 const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The addresses of those seeds that resolve at once.
-pub(crate) async fn at_start(seeds: &[String]) -> Vec<SocketAddr> {
+pub async fn at_start(seeds: &[String]) -> Vec<SocketAddr> {
     let mut found = Vec::new();
     for seed in seeds {
         found.extend(timeout(START_TIMEOUT, look_up(seed)).await.unwrap_or_default());
@@ -38,7 +38,7 @@ pub(crate) async fn at_start(seeds: &[String]) -> Vec<SocketAddr> {
 }
 
 /// Resolves the seeds regularly, for ever, and tells the core.
-pub(crate) async fn run(
+pub async fn run(
     seeds: Vec<String>,
     listener: Listener,
     mut views: watch::Receiver<Arc<View>>,
@@ -133,8 +133,9 @@ async fn look_up(seed: &str) -> Vec<SocketAddr> {
 
 #[cfg(test)]
 mod tests {
+    use quorate_cluster::samples::view;
+
     use super::*;
-    use crate::samples::view;
 
     #[test]
     fn seeds_are_looked_up_sooner_while_something_is_missing() {

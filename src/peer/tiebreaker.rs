@@ -4,15 +4,15 @@
 
 use std::time::Duration;
 
+use quorate_cluster::tiebreaker::{Answer, Found, Record, Request};
 use quorate_proto::message::Voter;
 use quorate_proto::{BootNonce, ClusterId, Epoch, Instance, MemberId, Seq, Stamp};
+use quorate_source::consul::{self, Client, ConsulError};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 use tracing::debug;
 
 use super::gossip::command::Command;
-use crate::cluster::tiebreaker::{Answer, Found, Record, Request};
-use crate::source::consul::{self, Client, ConsulError};
 
 /// The timeout of a request. It is longer than the core waits.
 const ANSWER_MAX: Duration = Duration::from_secs(30);

@@ -6,11 +6,10 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use quorate_core::keyring::{Agreed, Configured, FirstSeen, OwnKeys, Report};
 use quorate_proto::seal::{Key, Ring};
 use tokio::sync::watch;
 use tracing::{error, info, warn};
-
-use crate::keyring::{Agreed, Configured, FirstSeen, OwnKeys, Report};
 
 /// The file in the data directory with [`FirstSeen`]. It is not in the database, so that older versions can still open that.
 const FIRST_SEEN_FILE: &str = "key-fingerprints.json";
@@ -59,7 +58,7 @@ impl TrafficKeys {
     }
 
     /// Encrypts with these keys from now on.
-    pub(crate) fn publish(&self, ring: Ring) {
+    pub fn publish(&self, ring: Ring) {
         self.ring.send_replace(Some(ring));
     }
 
@@ -89,13 +88,13 @@ impl TrafficKeys {
     }
 
     /// The agreed keys on which a change is based. `register`: the newest value of the register.
-    pub(crate) fn base(&self, register: Option<Agreed>) -> Option<Agreed> {
+    pub fn base(&self, register: Option<Agreed>) -> Option<Agreed> {
         let own = self.own.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner);
         Some(own.base(register))
     }
 
     /// Takes over agreed keys. `None`: nothing changed.
-    pub(crate) fn apply(&self, agreed: Agreed) -> Option<Ring> {
+    pub fn apply(&self, agreed: Agreed) -> Option<Ring> {
         let mut own = self.own.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner);
         let revision = agreed.revision;
         let changed = own.apply(agreed);
@@ -132,7 +131,7 @@ fn note_start(data_dir: &Path, configured: &Ring, stored: Option<&Agreed>) -> Fi
 }
 
 /// Reads the register of the keys; logs an error if it cannot be read.
-pub(crate) fn read(value: &[u8]) -> Option<Agreed> {
+pub fn read(value: &[u8]) -> Option<Agreed> {
     let agreed = Agreed::decode(value);
     agreed
         .inspect_err(|why| {

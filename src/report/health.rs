@@ -3,11 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use quorate_core::coordinator::{Ability, BlockedTasks};
+use quorate_core::definition::SourceId;
+use quorate_core::task::TaskName;
 use serde::{Deserialize, Serialize};
-
-use crate::coordinator::{Ability, BlockedTasks};
-use crate::definition::SourceId;
-use crate::task::TaskName;
 
 /// Health of this process.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

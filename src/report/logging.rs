@@ -2,6 +2,9 @@
 //! the gossip thread. Lines that the pipe does not accept are dropped and counted. Another thread can copy the log to
 //! syslog.
 
+mod target;
+
+use quorate_base::plain_text;
 use tracing_appender::non_blocking::{NonBlocking, NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
@@ -11,7 +14,6 @@ use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, Layer as _, fmt, registry};
 
 use super::syslog::{Message, Socket, Syslog};
-use crate::plain_text;
 
 /// Maximum number of lines that wait for a slow reader.
 const QUEUED_LINES_MAX: usize = 8_192;
@@ -74,7 +76,7 @@ pub fn start(settings: &LogSettings) -> Vec<WorkerGuard> {
     let timer = ChronoLocal::new("%Y-%m-%dT%H:%M:%S%.3f%z".to_owned());
     let base = fmt::layer().with_writer(writer).with_timer(timer);
     let own = match settings.format {
-        LogFormat::Json => base.json().flatten_event(true).boxed(),
+        LogFormat::Json => base.json().flatten_event(true).map_event_format(target::PublicTargets).boxed(),
         LogFormat::Text => {
             let colour = std::io::IsTerminal::is_terminal(&std::io::stderr());
             base.fmt_fields(OneLine).with_target(false).with_ansi(colour).boxed()

@@ -27,6 +27,10 @@ use std::time::Duration;
 
 use prometheus_client::encoding::text::encode;
 use prometheus_client::registry::Registry;
+use quorate_base::clock;
+use quorate_cluster::View;
+use quorate_cluster::member::MemberState;
+use quorate_cluster::tolerance::Tolerance;
 
 pub use self::classic::CONTENT_TYPE as CLASSIC_CONTENT_TYPE;
 pub use self::groups::CONNECTIONS_REFUSED;
@@ -42,10 +46,6 @@ pub use self::labels::{Direction, Outcome, Spans};
 use self::scrape::Scrape;
 pub use self::scrape::Sources;
 use self::text::MetricsText;
-use crate::clock;
-use crate::cluster::View;
-use crate::cluster::member::MemberState;
-use crate::cluster::tolerance::Tolerance;
 
 /// The `Content-Type` of the OpenMetrics text.
 pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -151,7 +151,7 @@ impl Metrics {
         self.delivery.trace_spans.get_or_create(&ByOutcome { outcome: what.word() }).inc_by(count);
     }
 
-    /// Sets the end of this agent's lease on `CLOCK_BOOTTIME` ([`crate::cluster::Now::boot`]); `None`: it has none.
+    /// Sets the end of this agent's lease on `CLOCK_BOOTTIME` ([`quorate_cluster::Now::boot`]); `None`: it has none.
     pub fn set_lease_end(&self, end: Option<Duration>) {
         if let Ok(mut slot) = self.leadership.lease_end.lock() {
             *slot = end;

@@ -11,9 +11,10 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use quorate_base::secret::SecretString;
+
 pub use self::body::{Notice, Subject};
 pub use self::webhook::SIGNATURE;
-use crate::secret::SecretString;
 
 /// The kinds of events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -85,7 +85,7 @@ fn priority(facility: u8, level: Level) -> u32 {
 }
 
 /// The connection to syslog. A message that cannot be delivered is lost; the next message connects again.
-pub(crate) struct Socket {
+pub struct Socket {
     path: Option<PathBuf>,
     connection: Option<Connection>,
 }
@@ -97,12 +97,12 @@ enum Connection {
 
 impl Socket {
     /// The socket at this path, otherwise that of the machine.
-    pub(crate) fn new(path: Option<PathBuf>) -> Self {
+    pub fn new(path: Option<PathBuf>) -> Self {
         Self { path, connection: None }
     }
 
     /// Connects now, so that an error is reported at the start.
-    pub(crate) fn connect(&mut self) -> io::Result<()> {
+    pub fn connect(&mut self) -> io::Result<()> {
         let paths: Vec<&Path> = match &self.path {
             Some(path) => vec![path],
             None => SOCKETS.iter().map(Path::new).collect(),

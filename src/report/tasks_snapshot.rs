@@ -4,15 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use chrono::{DateTime, Utc};
+pub use quorate_core::coordinator::ExecutorView;
+use quorate_core::definition::{SourceId, TaskSpec};
+use quorate_core::records::Pause;
+use quorate_core::records::plans::PlanView;
+use quorate_core::roster::{self, Differs};
+use quorate_core::task::report::TaskReport;
+use quorate_core::task::{RunId, TaskName};
 use quorate_proto::MemberId;
-
-pub use crate::coordinator::ExecutorView;
-use crate::definition::{SourceId, TaskSpec};
-use crate::records::Pause;
-use crate::records::plans::PlanView;
-use crate::roster::{self, Differs};
-use crate::task::report::TaskReport;
-use crate::task::{RunId, TaskName};
 
 /// The tasks as the leader sees them (empty on a follower).
 #[derive(Debug, Clone, Default)]

@@ -17,9 +17,10 @@ mod span;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use quorate_base::secret::SecretString;
+
 pub use self::exporter::{Exporter, SendError};
 pub use self::span::{Field, SpanId, SpanRecord, TraceId, Traced, traceparent};
-use crate::secret::SecretString;
 
 /// Default timeout of a request, as in OpenTelemetry's specification.
 pub const TIMEOUT: Duration = Duration::from_secs(10);

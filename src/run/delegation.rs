@@ -1,8 +1,8 @@
-//! The driver of delegated runs: messages and waiting. The rules are in [`crate::delegation`].
+//! The driver of delegated runs: messages and waiting. The rules are in [`quorate_core::delegation`].
 //!
 //! All messages are requests over the encrypted control connections, on a path that the API does not have. The leader
 //! sends [`Call::Assign`] and [`Call::Cancel`]. The [`Executor`] sends all others, and repeats each but `Changes` until it is answered,
-//! so requests and answers can get lost. The leader's side is in [`crate::coordinator`]; every agent has both.
+//! so requests and answers can get lost. The leader's side is in [`quorate_core::coordinator`]; every agent has both.
 
 mod executor;
 mod exit_reports;
@@ -12,25 +12,20 @@ mod transport;
 
 use std::sync::Arc;
 
+use quorate_core::delegation::calls::{Call, Reply};
+use quorate_peer::api_request::Forwarded;
 use quorate_proto::codec;
 use tokio::sync::mpsc;
 
-pub(crate) use self::executor::Executor;
+pub use self::executor::Executor;
 pub(crate) use self::exit_reports::{ExitReports, PendingDelivery};
-pub(crate) use self::leases::DelegatedLeases;
-pub(crate) use self::transport::{LeaderCall, Transport};
-use crate::delegation::calls::{Call, Reply};
-use crate::peer::api_request::Forwarded;
-use crate::run::revisions::Copies;
+pub use self::leases::DelegatedLeases;
+pub use self::transport::{LeaderCall, Transport};
+use crate::revisions::Copies;
 
 /// Starts answering the messages between members about runs. If only the leader executes runs, only those about files and
 /// detached runs are answered.
-pub(crate) fn start(
-    is_shared: bool,
-    executor: &Arc<Executor>,
-    copies: Arc<Copies>,
-    mut queue: mpsc::Receiver<Forwarded>,
-) {
+pub fn start(is_shared: bool, executor: &Arc<Executor>, copies: Arc<Copies>, mut queue: mpsc::Receiver<Forwarded>) {
     let executor = executor.clone();
     let processes = &executor.runner.processes;
     tokio::spawn(processes.exits.clone().run(executor.leases.transport.clone(), processes.guardian.clone()));

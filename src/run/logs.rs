@@ -20,6 +20,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use chrono::SecondsFormat;
+use quorate_base::clock;
+use quorate_core::task::{LogBounds as Bounds, RunId, TaskName};
 use quorate_proto::Epoch;
 use tokio::sync::{Notify, mpsc};
 use tracing::warn;
@@ -27,9 +29,7 @@ use tracing::warn;
 pub use self::reader::{LogReader, LogState, NoLog, Run};
 pub use self::text::Piece;
 use self::text::Text;
-pub(crate) use self::writer::LogWriter;
-use crate::clock;
-use crate::task::{LogBounds as Bounds, RunId, TaskName};
+pub use self::writer::LogWriter;
 
 /// Register prefix of the index of each task's logs.
 const INDEX_PREFIX: &str = "logs/";
@@ -52,7 +52,7 @@ fn slot_key(task: &str, slot: u32) -> String {
 
 /// The log of a run on the agent that runs it.
 #[derive(Debug)]
-pub(crate) struct Live {
+pub struct Live {
     task: TaskName,
     run: RunId,
     state: Mutex<State>,
@@ -108,7 +108,7 @@ impl Live {
     }
 
     /// Adds text to the end.
-    pub(crate) fn push(&self, text: &str) {
+    pub fn push(&self, text: &str) {
         if text.is_empty() {
             return;
         }
@@ -171,7 +171,7 @@ enum Job {
 
 /// The logs of the runs of this agent, and the queue of the writer. Shared.
 #[derive(Debug)]
-pub(crate) struct Logs {
+pub struct Logs {
     bounds: Bounds,
     /// Logs by run: the newest of each task, and those that wait to be written.
     lives: Mutex<BTreeMap<RunId, Arc<Live>>>,
@@ -208,7 +208,7 @@ impl Logs {
     }
 
     /// The same for a leader, whose executor sends the log.
-    pub(crate) fn begin_as_leader(&self, task: &TaskName, run: RunId, is_adopted: bool) {
+    pub fn begin_as_leader(&self, task: &TaskName, run: RunId, is_adopted: bool) {
         let live = self.begin(task, run);
         let mut state = live.state();
         state.is_led = true;
@@ -229,12 +229,12 @@ impl Logs {
     }
 
     /// The log of a run of this agent.
-    pub(crate) fn of(&self, run: RunId) -> Option<Arc<Live>> {
+    pub fn of(&self, run: RunId) -> Option<Arc<Live>> {
         self.lives().get(&run).cloned()
     }
 
     /// A process of a run has ended and its end was reported. `over`: no other process follows.
-    pub(crate) fn ended(&self, run: RunId, epoch: Epoch, over: bool) {
+    pub fn ended(&self, run: RunId, epoch: Epoch, over: bool) {
         let Some(live) = self.of(run) else { return };
         live.state().over = over;
         let Some(jobs) = &self.jobs else { return };
@@ -250,14 +250,14 @@ impl Logs {
     }
 
     /// A run is over. If it has ended between two attempts, its log is still open.
-    pub(crate) fn complete(&self, run: RunId, epoch: Epoch) {
+    pub fn complete(&self, run: RunId, epoch: Epoch) {
         if self.of(run).is_some_and(|live| !live.state().over) {
             self.ended(run, epoch, true);
         }
     }
 
     /// Whether the writer has nothing left to do for the logs of this agent's runs.
-    pub(crate) fn are_written(&self) -> bool {
+    pub fn are_written(&self) -> bool {
         self.lives().values().all(|live| live.state().pending == 0)
     }
 
@@ -294,13 +294,13 @@ impl Logs {
     }
 
     /// A run of a former leader is over. The stored part of its log remains, and ends with `said`.
-    pub(crate) fn cut_off(&self, epoch: Epoch, task: &TaskName, run: RunId, said: &str) {
+    pub fn cut_off(&self, epoch: Epoch, task: &TaskName, run: RunId, said: &str) {
         let at = clock::utc().timestamp();
         self.ask(Job::CutOff { epoch, task: task.clone(), run, said: said.to_owned(), at });
     }
 
     /// A leadership begins, and finds that these runs have ended. `is_here`: whether this agent still has a run.
-    pub(crate) fn take_over(&self, epoch: Epoch, ended: Vec<(TaskName, RunId)>, is_here: impl Fn(RunId) -> bool) {
+    pub fn take_over(&self, epoch: Epoch, ended: Vec<(TaskName, RunId)>, is_here: impl Fn(RunId) -> bool) {
         // Nothing would close the log of a run that was between two attempts.
         self.lives().retain(|run, live| live.state().over || is_here(*run));
         self.ask(Job::Complete { epoch, runs: ended });
@@ -315,7 +315,7 @@ impl Logs {
     }
 
     /// This agent stops following a run that it executes for a leader, so the log goes on.
-    pub(crate) fn hand_over(&self, run: RunId) {
+    pub fn hand_over(&self, run: RunId) {
         if let Some(live) = self.of(run) {
             live.state().is_led = false;
         }
@@ -323,7 +323,7 @@ impl Logs {
 
     /// The run is over for this agent, and its log is not stored. The copy of an executor's log is removed, because the
     /// next leader may get more of it.
-    pub(crate) fn close(&self, run: RunId) {
+    pub fn close(&self, run: RunId) {
         self.lives().retain(|of, live| {
             let mut state = live.state();
             state.over |= *of == run;
@@ -332,7 +332,7 @@ impl Logs {
     }
 
     /// Removes a log that is not needed.
-    pub(crate) fn discard(&self, run: RunId) {
+    pub fn discard(&self, run: RunId) {
         let Some(live) = self.lives().remove(&run) else { return };
         let grown = live.state().grown;
         if let Some(GrowingLog { epoch, .. }) = grown {
@@ -341,7 +341,7 @@ impl Logs {
     }
 
     /// Removes the logs of a deleted task.
-    pub(crate) fn forget(&self, epoch: Epoch, task: &TaskName) {
+    pub fn forget(&self, epoch: Epoch, task: &TaskName) {
         self.lives().retain(|_, live| live.task != *task || !live.state().over);
         self.ask(Job::Forget { epoch, task: task.clone() });
     }

@@ -1,14 +1,14 @@
 //! Reads the files that decisions about revisions need: this agent's copies, those of other agents, and the stored
-//! content. The rules are in [`crate::roster`].
+//! content. The rules are in [`quorate_core::roster`].
 //!
-//! Every run of a module asks its leader for an [`crate::revision::Order`]. With an unchanged revision that costs the
+//! Every run of a module asks its leader for an [`quorate_core::revision::Order`]. With an unchanged revision that costs the
 //! leader a look at the times of the module's files, and the run a look at its directory.
 
 mod contents;
 mod copies;
 mod state_writers;
 
-pub(crate) use self::contents::Contents;
+pub use self::contents::Contents;
 pub use self::copies::{ConfigOnDisk, Survey};
-pub(crate) use self::copies::{Copies, providers};
-pub(crate) use self::state_writers::StateWriters;
+pub use self::copies::{Copies, providers};
+pub use self::state_writers::StateWriters;

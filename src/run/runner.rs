@@ -25,7 +25,7 @@ mod first_run;
 mod interruption;
 mod inventory;
 mod last_planner;
-pub(crate) mod machine;
+pub mod machine;
 mod manual;
 mod mask;
 mod module;
@@ -39,7 +39,7 @@ mod resource_changes;
 mod review;
 mod revision;
 mod run_context;
-pub(crate) mod run_user;
+pub mod run_user;
 mod secrets;
 mod speculative;
 mod standby;
@@ -60,50 +60,60 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_base::clock;
+use quorate_core::coordinator::{TrialResult, success_of};
+use quorate_core::definition::spec::TaskSpec;
+use quorate_core::delegation::calls::RunEnd;
+use quorate_core::rules::Rules;
+use quorate_core::task::{Outcome, RunId, Start};
+use quorate_guardian::RunKey;
 use quorate_proto::MemberId;
+use quorate_report::metrics::{Metrics, Outcome as Counted};
+use quorate_terraform::template::RunTexts;
 use tracing::{debug, info};
 
 use self::attempt::Attempt;
-pub(crate) use self::authority::Authority;
-pub(crate) use self::inventory::lister;
-pub(crate) use self::processes::Processes;
-pub(crate) use self::progress::ProgressTable;
-pub(crate) use self::revision::RunRevisions;
-pub(crate) use self::secrets::Environment;
-pub(crate) use self::standby::Standby;
-pub(crate) use self::state_access::StateAccess;
-pub(crate) use self::terraform_tools::TerraformTools;
+pub use self::authority::Authority;
+pub use self::inventory::lister;
+pub use self::processes::Processes;
+pub use self::progress::ProgressTable;
+pub use self::revision::RunRevisions;
+pub use self::secrets::Environment;
+pub use self::standby::Standby;
+pub use self::state_access::StateAccess;
+pub use self::terraform_tools::TerraformTools;
 use super::logs::Logs;
 use super::traces::Traces;
-use crate::clock;
-use crate::coordinator::{TrialResult, success_of};
-use crate::definition::spec::TaskSpec;
-use crate::delegation::calls::RunEnd;
-use crate::guardian::RunKey;
-use crate::report::metrics::{Metrics, Outcome as Counted};
-use crate::rules::Rules;
-use crate::task::{Outcome, RunId, Start};
-use crate::terraform::template::RunTexts;
 
 /// Executes runs. All runs share it.
-pub(crate) struct Runner {
-    pub(crate) me: MemberId,
+pub struct Runner {
+    /// This agent's ID.
+    pub me: MemberId,
     /// The agent's `working_dir`.
-    pub(crate) working_dir: PathBuf,
-    pub(crate) processes: Processes,
-    pub(crate) authority: Authority,
-    pub(crate) environment: Environment,
-    pub(crate) terraform: TerraformTools,
-    pub(crate) state: StateAccess,
-    pub(crate) metrics: Arc<Metrics>,
-    pub(crate) logs: Arc<Logs>,
-    pub(crate) progress: Arc<ProgressTable>,
-    pub(crate) traces: Traces,
+    pub working_dir: PathBuf,
+    /// Starts and terminates the processes of runs.
+    pub processes: Processes,
+    /// The leases that allow runs on this agent.
+    pub authority: Authority,
+    /// The environment that runs inherit.
+    pub environment: Environment,
+    /// The Terraform binary and its settings.
+    pub terraform: TerraformTools,
+    /// Gives runs access to their Terraform state.
+    pub state: StateAccess,
+    /// The metrics that runs update.
+    pub metrics: Arc<Metrics>,
+    /// Stores the output of runs.
+    pub logs: Arc<Logs>,
+    /// The progress of each active run.
+    pub progress: Arc<ProgressTable>,
+    /// Records the spans of runs.
+    pub traces: Traces,
 }
 
 impl Runner {
     /// Executes an attempt. The leader stores its end.
-    pub(crate) async fn carry_out(&self, start: &Start) -> RunOutcome {
+    pub async fn carry_out(&self, start: &Start) -> RunOutcome {
         let attempt = Attempt::new(self, start);
         self.processes.exits.update(|exits| exits.begin(&start.slot, start.run, start.attempt, start.epoch));
         if let Some(success) = success_of(start, Rules::default()) {
@@ -113,7 +123,7 @@ impl Runner {
     }
 
     /// Sends the traces of the runs that are over, and forgets these runs.
-    pub(crate) fn close(&self, is_open: impl Fn(RunId) -> bool) {
+    pub fn close(&self, is_open: impl Fn(RunId) -> bool) {
         self.traces.close(&is_open);
         // `is_open` takes locks, so it is not called while this one is held.
         let unstored = self.processes.unstored.borrow().clone();
@@ -122,30 +132,30 @@ impl Runner {
 
     /// Ends a run: SIGINT to its current process, then SIGKILL after its grace, or after this one. No further step
     /// starts.
-    pub(crate) fn cancel(&self, task: &str, run: RunId, by: &str, grace: Option<Duration>) {
+    pub fn cancel(&self, task: &str, run: RunId, by: &str, grace: Option<Duration>) {
         self.processes.interruptions.of(run).cancel(by, grace);
         self.processes.guardian.stop(&RunKey::new(task, run.uuid()), by, grace);
     }
 
     /// All texts of a run that may be templates.
-    pub(crate) fn texts(&self, spec: &TaskSpec) -> RunTexts {
+    pub fn texts(&self, spec: &TaskSpec) -> RunTexts {
         self.environment.texts(spec, &self.terraform.settings)
     }
 
     /// See [`prepare`].
-    pub(crate) async fn prepare_disabled(&self, tasks: Vec<TaskSpec>) {
+    pub async fn prepare_disabled(&self, tasks: Vec<TaskSpec>) {
         prepare::disabled(tasks, &self.terraform, &self.environment, &self.state).await;
     }
 
     /// See [`unsaved_state::deliver_left_behind`].
-    pub(crate) async fn report_unsaved_states(&self, tasks: Vec<TaskSpec>, working_dir: PathBuf) {
+    pub async fn report_unsaved_states(&self, tasks: Vec<TaskSpec>, working_dir: PathBuf) {
         if self.state.kept && self.terraform.settings.backend.is_none() {
             unsaved_state::deliver_left_behind(tasks, working_dir, &self.state.service, &self.me).await;
         }
     }
 
     /// Reports the end of a run after its end was journalled, or could not be.
-    pub(crate) fn report_end(&self, task: &str, run: RunId, begun: Option<Duration>, outcome: &Outcome) {
+    pub fn report_end(&self, task: &str, run: RunId, begun: Option<Duration>, outcome: &Outcome) {
         let Some(begun) = begun else { return };
         let took = clock::now().mono.saturating_sub(begun);
         let counted = match outcome {
@@ -170,9 +180,9 @@ impl Runner {
 
 /// The result of an attempt, for its leader.
 #[derive(Debug)]
-pub(crate) struct RunOutcome {
+pub struct RunOutcome {
     /// `None`: the guardian is gone, so a process may still be alive.
-    pub(crate) end: Option<RunEnd>,
+    pub end: Option<RunEnd>,
     /// What its caller gets.
-    pub(crate) found: Option<TrialResult>,
+    pub found: Option<TrialResult>,
 }

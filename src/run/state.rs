@@ -18,30 +18,30 @@ pub(crate) mod unsaved;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use futures_util::future::BoxFuture;
+use quorate_base::clock;
+use quorate_cluster::settings::LeadershipMode;
+use quorate_cluster::version::TooOld;
+use quorate_cluster::{Feature, View};
+use quorate_core::coordinator::ChangeError;
+use quorate_core::hold::Change;
+use quorate_core::records::RUN;
+use quorate_core::state::holds::{Cause, HoldChanges};
+use quorate_core::state::parts::{Manifest, PLAIN_MAX};
+use quorate_core::state::{
+    ALIVE_MODE, CONTENT_MAX, CONTENT_PREFIX, Credential, Credentials, Decision, Denied, Document, Fence, INDEX_PREFIX,
+    Leadership, Request, StateAccess, StateAnswer, StateCall, StateService as _, Summary, Token, WHOLE_MAX, decide,
+    index_key, needs, slot_key, summary,
+};
+use quorate_core::task::{RunId, TaskName};
+use quorate_peer::at_rest::Unreadable;
+use quorate_peer::gossip::command::ProposeError;
+use quorate_peer::replica::Replica;
 use quorate_proto::codec::CodecError;
 use quorate_proto::message::Entry;
 use quorate_proto::{Epoch, MemberId};
 use tokio::sync::{Mutex as AsyncMutex, watch};
 
 use self::parts::{Staging, StoredParts};
-use crate::clock;
-use crate::cluster::settings::LeadershipMode;
-use crate::cluster::version::TooOld;
-use crate::cluster::{Feature, View};
-use crate::coordinator::ChangeError;
-use crate::hold::Change;
-use crate::peer::at_rest::Unreadable;
-use crate::peer::gossip::command::ProposeError;
-use crate::peer::replica::Replica;
-use crate::records::RUN;
-use crate::state::holds::{Cause, HoldChanges};
-use crate::state::parts::{Manifest, PLAIN_MAX};
-use crate::state::{
-    ALIVE_MODE, CONTENT_MAX, CONTENT_PREFIX, Credential, Credentials, Decision, Denied, Document, Fence, INDEX_PREFIX,
-    Leadership, Request, StateAccess, StateAnswer, StateCall, StateService as _, Summary, Token, WHOLE_MAX, decide,
-    index_key, needs, slot_key, summary,
-};
-use crate::task::{RunId, TaskName};
 
 /// The number of locks. Tasks share them by the hash of their name, so that requests with invented names use no memory.
 const LOCK_STRIPES: usize = 64;
@@ -72,7 +72,7 @@ pub trait Registers: std::fmt::Debug + Send + Sync {
     fn leading(&self) -> Option<Leadership>;
     /// Checks that the cluster version allows parts.
     fn allows_parts(&self) -> Result<(), TooOld> {
-        Err(TooOld { feature: Feature::Parts, version: crate::cluster::version::OLDEST, agents: Vec::new() })
+        Err(TooOld { feature: Feature::Parts, version: quorate_cluster::version::OLDEST, agents: Vec::new() })
     }
     /// Changes the holds of a task, on a majority. Without a coordinator there are none.
     fn change_holds(&self, _task: &str, _changes: Vec<Change>) -> BoxFuture<'_, Held> {
@@ -395,13 +395,13 @@ mod tests {
     use std::collections::BTreeMap;
 
     use futures_util::future::join;
+    use quorate_core::journal::JournalEntry;
+    use quorate_core::state::Caller;
+    use quorate_core::task::TaskName;
     use quorate_proto::ClusterId;
     use quorate_proto::at_rest::{KeyId, OpenError};
 
     use super::*;
-    use crate::journal::JournalEntry;
-    use crate::state::Caller;
-    use crate::task::TaskName;
 
     /// Slow registers, whose leadership ends after a number of checks.
     #[derive(Debug, Default)]

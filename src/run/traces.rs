@@ -17,13 +17,13 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use quorate_base::clock;
+use quorate_core::task::{Outcome, RunId, Start, TaskName, Trigger};
 use quorate_proto::{Epoch, MemberId};
+use quorate_report::metrics::Metrics;
+use quorate_report::telemetry::{self, Exporter, Field, SpanId, SpanRecord, TraceId, Traced, traceparent};
 
 use self::delivery::Queue;
-use crate::clock;
-use crate::report::metrics::Metrics;
-use crate::report::telemetry::{self, Exporter, Field, SpanId, SpanRecord, TraceId, Traced, traceparent};
-use crate::task::{Outcome, RunId, Start, TaskName, Trigger};
 
 /// Limit of runs with an open trace. If ends of runs get lost, the oldest traces are removed.
 const OPEN_MAX: usize = 1024;
@@ -32,7 +32,7 @@ const ERROR_MAX: usize = 512;
 
 /// The traces of one agent. Cheap to clone.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Traces(Option<Arc<Inner>>);
+pub struct Traces(Option<Arc<Inner>>);
 
 #[derive(Debug)]
 struct Inner {
@@ -105,7 +105,7 @@ fn root_of(run: RunId) -> Traced {
 
 impl Traces {
     /// Starts sending traces. `Err`: the settings cannot work.
-    pub(crate) fn start(
+    pub fn start(
         settings: Option<&telemetry::Settings>,
         me: &MemberId,
         cluster: &str,
@@ -167,7 +167,7 @@ impl Traces {
     }
 
     /// Starts the span of a part of a run.
-    pub(crate) fn span(&self, run: RunId, name: &'static str) -> Span {
+    pub fn span(&self, run: RunId, name: &'static str) -> Span {
         let begun = self.with(|_, state| {
             let open = state.open.get_mut(&run)?;
             let id = open.next_id(name);
@@ -203,7 +203,7 @@ impl Traces {
     }
 
     /// Adds the interruption to the trace of a former leader's run.
-    pub(crate) fn interrupted(&self, task: &TaskName, run: RunId, agent: &MemberId, epoch: Epoch) {
+    pub fn interrupted(&self, task: &TaskName, run: RunId, agent: &MemberId, epoch: Epoch) {
         self.with(|inner, state| {
             state.follows.insert(task.clone(), run);
             let (trace, scale) = (trace_of(run), ClockPair::now());
@@ -230,7 +230,7 @@ impl Traces {
     }
 
     /// Sends the trace of a take-over. This agent leads since `begin` and starts its tasks now.
-    pub(crate) fn took_over(&self, cluster: &str, epoch: Epoch, begin: Duration, tasks: usize, unfinished: usize) {
+    pub fn took_over(&self, cluster: &str, epoch: Epoch, begin: Duration, tasks: usize, unfinished: usize) {
         self.with(|inner, state| {
             let mut hasher = blake3::Hasher::new_derive_key("quorate 2026 take-over trace");
             hasher.update(cluster.as_bytes()).update(inner.me.as_str().as_bytes()).update(&epoch.0.to_le_bytes());
@@ -261,7 +261,7 @@ impl Traces {
     }
 
     /// Sends the remaining spans before the agent ends, within half a second.
-    pub(crate) async fn flush(&self) {
+    pub async fn flush(&self) {
         if let Some(inner) = &self.0 {
             inner.queue.flush().await;
         }
@@ -324,7 +324,7 @@ fn result(outcome: &Outcome) -> (&'static str, Option<&str>) {
 /// The span of a part of a run. It is sent only if it is ended.
 #[derive(Debug)]
 #[must_use = "a span that is not ended is never sent"]
-pub(crate) struct Span {
+pub struct Span {
     traces: Traces,
     name: &'static str,
     begun: Option<(SpanId, Open, Duration)>,
@@ -348,7 +348,7 @@ impl Span {
     }
 
     /// Ends the span. `error`: the reason if it was not successful, without secrets.
-    pub(crate) fn end(self, error: Option<&str>) {
+    pub fn end(self, error: Option<&str>) {
         self.end_with(error, None);
     }
 

@@ -2,13 +2,12 @@
 
 use std::path::{Path, PathBuf};
 
+use quorate_base::http_client::{self, Alias};
+pub(super) use quorate_base::tls::causes;
+use quorate_base::tls::{self, Authorities, FileError, Probe, TlsProblem};
 use reqwest::Url;
 
 use super::consul::settings::{Tls, Transport};
-use crate::http_client::{self, Alias};
-use crate::tls::{self, Authorities, FileError, Probe, TlsProblem};
-
-pub(super) use crate::tls::causes;
 
 /// Why there is no client.
 #[derive(Debug, thiserror::Error)]

@@ -20,6 +20,9 @@ use std::time::Duration;
 use chrono::{DateTime, Utc};
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
+use quorate_base::clock;
+use quorate_core::definition::{Fault, InventoryQuery, Query, SourceId};
+use quorate_core::task::Seen;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -30,9 +33,6 @@ use self::polls::{Polls, Published, Schedule};
 use self::settings::Kind;
 pub use self::settings::Settings;
 use super::{Health, Resources, Source, Update};
-use crate::clock;
-use crate::definition::{Fault, InventoryQuery, Query, SourceId};
-use crate::task::Seen;
 
 /// What fetches the instances of an inventory with these settings.
 pub fn lister(settings: &Settings, host: Arc<dyn Host>) -> Arc<dyn Lister> {

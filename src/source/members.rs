@@ -3,11 +3,10 @@
 //! The modules `task` and `cluster` do not know each other, so this module converts between them. A suspected member
 //! counts as present: most suspicions are refuted, and they should not trigger tasks.
 
+use quorate_cluster::member::MemberState;
+use quorate_cluster::view::{MemberView, View};
+use quorate_core::task::MemberInput;
 use quorate_proto::hex;
-
-use crate::cluster::member::MemberState;
-use crate::cluster::view::{MemberView, View};
-use crate::task::MemberInput;
 
 /// All members that are present, this agent included.
 pub fn members(view: &View) -> Vec<MemberInput> {
@@ -72,6 +71,6 @@ mod tests {
 
     fn view(states: &[MemberState]) -> View {
         let members: Vec<_> = ["m0", "m1", "m2", "m3"].into_iter().zip(states.iter().copied()).collect();
-        crate::samples::view(1, &members)
+        quorate_cluster::samples::view(1, &members)
     }
 }

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use quorate_core::definition::{Fault, SourceId};
 use tokio::sync::mpsc;
 
 use super::consul::{self, Consul, ConsulError};
 use super::inventory::{self, Inventory, Lister};
 use super::{Source, Update};
-use crate::definition::{Fault, SourceId};
 
 /// The sources that this agent is configured for.
 #[derive(Debug, Default)]

@@ -18,13 +18,13 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use quorate_cluster::durable::{Change, Founding, Promise};
 use quorate_proto::codec::{self, FRAME_LIMIT};
 use quorate_proto::message::{Process, Proposal, Value};
 use quorate_proto::{ClusterId, Epoch, Generation, Instance, MemberId, Stamp};
 
 use super::error::Cause;
 use super::format::{FORMAT, FORMAT_OLDEST};
-use crate::cluster::durable::{Change, Founding, Promise};
 
 const CHECKSUM: usize = 16;
 const CONTEXT: &str = "quorate 2026 v1 stored record";

@@ -29,7 +29,7 @@ const HEADER_MAX: usize = 512 << 10;
 
 /// What a snapshot says about itself.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema), schemars(rename = "SnapshotHeader"))]
+#[cfg_attr(feature = "testing", derive(schemars::JsonSchema), schemars(rename = "SnapshotHeader"))]
 pub struct Header {
     /// When it was saved, RFC 3339.
     pub time: String,
@@ -61,7 +61,7 @@ pub struct Header {
 
 /// How the data of a snapshot was read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(test, derive(schemars::JsonSchema), schemars(inline))]
+#[cfg_attr(feature = "testing", derive(schemars::JsonSchema), schemars(inline))]
 #[serde(rename_all = "kebab-case")]
 pub enum Source {
     /// From the leader: all that a majority had stored.

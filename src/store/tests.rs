@@ -5,12 +5,12 @@ mod bad_disk;
 use std::time::Duration;
 
 use proptest::prelude::*;
+use quorate_cluster::durable::{Founding, Promise};
 use quorate_proto::message::{Process, Proposal, Voter};
 use quorate_proto::{BootNonce, ClusterId, Epoch, Seq, Stamp};
 use tempfile::TempDir;
 
 use super::*;
-use crate::cluster::durable::{Founding, Promise};
 
 const INSTANCE: Instance = Instance([7; 16]);
 const NOW_MS: u64 = 1_800_000_000_000;

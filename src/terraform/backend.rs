@@ -6,11 +6,11 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use quorate_base::secret::{SecretString, without_credentials};
 use serde_json::{Map, Value};
 
 use super::Backend;
 use super::version::Version;
-use crate::secret::{SecretString, without_credentials};
 
 /// Terraform's connection to Consul, with the agent's own settings.
 #[derive(Clone, Default, PartialEq, Eq)]

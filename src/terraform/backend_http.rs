@@ -11,12 +11,12 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use quorate_core::state::Token;
 use quorate_proto::Epoch;
 use serde_json::Map;
 
 use super::Backend;
 use super::directory::{Directory, DirectoryError};
-use crate::state::Token;
 
 /// The beginning of the names of variables that tell Terraform where a state is.
 pub const VARIABLES: &str = "TF_HTTP_";

@@ -5,10 +5,9 @@
 
 use std::collections::BTreeMap;
 
+use quorate_core::plan::{Change, Resource, TerraformPlan};
+use quorate_core::task::resource_changes::{Action, ResourceChange, Summary};
 use serde_json::{Value, json};
-
-use crate::plan::{Change, Resource, TerraformPlan};
-use crate::task::resource_changes::{Action, ResourceChange, Summary};
 
 /// Whether a plan was made with the inputs, module and secrets of the last apply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -9,8 +9,9 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use quorate_core::definition::spec::TerraformWork;
+
 use super::Settings;
-use crate::definition::spec::TerraformWork;
 
 /// Exact names that never come from the agent's environment.
 pub(super) const WITHHELD: [&str; 12] = [

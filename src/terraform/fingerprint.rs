@@ -5,7 +5,7 @@
 //! version, and the contents of local modules and of the local modules that they use. Modules from a registry or
 //! repository are included by address and version. A task with a revision has the hash of its module from there.
 //!
-//! It begins with the hash of the module's own files ([`crate::definition::MODULE_HASH`]), so that a change of these files is recognised.
+//! It begins with the hash of the module's own files ([`quorate_core::definition::MODULE_HASH`]), so that a change of these files is recognised.
 //!
 //! It includes secrets, so it must stay in the cluster's own storage.
 //!
@@ -20,9 +20,8 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
+use quorate_core::definition::spec::{TaskSpec, TerraformWork};
 use regex::Regex;
-
-use crate::definition::spec::{TaskSpec, TerraformWork};
 
 use super::directory::read_regular;
 use super::{Binary, Chosen, Inputs, Settings, workspace};
@@ -55,7 +54,7 @@ pub fn with_module(
     state: &Chosen,
 ) -> Result<[u8; 32], String> {
     let files = workspace::files(task, work, inputs, binary, settings, state).map_err(|error| error.to_string())?;
-    Ok(crate::attempt::fingerprint::of_module(module, &given(files, work, binary, settings, state)))
+    Ok(quorate_core::attempt::fingerprint::of_module(module, &given(files, work, binary, settings, state)))
 }
 
 /// The hash of this agent's files of a local module. Reads the disk.

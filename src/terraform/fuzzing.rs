@@ -4,10 +4,11 @@
 
 use std::collections::BTreeMap;
 
+use quorate_base::text_file;
+
 use super::hcl::Body;
 use super::hcl::reader::{self, Content};
 use super::{literal, template};
-use crate::text_file;
 
 /// Reads a file of variables in any encoding. The file that we generate from a constant has the same value.
 pub fn variable_file(bytes: &[u8]) -> bool {

@@ -8,12 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::time::Duration;
 
+use panos::Panos;
+use quorate_core::definition::spec::TerraformWork;
 use serde_json::Value;
 
-use crate::definition::spec::TerraformWork;
-
 use super::{Provider, Settings};
-use panos::Panos;
 
 /// How often the commit is tried again, and the first wait, which then doubles.
 const RETRIES: u32 = 4;

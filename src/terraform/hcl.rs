@@ -9,9 +9,8 @@
 pub mod reader;
 mod writer;
 
-pub use writer::quote as quoted;
-
 use serde_json::{Map, Value};
+pub use writer::quote as quoted;
 
 /// Longest nesting that is written or accepted. Deeper values are refused where they come in.
 pub const DEPTH_MAX: usize = 32;

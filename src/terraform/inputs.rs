@@ -6,13 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use quorate_core::definition::run_data::{Subject, parts};
+use quorate_core::definition::spec::TaskSpec;
+use quorate_core::definition::{Attribute, Data, Instance, Query};
+use quorate_core::rollout::OutputsByTask;
+use quorate_core::task::members::{self, MemberInput};
 use serde_json::{Map, Value};
-
-use crate::definition::run_data::{Subject, parts};
-use crate::definition::spec::TaskSpec;
-use crate::definition::{Attribute, Data, Instance, Query};
-use crate::rollout::OutputsByTask;
-use crate::task::members::{self, MemberInput};
 
 use super::hcl::{Expr, Type};
 

@@ -11,13 +11,14 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use quorate_base::http_client;
+use quorate_base::secret::without_credentials;
+use quorate_base::tls;
 use quorate_proto::hex;
 use serde::Deserialize;
 use sha2::{Digest as _, Sha256};
 
 use super::version::{VERSION_MIN, Version};
-use crate::secret::without_credentials;
-use crate::{http_client, tls};
 
 /// Where releases come from, unless a mirror is named.
 pub const RELEASES: &str = "https://releases.hashicorp.com";

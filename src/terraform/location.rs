@@ -4,9 +4,10 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use quorate_core::revision::Digest;
+use quorate_core::workspace::{Access, Location};
+
 use super::{Backend, backend_http, last_backend};
-use crate::revision::Digest;
-use crate::workspace::{Access, Location};
 
 /// The arguments that name a state in a backend of this kind, and those of the address.
 fn arguments_of(kind: &str) -> (&'static [&'static str], &'static [&'static str]) {

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use quorate_core::definition::spec::{TaskSpec, Work};
 use serde_json::Value;
 
 use super::directory::read_regular;
 use super::hcl::reader::{self, Content, Item, Mistake, SyntaxError};
-use crate::definition::spec::{TaskSpec, Work};
 
 /// Larger files are left to Terraform. In bytes.
 const FILE_MAX: u64 = 8 * 1024 * 1024;

@@ -6,12 +6,12 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use quorate_core::definition::spec::{TaskSpec, Work};
 use serde_json::Value;
 
 use super::hcl::reader::{self, Content};
 use super::inputs::agents_own;
 use super::module_syntax::configuration_files;
-use crate::definition::spec::{TaskSpec, Work};
 
 /// Largest file of a module that is read, in bytes.
 const FILE_MAX: u64 = 1024 * 1024;
@@ -97,8 +97,9 @@ fn from_json(text: &str) -> Option<Declared> {
 
 #[cfg(test)]
 mod tests {
+    use quorate_core::definition::spec::{Condition, TerraformWork};
+
     use super::*;
-    use crate::definition::spec::{Condition, TerraformWork};
 
     #[test]
     fn a_variable_that_is_not_declared_is_found() {

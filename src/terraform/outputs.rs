@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use quorate_core::rollout::{OUTPUTS_MAX, Outputs};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -16,7 +17,6 @@ use super::directory::{Directory, DirectoryError};
 use super::hcl::reader::{self, Content, Item};
 use super::hcl::{Body, DEPTH_MAX, Expr, quoted};
 use super::{Binary, initialised};
-use crate::rollout::{OUTPUTS_MAX, Outputs};
 
 /// The generated file.
 pub const FILE: &str = "quorate-outputs.tf";

@@ -2,9 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use quorate_core::task::resource_changes::{Action, ResourceChange};
 use serde::Deserialize;
-
-use crate::task::resource_changes::{Action, ResourceChange};
 
 /// Collects the changed resources from the steps of one attempt.
 #[derive(Debug, Clone, Default)]

@@ -27,13 +27,14 @@ mod step_output;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_core::definition::address::hide_credentials;
+
 use self::step_output::StepOutput;
 use super::Binary;
 use super::diagnostics::{self, Validation};
 use super::drift::{self, Drift, PlanInputs};
 use super::events;
 use super::steps::{self, Step, StepKind};
-use crate::definition::address::hide_credentials;
 
 /// How many bytes of Terraform's text an error contains at most. The end is kept, because the reason is there.
 pub const ERROR_TEXT_MAX: usize = 16 * 1024;

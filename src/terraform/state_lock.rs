@@ -1,10 +1,10 @@
 //! Reads what Terraform says about the lock of a state in a configured backend, and tells people what ends that lock.
 
 use chrono::{DateTime, SecondsFormat, Utc};
+use quorate_core::state::quoted;
+use quorate_core::workspace::usage::LockAdvice;
 
 use super::{Backend, events};
-use crate::state::quoted;
-use crate::workspace::usage::LockAdvice;
 
 /// The longest id or holder that is believed. Whoever can lock the state chooses these texts.
 const FIELD_MAX: usize = 300;

@@ -18,11 +18,11 @@ mod texts;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use evaluate::{Stop, evaluate};
 use serde_json::Value;
+pub use texts::{RunTexts, TextLocation, Texts, Visit};
 
 use super::literal;
-use evaluate::{Stop, evaluate};
-pub use texts::{RunTexts, TextLocation, Texts, Visit};
 
 /// How long one value may take to fetch.
 pub const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -315,7 +315,7 @@ pub fn go_escape(text: &str, out: &mut Vec<u8>) -> Option<usize> {
 }
 
 fn read_file(path: &str) -> Result<Value, String> {
-    let mut text = crate::text_file::read(path.as_ref(), FILE_MAX).map_err(|error| error.to_string())?;
+    let mut text = quorate_base::text_file::read(path.as_ref(), FILE_MAX).map_err(|error| error.to_string())?;
     if text.ends_with('\n') {
         text.truncate(text.len() - if text.ends_with("\r\n") { 2 } else { 1 });
     }

@@ -24,9 +24,9 @@ mod variables;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use crate::definition::Query;
-use crate::definition::spec::{TaskSpec, TerraformWork};
-use crate::rollout::OutputsByTask;
+use quorate_core::definition::Query;
+use quorate_core::definition::spec::{TaskSpec, TerraformWork};
+use quorate_core::rollout::OutputsByTask;
 
 pub(super) use self::names::depth;
 pub use self::taken_outputs::secret_outputs;

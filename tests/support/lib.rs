@@ -19,6 +19,7 @@ pub mod client;
 pub mod config;
 pub mod consul;
 pub mod files;
+pub mod generated;
 pub mod http;
 pub mod net;
 pub mod ports;

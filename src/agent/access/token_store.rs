@@ -3,18 +3,18 @@
 
 use std::collections::BTreeMap;
 
+use quorate_base::clock;
+use quorate_cluster::Lease;
+use quorate_core::access::Caller;
+use quorate_core::access::{Identity, Record, Role, Secret};
+use quorate_peer::at_rest::Unreadable;
+use quorate_peer::gossip::command::ProposeError;
 use quorate_proto::Epoch;
 use quorate_proto::message::Entry;
 use serde::{Deserialize, Serialize};
 use tracing::info;
 
 use super::{Authorizer, Registers, TOKEN, now, records};
-use crate::access::Caller;
-use crate::access::{Identity, Record, Role, Secret};
-use crate::clock;
-use crate::cluster::Lease;
-use crate::peer::at_rest::Unreadable;
-use crate::peer::gossip::command::ProposeError;
 
 /// Register that says that the first token was created.
 const BOOTSTRAP: &str = "access/bootstrap";

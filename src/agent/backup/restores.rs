@@ -3,23 +3,23 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_base::clock;
+use quorate_cluster::Feature;
+use quorate_cluster::leadership::restore::{DONE_KEY, PENDING_KEY, RESTORED_EPOCHS, Restore, staged_key};
+use quorate_cluster::settings::LeadershipMode;
+use quorate_core::access::Caller;
+use quorate_core::records::Pause;
+use quorate_core::restore::{self, Selection};
+use quorate_core::state::{Document, INDEX_PREFIX};
+use quorate_peer::at_rest::AtRest;
+use quorate_peer::gossip::command::ProposeError;
 use quorate_proto::message::{Entry, INLINE_MAX, VALUE_MAX};
 use quorate_proto::{Epoch, codec};
+use quorate_store::snapshot::{Header, Item, Reader};
 use tokio::sync::Mutex;
 use tracing::{debug, info, warn};
 
 use super::{BackupError, Cluster, IDLE_CHECK, IDLE_MAX, blocking, new_id};
-use crate::access::Caller;
-use crate::clock;
-use crate::cluster::Feature;
-use crate::cluster::leadership::restore::{DONE_KEY, PENDING_KEY, RESTORED_EPOCHS, Restore, staged_key};
-use crate::cluster::settings::LeadershipMode;
-use crate::peer::at_rest::AtRest;
-use crate::peer::gossip::command::ProposeError;
-use crate::records::Pause;
-use crate::restore::{self, Selection};
-use crate::state::{Document, INDEX_PREFIX};
-use crate::store::snapshot::{Header, Item, Reader};
 
 /// Limit of registers in one write. Later leaders write them back together, so they must fit a small message.
 const BATCH: usize = 64;

@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use quorate_base::clock;
+use quorate_peer::gossip::command::Reading;
+use quorate_store::snapshot::{Origin, Source, Writer};
+
 use super::{BackupError, Cluster, IDLE_CHECK, IDLE_MAX, PIECE, blocking, new_id};
-use crate::clock;
-use crate::peer::gossip::command::Reading;
-use crate::store::snapshot::{Origin, Source, Writer};
 
 /// Limit of simultaneous snapshots. Each has a copy of all small values in memory.
 const SAVES_MAX: usize = 8;

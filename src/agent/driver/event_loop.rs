@@ -6,7 +6,25 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_base::clock;
+use quorate_cluster::member::MemberState;
+use quorate_cluster::view::MemberView;
+use quorate_cluster::{Event, Success};
+use quorate_core::coordinator::{self, CallId, ClusterCommand, Coordinator, Output, Stored, Time};
+use quorate_core::delegation::calls::{Call, Reply, RunEnd};
+use quorate_core::roster::{Differs, ModuleCopies};
+use quorate_core::task::{MemberInput, RunId};
+use quorate_guardian::{Datagram, GuardianEvent, OnDeath};
+use quorate_peer::gossip::PeerEvent;
+use quorate_peer::gossip::command::{Command, ProposeError};
+use quorate_peer::gossip::death_notice::{Datagrams, DeathNotice};
+use quorate_peer::persist::ADDRESS_BOOK_PERIOD;
+use quorate_peer::replica::keep_sealed;
+use quorate_peer::traffic_keys;
 use quorate_proto::{Epoch, MemberId};
+use quorate_run::delegation::LeaderCall;
+use quorate_run::runner::RunOutcome;
+use quorate_source::{Update, members};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
@@ -20,29 +38,11 @@ use super::publish::Published;
 use super::requests::{self, Callers};
 use super::sources::Sources;
 use super::{Seeds, coordinator_settings, last_known};
-use crate::agent::access::Authorizer;
-use crate::agent::event_log;
-use crate::agent::event_stream::ClusterEvent;
-use crate::agent::request::Message;
-use crate::agent::settings::{Mode, Reloaded, Settings};
-use crate::clock;
-use crate::cluster::member::MemberState;
-use crate::cluster::view::MemberView;
-use crate::cluster::{Event, Success};
-use crate::coordinator::{self, CallId, ClusterCommand, Coordinator, Output, Stored, Time};
-use crate::delegation::calls::{Call, Reply, RunEnd};
-use crate::guardian::{Datagram, GuardianEvent, OnDeath};
-use crate::peer::gossip::PeerEvent;
-use crate::peer::gossip::command::{Command, ProposeError};
-use crate::peer::gossip::death_notice::{Datagrams, DeathNotice};
-use crate::peer::persist::ADDRESS_BOOK_PERIOD;
-use crate::peer::replica::keep_sealed;
-use crate::peer::traffic_keys;
-use crate::roster::{Differs, ModuleCopies};
-use crate::run::delegation::LeaderCall;
-use crate::run::runner::RunOutcome;
-use crate::source::{Update, members};
-use crate::task::{MemberInput, RunId};
+use crate::access::Authorizer;
+use crate::event_log;
+use crate::event_stream::ClusterEvent;
+use crate::request::Message;
+use crate::settings::{Mode, Reloaded, Settings};
 
 /// Interval at which a follower compares its files with the leader's.
 const FILES_PERIOD: Duration = Duration::from_secs(5);
@@ -478,7 +478,7 @@ impl EventLoop {
                 self.published.events.begin(*recap, &self.published.cluster.borrow(), clock::utc());
             }
             Output::Event(event) => {
-                if let Some(took) = event.result().and_then(crate::task::report::RunEvent::time_to_sync) {
+                if let Some(took) = event.result().and_then(quorate_core::task::report::RunEvent::time_to_sync) {
                     self.execution.runner.metrics.change_applied(took);
                 }
                 if let Some(result) = event.result().filter(|result| !self.coordinator.is_open(result.id)) {

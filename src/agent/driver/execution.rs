@@ -8,7 +8,23 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use quorate_cluster::Success;
+use quorate_cluster::settings::LeadershipMode;
+use quorate_core::coordinator::{Load, LogEnd, Output, Recap, RunReport};
+use quorate_core::definition::spec::Executors;
+use quorate_core::delegation::DelegationTiming;
+use quorate_core::task::RunId;
+use quorate_guardian::{Datagram, Guardian, GuardianEvent, OnSuccess, successes};
+use quorate_peer::api_request::Forwarded;
 use quorate_proto::identity::AgentRole;
+use quorate_run::delegation::{self, DelegatedLeases, Executor, LeaderCall, Transport};
+use quorate_run::logs::{self, LogWriter};
+use quorate_run::revisions::{ConfigOnDisk, Contents, Copies};
+use quorate_run::runner::{
+    Authority, Environment, Processes, ProgressTable, RunOutcome, RunRevisions, Runner, StateAccess, TerraformTools,
+};
+use quorate_run::traces::{Span, Traces};
+use quorate_terraform::revision::Sources;
 use tokio::sync::{mpsc, watch};
 use tracing::{error, warn};
 
@@ -17,23 +33,7 @@ use super::publish::Published;
 use super::revisions::Revisions;
 use super::services::Services;
 use super::start::{Seeds, StartError};
-use crate::agent::settings::{Mode, Settings};
-use crate::cluster::Success;
-use crate::cluster::settings::LeadershipMode;
-use crate::coordinator::{Load, LogEnd, Output, Recap, RunReport};
-use crate::definition::spec::Executors;
-use crate::delegation::DelegationTiming;
-use crate::guardian::{Datagram, Guardian, GuardianEvent, OnSuccess, successes};
-use crate::peer::api_request::Forwarded;
-use crate::run::delegation::{self, DelegatedLeases, Executor, LeaderCall, Transport};
-use crate::run::logs::{self, LogWriter};
-use crate::run::revisions::{ConfigOnDisk, Contents, Copies};
-use crate::run::runner::{
-    Authority, Environment, Processes, ProgressTable, RunOutcome, RunRevisions, Runner, StateAccess, TerraformTools,
-};
-use crate::run::traces::{Span, Traces};
-use crate::task::RunId;
-use crate::terraform::revision::Sources;
+use crate::settings::{Mode, Settings};
 
 /// The parts with which this agent executes runs and stores their logs.
 pub(super) struct Execution {

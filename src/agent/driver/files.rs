@@ -5,27 +5,27 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use quorate_cluster::Feature;
+use quorate_core::access::Caller;
+use quorate_core::coordinator::{Answer, Coordinator, Request, Stored, own_process};
+use quorate_core::delegation::calls::{Call, Reply};
+use quorate_core::records::tasks::{self, StoredTasks};
+use quorate_core::records::{self, REVISION_CONTENT, Undecodable};
+use quorate_core::roster::{Comparison, Difference, Differs, ModuleCopies, Report, Roster};
+use quorate_core::task::TaskName;
+use quorate_peer::api_request::ApiRequest;
+use quorate_peer::at_rest::Unreadable;
+use quorate_peer::replica::Replica;
+use quorate_run::delegation::Transport;
+use quorate_run::revisions::{Copies, Survey};
 use tokio::sync::{Mutex, mpsc, watch};
 use tracing::{debug, error, info, warn};
 
 use super::execution::Execution;
 use super::requests::Answerer;
 use super::revisions::Found;
-use crate::access::Caller;
-use crate::agent::request::{ChangeError, ReloadReport, ReplyTo};
-use crate::agent::settings::{Reload, Reloaded};
-use crate::cluster::Feature;
-use crate::coordinator::{Answer, Coordinator, Request, Stored, own_process};
-use crate::delegation::calls::{Call, Reply};
-use crate::peer::api_request::ApiRequest;
-use crate::peer::at_rest::Unreadable;
-use crate::peer::replica::Replica;
-use crate::records::tasks::{self, StoredTasks};
-use crate::records::{self, REVISION_CONTENT, Undecodable};
-use crate::roster::{Comparison, Difference, Differs, ModuleCopies, Report, Roster};
-use crate::run::delegation::Transport;
-use crate::run::revisions::{Copies, Survey};
-use crate::task::TaskName;
+use crate::request::{ChangeError, ReloadReport, ReplyTo};
+use crate::settings::{Reload, Reloaded};
 
 /// How often, and after which pause, a report is repeated to a leader that has not read the tasks yet.
 const REPORT_ATTEMPTS: u32 = 20;

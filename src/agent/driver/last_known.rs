@@ -5,17 +5,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use chrono::{DateTime, Utc};
+use quorate_core::coordinator::Stored;
+use quorate_core::journal::Journal;
+use quorate_core::records::{HOLDS, PAUSE, RUN, history, tasks};
+use quorate_core::roster::Roster;
+use quorate_core::task::report::{Activity, TaskReport};
+use quorate_core::task::{SavedHistory, TaskName, Tasks};
+use quorate_peer::at_rest::Unreadable;
+use quorate_peer::replica::Replica;
+use quorate_report::tasks_snapshot::TasksSnapshot;
 
-use crate::agent::request::{ChangeError, LastKnown, ReplyTo};
-use crate::coordinator::Stored;
-use crate::journal::Journal;
-use crate::peer::at_rest::Unreadable;
-use crate::peer::replica::Replica;
-use crate::records::{HOLDS, PAUSE, RUN, history, tasks};
-use crate::report::tasks_snapshot::TasksSnapshot;
-use crate::roster::Roster;
-use crate::task::report::{Activity, TaskReport};
-use crate::task::{SavedHistory, TaskName, Tasks};
+use crate::request::{ChangeError, LastKnown, ReplyTo};
 
 /// Answers without blocking the loop. `roster` is `None` on a witness. `until`: see [`last_known`].
 pub(super) fn answer(

@@ -4,35 +4,34 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 
+use quorate_base::clock;
+use quorate_cluster::leadership::Rules;
+use quorate_cluster::membership::{Routes, Stats};
+use quorate_cluster::{Cluster, Lease, View};
+use quorate_core::definition::spec::Executors;
+use quorate_peer::address::{self, Listener};
+use quorate_peer::api_request::Forwarded;
+use quorate_peer::at_rest::AtRest;
+use quorate_peer::control::{self, Control, Outgoing};
+use quorate_peer::gossip::addresses::Addresses;
+use quorate_peer::gossip::command::Command;
+use quorate_peer::gossip::death_notice::{DeathNotice, DeathNotices};
+use quorate_peer::gossip::encryption::Encryption;
+use quorate_peer::gossip::{Core, KeyRegister, LargeValues, Network, PeerEvent, Storage};
+use quorate_peer::replica::Replica;
+use quorate_peer::traffic_keys::TrafficKeys;
+use quorate_peer::{blobs, fetch, gossip, persist, resolve, tiebreaker};
 use quorate_proto::identity::Versions;
 use quorate_proto::message::Value;
 use quorate_proto::{Identity, Stamp};
+use quorate_report::metrics::Metrics;
+use quorate_store::{Opened, Store};
 use tokio::sync::{mpsc, watch};
 use tracing::{info, warn};
 
 use super::start::{Seeds, StartError, software};
-use crate::agent::keyring;
-use crate::agent::settings::Settings;
-use crate::clock;
-use crate::cluster::leadership::Rules;
-use crate::cluster::membership::{Routes, Stats};
-use crate::cluster::{Cluster, Lease, View};
-use crate::definition::spec::Executors;
-use crate::guardian;
-use crate::peer::address::{self, Listener};
-use crate::peer::api_request::Forwarded;
-use crate::peer::at_rest::AtRest;
-use crate::peer::control::{self, Control, Outgoing};
-use crate::peer::gossip::addresses::Addresses;
-use crate::peer::gossip::command::Command;
-use crate::peer::gossip::death_notice::{DeathNotice, DeathNotices};
-use crate::peer::gossip::encryption::Encryption;
-use crate::peer::gossip::{Core, KeyRegister, LargeValues, Network, PeerEvent, Storage};
-use crate::peer::replica::Replica;
-use crate::peer::traffic_keys::TrafficKeys;
-use crate::peer::{blobs, fetch, gossip, persist, resolve, tiebreaker};
-use crate::report::metrics::Metrics;
-use crate::store::{Opened, Store};
+use crate::keyring;
+use crate::settings::Settings;
 
 /// Limit of commands that wait for the gossip thread. It handles each in microseconds; when the queue is full, the
 /// sender waits.
@@ -118,7 +117,7 @@ impl LocalResources {
         let needs_seeds = advertise.is_none() && bind.ip().is_unspecified();
         let seeds = if needs_seeds { resolve::at_start(&settings.cluster.join_addresses()).await } else { Vec::new() };
         let bind = address::to_bind(bind, advertise, &seeds);
-        let stored = opened.durable.registers.get(crate::keyring::REGISTER);
+        let stored = opened.durable.registers.get(quorate_core::keyring::REGISTER);
         let told_ring = stored.map(|(stamp, _)| *stamp);
         let stored = stored.and_then(|(_, value)| value.as_ref().and_then(Value::inline));
         let keys = TrafficKeys::open(configured, stored, &settings.storage.data_dir);
@@ -205,7 +204,7 @@ impl Links {
 /// Ends the runs of an earlier agent that was killed with its guardian. This agent must not vote before that.
 async fn end_leftovers(settings: &Settings) -> Result<(), StartError> {
     let data_dir = settings.storage.data_dir.clone();
-    let ended = tokio::task::spawn_blocking(move || guardian::end_leftovers(&data_dir)).await;
+    let ended = tokio::task::spawn_blocking(move || quorate_guardian::end_leftovers(&data_dir)).await;
     let killed = ended.map_err(std::io::Error::other).flatten().map_err(StartError::Leftovers)?;
     if killed > 0 {
         warn!(killed, "killed processes of runs that the last agent of this data directory left");

@@ -12,7 +12,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_cluster::Lease;
+use quorate_cluster::settings::LeadershipMode;
+use quorate_core::coordinator::{AbilityReport, BlockedTasks};
+use quorate_core::roster::Roster;
+use quorate_core::task::TaskName;
 use quorate_proto::MemberId;
+use quorate_report::health::{Dependency, Finding, Findings};
+use quorate_run::runner::Standby;
+use quorate_source::Registry;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior, sleep_until};
 use tracing::{info, warn};
@@ -22,16 +30,8 @@ use self::machine::MachineProbe;
 use self::needs::{Needs, NeedsFinder};
 use super::execution::Execution;
 use super::peer_handle::PeerHandle;
-use crate::agent::member_health::MemberHealthService;
-use crate::agent::settings::Settings;
-use crate::cluster::Lease;
-use crate::cluster::settings::LeadershipMode;
-use crate::coordinator::{AbilityReport, BlockedTasks};
-use crate::report::health::{Dependency, Finding, Findings};
-use crate::roster::Roster;
-use crate::run::runner::Standby;
-use crate::source::Registry;
-use crate::task::TaskName;
+use crate::member_health::MemberHealthService;
+use crate::settings::Settings;
 
 /// The interval of the checks, and their timeout. `coordinator::ability` relies on it: all agents notice an outage
 /// within this time of each other.

@@ -3,29 +3,29 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use quorate_base::clock;
+use quorate_cluster::settings::LeadershipMode;
+use quorate_cluster::{Event, Feature, View};
+use quorate_core::coordinator::{Coordinator, Snapshot, Tenure};
+use quorate_core::definition::spec::Executors;
+use quorate_core::roster::Differs;
+use quorate_core::task::TaskName;
+use quorate_core::task::report::TaskReport;
 use quorate_proto::{Epoch, MemberId};
+use quorate_report::health::{Findings, Health};
+use quorate_report::metrics::Metrics;
+use quorate_report::tasks_snapshot::{SourceReport, TasksSnapshot};
+use quorate_run::runner::ProgressTable;
 use tokio::sync::watch;
 use tracing::{info, warn};
 
 use super::peer_handle::PeerHandle;
 use super::readiness;
-use crate::agent::epochs;
-use crate::agent::event_stream::EventStream;
-use crate::agent::past_leader::PastLeader;
-use crate::agent::settings::Settings;
-use crate::agent::snapshot::{ClusterHistory, ClusterSnapshot};
-use crate::clock;
-use crate::cluster::settings::LeadershipMode;
-use crate::cluster::{Event, Feature, View};
-use crate::coordinator::{Coordinator, Snapshot, Tenure};
-use crate::definition::spec::Executors;
-use crate::report::health::{Findings, Health};
-use crate::report::metrics::Metrics;
-use crate::report::tasks_snapshot::{SourceReport, TasksSnapshot};
-use crate::roster::Differs;
-use crate::run::runner::ProgressTable;
-use crate::task::TaskName;
-use crate::task::report::TaskReport;
+use crate::epochs;
+use crate::event_stream::EventStream;
+use crate::past_leader::PastLeader;
+use crate::settings::Settings;
+use crate::snapshot::{ClusterHistory, ClusterSnapshot};
 
 /// The published state, and the data that only it needs.
 pub(super) struct Published {
@@ -72,7 +72,7 @@ impl Published {
         &mut self,
         view: &Arc<View>,
         coordinator: &Coordinator,
-        sources: BTreeMap<crate::definition::SourceId, SourceReport>,
+        sources: BTreeMap<quorate_core::definition::SourceId, SourceReport>,
         progress: &ProgressTable,
     ) {
         let (mut view, shown) = (Self::shown_view(view, coordinator.tenure()), coordinator.snapshot());

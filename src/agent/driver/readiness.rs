@@ -1,11 +1,11 @@
 //! The checks of `/readyz`: whether this agent can process changes.
 
-use crate::cluster::View;
-use crate::cluster::autopilot::faults;
-use crate::cluster::settings::LeadershipMode;
-use crate::cluster::tolerance::NEVER_A_VOTE;
-use crate::coordinator::Tenure;
-use crate::report::health::{Check, Health};
+use quorate_cluster::View;
+use quorate_cluster::autopilot::faults;
+use quorate_cluster::settings::LeadershipMode;
+use quorate_cluster::tolerance::NEVER_A_VOTE;
+use quorate_core::coordinator::Tenure;
+use quorate_report::health::{Check, Health};
 
 fn check(name: &'static str, failure: Option<String>, success: impl Into<String>) -> Check {
     let passed = failure.is_none();

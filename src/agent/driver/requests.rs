@@ -3,18 +3,18 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use quorate_core::coordinator::{Answer, ApprovedPlan, CallId, Snapshot};
+use quorate_core::delegation::calls::Reply;
+use quorate_core::revision::Content;
+use quorate_core::roster::TaskRevision;
+use quorate_core::task::TaskName;
+use quorate_peer::replica::Replica;
 use quorate_proto::codec;
+use quorate_run::plans::{self, PlanDetail};
+use quorate_run::revisions::Contents;
 use tokio::sync::oneshot;
 
-use crate::agent::request::{ChangeError, ReplyTo};
-use crate::coordinator::{Answer, ApprovedPlan, CallId, Snapshot};
-use crate::delegation::calls::Reply;
-use crate::peer::replica::Replica;
-use crate::revision::Content;
-use crate::roster::TaskRevision;
-use crate::run::plans::{self, PlanDetail};
-use crate::run::revisions::Contents;
-use crate::task::TaskName;
+use crate::request::{ChangeError, ReplyTo};
 
 /// Gives the coordinator's answer to a caller.
 pub(super) type Answerer = Box<dyn FnOnce(Result<Answer, ChangeError>) + Send + Sync>;

@@ -2,19 +2,18 @@
 
 use std::sync::Arc;
 
+use quorate_core::coordinator::{Coordinator, RunReads, Time};
+use quorate_core::delegation::calls::{Call, ExecutorProcess, Reply};
+use quorate_core::revision::{Content, ModuleSnapshot};
+use quorate_core::roster::{ModuleCopies, ModuleCopy, TaskRevision};
+use quorate_core::task::{RunId, TaskName};
+use quorate_peer::replica::Replica;
 use quorate_proto::codec;
+use quorate_run::revisions::{Contents, StateWriters, Survey};
+use quorate_run::runner::Runner;
+use quorate_terraform::Binary;
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tracing::warn;
-
-use crate::coordinator::{Coordinator, RunReads, Time};
-use crate::delegation::calls::{Call, ExecutorProcess, Reply};
-use crate::peer::replica::Replica;
-use crate::revision::{Content, ModuleSnapshot};
-use crate::roster::{ModuleCopies, ModuleCopy, TaskRevision};
-use crate::run::revisions::{Contents, StateWriters, Survey};
-use crate::run::runner::Runner;
-use crate::task::{RunId, TaskName};
-use crate::terraform::Binary;
 
 /// What was read for the coordinator.
 #[derive(Debug)]

@@ -2,27 +2,26 @@
 
 use std::sync::Arc;
 
+use quorate_peer::forward;
+use quorate_report::metrics::Sources;
+use quorate_report::metrics::text::MetricsText;
+use quorate_report::notify::Sender;
+use quorate_run::logs::LogReader;
+use quorate_run::revisions::Survey;
+use quorate_run::state::service::ClusterState;
+use quorate_run::state::{ChangeHolds, ReplaceState, RunCredentials};
 use tokio::sync::{mpsc, watch};
 
 use super::peer_handle::PeerHandle;
 use super::publish::Published;
-use crate::agent::access::Authorizer;
-use crate::agent::backup::Backup;
-
-use crate::agent::handle::{Handle, Snapshots};
-use crate::agent::keyring::KeyringService;
-use crate::agent::member_health::MemberHealthService;
-use crate::agent::notices::{self, Notifier};
-use crate::agent::request::{self, AskError, ChangeError, FromAnswer, Message, Request};
-use crate::agent::settings::Settings;
-use crate::peer::forward;
-use crate::report::metrics::Sources;
-use crate::report::metrics::text::MetricsText;
-use crate::report::notify::Sender;
-use crate::run::logs::LogReader;
-use crate::run::revisions::Survey;
-use crate::run::state::service::ClusterState;
-use crate::run::state::{ChangeHolds, ReplaceState, RunCredentials};
+use crate::access::Authorizer;
+use crate::backup::Backup;
+use crate::handle::{Handle, Snapshots};
+use crate::keyring::KeyringService;
+use crate::member_health::MemberHealthService;
+use crate::notices::{self, Notifier};
+use crate::request::{self, AskError, ChangeError, FromAnswer, Message, Request};
+use crate::settings::Settings;
 
 /// The services that answer without the loop.
 pub(super) struct Services {

@@ -6,20 +6,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use quorate_base::clock;
+use quorate_core::coordinator::NewQueries;
+use quorate_core::definition::{Fault, Query, SourceId};
+use quorate_core::task::Seen;
+use quorate_report::tasks_snapshot::{SourceFault, SourceReport};
+use quorate_run::runner::{Runner, lister};
+use quorate_source::inventory;
+use quorate_source::{Health, Registry, Resources, Update};
 use tokio::sync::mpsc;
 use tracing::{info, warn};
 
 use self::resources::EarlierStates;
 use super::Seeds;
-use crate::agent::settings::Settings;
-use crate::clock;
-use crate::coordinator::NewQueries;
-use crate::definition::{Fault, Query, SourceId};
-use crate::report::tasks_snapshot::{SourceFault, SourceReport};
-use crate::run::runner::{Runner, lister};
-use crate::source::inventory;
-use crate::source::{Health, Registry, Resources, Update};
-use crate::task::Seen;
+use crate::settings::Settings;
 
 /// The watches of this agent.
 pub(super) struct Sources {
@@ -98,7 +98,7 @@ impl Sources {
         self.is_reported = false;
     }
 
-    /// See [`crate::source::Source::expect`].
+    /// See [`quorate_source::Source::expect`].
     pub(super) fn expect(&self, expected: BTreeMap<Query, Seen>) {
         for (query, seen) in expected {
             if let Ok(source) = self.registry.get(&query.source()) {

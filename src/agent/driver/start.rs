@@ -3,11 +3,10 @@
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use quorate_peer::address;
 use quorate_proto::{BootNonce, Instance};
-
-use crate::peer::address;
-use crate::source::consul::ConsulError;
-use crate::store::OpenError;
+use quorate_source::consul::ConsulError;
+use quorate_store::OpenError;
 
 /// Why an agent did not start. None of its parts runs.
 #[derive(Debug, thiserror::Error)]

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use crate::coordinator::StatesRead;
-use crate::run::state::service::ClusterState;
-use crate::state::{Caller, Request, StateAnswer, StateCall, StateFile, StateService as _};
-use crate::task::TaskName;
+use quorate_core::coordinator::StatesRead;
+use quorate_core::state::{Caller, Request, StateAnswer, StateCall, StateFile, StateService as _};
+use quorate_core::task::TaskName;
+use quorate_run::state::service::ClusterState;
 
 /// `service`: the cluster stores the states. A state that cannot be read may have resources.
 pub(super) async fn read(service: Option<Arc<ClusterState>>, tasks: BTreeSet<TaskName>) -> StatesRead {

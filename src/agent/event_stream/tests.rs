@@ -1,13 +1,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use quorate_cluster::View;
+use quorate_cluster::member::MemberState;
+use quorate_core::coordinator::Happened;
+use quorate_core::records::plans;
 use quorate_proto::Epoch;
 
 use super::*;
-use crate::cluster::View;
-use crate::cluster::member::MemberState;
-use crate::coordinator::Happened;
-use crate::records::plans;
 
 const TWO: &[(&str, MemberState)] = &[("a1", MemberState::Alive), ("a2", MemberState::Alive)];
 const NOW: DateTime<Utc> = DateTime::UNIX_EPOCH;
@@ -17,7 +17,7 @@ fn id(name: &str) -> MemberId {
 }
 
 fn cluster(epoch: u64, members: &[(&str, MemberState)]) -> ClusterSnapshot {
-    let view = View { leader: Some(id("a1")), ..crate::samples::view(epoch, members) };
+    let view = View { leader: Some(id("a1")), ..quorate_cluster::samples::view(epoch, members) };
     ClusterSnapshot {
         view,
         since: BTreeMap::new(),

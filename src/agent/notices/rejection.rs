@@ -2,10 +2,11 @@
 //!
 //! Its run fails, the task falls behind, and the revision before succeeds. Each new try repeats all three.
 
-use crate::agent::event_stream::{ClusterEvent, Entry};
-use crate::coordinator::Happened;
-use crate::report::tasks_snapshot::TasksSnapshot;
-use crate::task::ObstacleKind;
+use quorate_core::coordinator::Happened;
+use quorate_core::task::ObstacleKind;
+use quorate_report::tasks_snapshot::TasksSnapshot;
+
+use crate::event_stream::{ClusterEvent, Entry};
 
 /// A revision that has not passed its validation, while an earlier one serves.
 pub(super) struct Rejection {

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use chrono::{DateTime, TimeDelta, Utc};
+use quorate_source::limit;
 
 use super::listed;
-use crate::api::bodies::{
+use crate::bodies::{
     Cluster, ClusterTaskBody, ClusterTasksBody, Details, Differs, MemberHealthBody, ProblemBody, Severity, Subject,
 };
-use crate::source::limit;
 
 /// How long before its end a certificate is a problem. The alert `QuorateCertificateExpires` has the same time.
 const CERTIFICATE_NOTICE: TimeDelta = TimeDelta::days(14);

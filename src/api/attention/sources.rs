@@ -1,7 +1,8 @@
 //! The problems of Consul and the inventories.
 
-use crate::api::bodies::{ClusterTasksBody, ProblemBody, SourceBody, Subject};
-use crate::source::limit;
+use quorate_source::limit;
+
+use crate::bodies::{ClusterTasksBody, ProblemBody, SourceBody, Subject};
 
 pub(super) fn problems(tasks: &ClusterTasksBody) -> Vec<ProblemBody> {
     // A leader of an older release sends only `consul`.

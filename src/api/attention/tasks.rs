@@ -1,7 +1,8 @@
 //! The problems of one task.
 
-use crate::api::bodies::{ActiveRunBody, ClusterTaskBody, HoldBody, ObstacleBody, ProblemBody, Severity, Subject};
-use crate::task::{ObstacleKind, Trigger};
+use quorate_core::task::{ObstacleKind, Trigger};
+
+use crate::bodies::{ActiveRunBody, ClusterTaskBody, HoldBody, ObstacleBody, ProblemBody, Severity, Subject};
 
 /// Obstacles that are a person's decision, or wait for one. Nothing is broken.
 const DECISIONS: [ObstacleKind; 3] = [ObstacleKind::Approval, ObstacleKind::Rejected, ObstacleKind::Cancelled];

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::*;
-use crate::api::bodies::Severity;
+use crate::bodies::Severity;
 
 #[test]
 fn an_ordinary_wait_is_no_problem() {

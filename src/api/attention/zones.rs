@@ -1,10 +1,10 @@
 //! Warns when a schedule in local time would move with the leadership.
 
 use super::listed;
-use crate::api::bodies::{Cluster, ProblemBody, Subject, TaskObject};
+use crate::bodies::{Cluster, ProblemBody, Subject, TaskObject};
 
 /// Whether the list depends on the definitions of the tasks, which are costly to read.
-pub(crate) fn need_definitions(cluster: &Cluster) -> bool {
+pub fn need_definitions(cluster: &Cluster) -> bool {
     differing(cluster).is_some()
 }
 

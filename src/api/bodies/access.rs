@@ -1,8 +1,7 @@
 //! Bodies about tokens and access.
 
+use quorate_core::access::Role;
 use serde::{Deserialize, Serialize};
-
-use crate::access::Role;
 
 /// The request `POST /v1/tokens`.
 #[derive(Debug, Deserialize)]

@@ -83,7 +83,7 @@ impl Subject {
         Self::new("source", name)
     }
 
-    pub(crate) fn state(name: &str) -> Self {
+    pub fn state(name: &str) -> Self {
         Self::new("state", name)
     }
 
@@ -91,7 +91,8 @@ impl Subject {
         Self::new("task", name)
     }
 
-    pub(crate) fn is_task(&self) -> bool {
+    /// Whether the problem concerns a task.
+    pub fn is_task(&self) -> bool {
         self.kind == "task"
     }
 
@@ -105,11 +106,11 @@ impl ProblemBody {
         Self { kind: kind.to_owned(), subject, text: text.into(), ..Self::default() }
     }
 
-    pub(crate) fn critical(kind: &str, subject: Subject, text: impl Into<String>) -> Self {
+    pub fn critical(kind: &str, subject: Subject, text: impl Into<String>) -> Self {
         Self { severity: Severity::Critical, ..Self::warning(kind, subject, text) }
     }
 
-    pub(crate) fn with_command(self, command: impl Into<String>) -> Self {
+    pub fn with_command(self, command: impl Into<String>) -> Self {
         Self { command: Some(command.into()), ..self }
     }
 }

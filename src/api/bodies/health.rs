@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use quorate_report::health::StandbyReport;
 use serde::{Deserialize, Serialize};
-
-use crate::report::health::StandbyReport;
 
 /// `GET /v1/health`: empty, as in CTS.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,7 +4,7 @@ use std::fmt;
 
 /// A line that the API and the command line insert into a log.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum LogNotice<'a> {
+pub enum LogNotice<'a> {
     /// This many bytes were shown, but the cluster did not store them.
     Lost(u64),
     /// This many bytes were dropped because of the size limit.

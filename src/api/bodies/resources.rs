@@ -1,9 +1,9 @@
 //! Bodies about resources: those of a plan, a run, a drift and a state.
 
+use quorate_core::task::resource_changes::{ResourceChange, ResourceChanges, Summary};
 use serde::{Deserialize, Serialize};
 
 use super::PlanSummary;
-use crate::task::resource_changes::{ResourceChange, ResourceChanges, Summary};
 
 /// One action on one resource. A resource that is moved and updated has two.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

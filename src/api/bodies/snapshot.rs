@@ -1,8 +1,7 @@
 //! Bodies about snapshots.
 
+pub use quorate_store::snapshot::Header as SnapshotHeader;
 use serde::{Deserialize, Serialize};
-
-pub use crate::store::snapshot::Header as SnapshotHeader;
 
 /// `POST /v1/snapshot/check`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

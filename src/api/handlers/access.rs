@@ -6,13 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix_web::http::StatusCode;
+use quorate_agent::handle::TasksSnapshot;
+use quorate_core::access::{Identity, Need, Role, Scope, ScopedRoles, Unknown};
+use quorate_core::task::report::TaskReport;
+use quorate_core::task::resource_changes::ResourceChanges;
+use quorate_report::tasks_snapshot::SourceReport;
 
 use super::error::ApiError;
-use crate::access::{Identity, Need, Role, Scope, ScopedRoles, Unknown};
-use crate::agent::handle::TasksSnapshot;
-use crate::report::tasks_snapshot::SourceReport;
-use crate::task::report::TaskReport;
-use crate::task::resource_changes::ResourceChanges;
 
 /// Replaces the output of a run for callers who may not read it.
 pub(crate) const HIDDEN: &str = "(the output of runs requires the role operate)";

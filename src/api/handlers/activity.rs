@@ -1,23 +1,23 @@
 //! A task with its current activity, for our command line and the web page. CTS does not have this.
 
 use chrono::DateTime;
+use quorate_agent::handle::TasksSnapshot;
+use quorate_base::clock;
+use quorate_core::definition::cron::Upcoming;
+use quorate_core::definition::duration;
+use quorate_core::hold::Hold;
+use quorate_core::roster::Changed;
+use quorate_core::task::drift::DriftState;
+use quorate_core::task::report::{Activity, RunEvent, TaskReport};
+use quorate_core::task::sync::Behind;
+use quorate_core::task::{Ends, Obstacle};
 
 use super::time::{nanos, rfc3339};
 use super::{approve, upgrade};
-use crate::agent::handle::TasksSnapshot;
-use crate::api::bodies::{
+use crate::bodies::{
     ActiveRunBody, Activity as ActivityBody, ClusterTaskBody, DriftBody, DriftSeen, HoldBody, ObstacleBody,
     Progress as ProgressBody, ScheduleBody, SyncBody, TaskChange, TaskDirectoryBody,
 };
-use crate::clock;
-use crate::definition::cron::Upcoming;
-use crate::definition::duration;
-use crate::hold::Hold;
-use crate::roster::Changed;
-use crate::task::drift::DriftState;
-use crate::task::report::{Activity, RunEvent, TaskReport};
-use crate::task::sync::Behind;
-use crate::task::{Ends, Obstacle};
 
 fn drift_body(drift: &DriftState) -> DriftBody {
     let found = drift.found.as_ref();

@@ -3,16 +3,16 @@
 use std::collections::BTreeMap;
 
 use actix_web::http::{StatusCode, header};
+use quorate_agent::handle::{ApiResponse, Message};
+use quorate_core::roster::Differs;
+use quorate_core::task::TaskName;
+use quorate_report::audit::Trail;
+use quorate_report::metrics::{CLASSIC_CONTENT_TYPE, CONTENT_TYPE};
 
 use super::call::{AtAgent, Call};
 use super::error::{ApiError, ApiResult, JSON, json};
 use super::schema;
-use crate::agent::handle::{ApiResponse, Message};
-use crate::api::bodies::Reloaded;
-use crate::report::audit::Trail;
-use crate::report::metrics::{CLASSIC_CONTENT_TYPE, CONTENT_TYPE};
-use crate::roster::Differs;
-use crate::task::TaskName;
+use crate::bodies::Reloaded;
 
 /// The metrics, in OpenMetrics for clients that ask for it.
 pub(crate) fn metrics(at: &AtAgent<'_>, _: &Call<'_>) -> ApiResponse {

@@ -2,16 +2,16 @@
 //! a task, `GET /v1/tasks/{name}/inputs`.
 
 use actix_web::http::StatusCode;
+use quorate_agent::handle::{AskError, ChangeError, Handle, InputsView, Message, Request};
+use quorate_core::plan::TerraformPlan;
+use quorate_core::task::RunId;
+use quorate_run::plans::PlanView;
 
 use super::call::{AtLeader, Call};
 use super::error::{ApiError, ApiResult, json};
 use super::query::values;
 use super::time::rfc3339;
-use crate::agent::handle::{AskError, ChangeError, Handle, InputsView, Message, Request};
-use crate::api::bodies::{InputsBody, PlanBody, PlanDecided, PlanDecision, PlanText};
-use crate::plan::TerraformPlan;
-use crate::run::plans::PlanView;
-use crate::task::RunId;
+use crate::bodies::{InputsBody, PlanBody, PlanDecided, PlanDecision, PlanText};
 
 /// Converts a plan for answers.
 pub(crate) fn shown(plan: &PlanView) -> PlanBody {

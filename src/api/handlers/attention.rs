@@ -1,21 +1,19 @@
 //! `GET /v1/attention`: collects the answers from which [`attention`] makes its list.
 
 use actix_web::http::StatusCode;
+use quorate_agent::handle::{ApiRequest, AskError};
+use quorate_base::clock;
 use serde::de::DeserializeOwned;
 
 use super::call::{AtAgent, Call};
 use super::cluster;
 use super::error::{ApiError, ApiResult, json};
-use crate::agent::handle::{ApiRequest, AskError};
-use crate::api::attention::{self, Answers};
-use crate::api::bodies::{
-    AttentionBody, Cluster, ClusterTasksBody, ErrorCode, ProblemBody, States, Subject, TasksResponse,
-};
-use crate::api::endpoints::{GET_CLUSTER_TASKS, GET_STATES, GET_TASKS};
-use crate::api::routes::Operation;
-use crate::api::server::forward;
-use crate::api::{Endpoint, FollowerRequests, limits};
-use crate::clock;
+use crate::attention::{self, Answers};
+use crate::bodies::{AttentionBody, Cluster, ClusterTasksBody, ErrorCode, ProblemBody, States, Subject, TasksResponse};
+use crate::endpoints::{GET_CLUSTER_TASKS, GET_STATES, GET_TASKS};
+use crate::routes::Operation;
+use crate::server::forward;
+use crate::{Endpoint, FollowerRequests, limits};
 
 /// Every agent answers by itself, so that the list also comes without a leader, and with one of an older release.
 pub(crate) async fn list(at: &AtAgent<'_>, call: &Call<'_>) -> ApiResult {

@@ -2,14 +2,14 @@
 
 use actix_web::http::header::HeaderMap;
 use chrono::{DateTime, Utc};
+use quorate_agent::handle::{Caller, ClusterSnapshot, Handle, Request, TasksSnapshot};
+use quorate_core::access::ScopedRoles;
+use quorate_core::task::TaskName;
 
 use super::error::{ApiError, ApiResult, Shape};
 use super::path::percent_decode;
 use super::query::{flag, values};
-use crate::access::ScopedRoles;
-use crate::agent::handle::{Caller, ClusterSnapshot, Handle, Request, TasksSnapshot};
-use crate::api::ApiContext;
-use crate::task::TaskName;
+use crate::ApiContext;
 
 /// The parts of a request. None of them is trusted, because they may come from another agent.
 #[derive(Debug)]

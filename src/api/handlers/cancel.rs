@@ -1,14 +1,14 @@
 //! Cancelling runs: `POST /v1/tasks/{name}/cancel`, and `?cancel=true` when a task is disabled or deleted.
 
 use actix_web::http::StatusCode;
+use quorate_agent::handle::{AskError, CancelledReport, ChangeError, Handle, Request};
+use quorate_core::definition::duration;
 
 use super::call::{AtLeader, Call};
 use super::error::{ApiError, ApiResult, json};
 use super::time::nanos;
-use crate::agent::handle::{AskError, CancelledReport, ChangeError, Handle, Request};
-use crate::api::bodies::{AffectedRuns, Cancelled, CurrentRun, Queued};
-use crate::api::limits;
-use crate::definition::duration;
+use crate::bodies::{AffectedRuns, Cancelled, CurrentRun, Queued};
+use crate::limits;
 
 /// `POST /v1/tasks/{name}/cancel[?force=true]`.
 pub(crate) async fn cancel(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {

@@ -8,6 +8,17 @@ use std::time::Duration;
 
 use actix_web::http::StatusCode;
 use chrono::DateTime;
+use quorate_agent::handle::{ClusterSnapshot, PastLeader, Request};
+use quorate_agent::member_health::MemberHealth;
+use quorate_agent::snapshot::current_reason;
+use quorate_cluster::autopilot::faults;
+use quorate_cluster::member::MemberState;
+use quorate_cluster::settings::LeadershipMode;
+use quorate_cluster::tolerance::Tolerance;
+use quorate_cluster::version::{ClusterVersion, Feature, NEWEST};
+use quorate_cluster::view::{MemberView, TiebreakerView, View};
+use quorate_core::access::Role;
+use quorate_core::definition::duration;
 use quorate_proto::MemberId;
 use quorate_proto::identity::AgentRole;
 
@@ -15,22 +26,11 @@ use super::call::{AtAgent, AtLeader, Call};
 use super::error::{ApiError, ApiResult, json};
 use super::query::{form_pairs, number};
 use super::time::rfc3339;
-use crate::access::Role;
-use crate::agent::handle::{ClusterSnapshot, PastLeader, Request};
-use crate::agent::member_health::MemberHealth;
-use crate::agent::snapshot::current_reason;
-use crate::api::bodies::{
+use crate::bodies::{
     AccessBody, Cluster, ClusterVersionBody, Details, LeadershipBody, Member, MemberHealthBody, Quorum,
     ReplicationFaultBody, StandbyBody, SteppedDown, WitnessBody,
 };
-use crate::api::{ApiContext, limits};
-use crate::cluster::autopilot::faults;
-use crate::cluster::member::MemberState;
-use crate::cluster::settings::LeadershipMode;
-use crate::cluster::tolerance::Tolerance;
-use crate::cluster::version::{ClusterVersion, Feature, NEWEST};
-use crate::cluster::view::{MemberView, TiebreakerView, View};
-use crate::definition::duration;
+use crate::{ApiContext, limits};
 
 /// `GET /v1/status/cluster`: 405 without high availability, as in CTS.
 pub(crate) async fn status(at: &AtAgent<'_>, call: &Call<'_>) -> ApiResult {

@@ -5,6 +5,12 @@ use std::sync::Arc;
 use actix_web::http::StatusCode;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use quorate_agent::handle::{ApiResponse, AskError, Request, RunMode};
+use quorate_core::coordinator::{BatchMember, DeployOptions, DeployOutcome, Deployment};
+use quorate_core::definition::TaskSpec;
+use quorate_core::revision::{Digest, FILES_SIZE_MAX, Package, Packed, RevisionId};
+use quorate_core::roster::{Source, TaskDirectory, module_directory};
+use quorate_terraform::revision::list_packed;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -12,15 +18,9 @@ use super::call::{AtLeader, Call};
 use super::error::{ApiError, ApiResult, json};
 use super::query::form_pairs;
 use super::{diff, history, rolled_back, rollout, tasks};
-use crate::agent::handle::{ApiResponse, AskError, Request, RunMode};
-use crate::api::bodies::{
+use crate::bodies::{
     ChangeOutcome, DeployRequest, DeploymentBody, RevisionNote, SentModule, TaskDirectoryBody, TaskObject,
 };
-use crate::coordinator::{BatchMember, DeployOptions, DeployOutcome, Deployment};
-use crate::definition::TaskSpec;
-use crate::revision::{Digest, FILES_SIZE_MAX, Package, Packed, RevisionId};
-use crate::roster::{Source, TaskDirectory, module_directory};
-use crate::terraform::revision::list_packed;
 
 /// The most bytes of the message of a revision, of its commit and of its change ID.
 const NOTE_MAX: usize = 4096;

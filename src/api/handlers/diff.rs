@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_agent::handle::{Handle, Message};
+use quorate_core::revision::Content;
+use quorate_core::roster::TaskRevision;
+use quorate_terraform::revision::packed_configuration;
 use similar::TextDiff;
 
-use crate::agent::handle::{Handle, Message};
-use crate::api::bodies::FileDiff;
-use crate::revision::Content;
-use crate::roster::TaskRevision;
-use crate::terraform::revision::packed_configuration;
+use crate::bodies::FileDiff;
 
 /// A value of up to so many bytes is shown whole.
 const VALUE_MAX: usize = 200;

@@ -3,10 +3,10 @@
 use std::fmt::Display;
 
 use actix_web::http::StatusCode;
+use quorate_agent::handle::{ApiResponse, AskError, ChangeError, RunMode};
 
 use super::call::Call;
-use crate::agent::handle::{ApiResponse, AskError, ChangeError, RunMode};
-use crate::api::bodies::{ErrorBody, ErrorCode, Failure};
+use crate::bodies::{ErrorBody, ErrorCode, Failure};
 
 /// The `Content-Type` of most answers.
 pub(crate) const JSON: &str = "application/json";
@@ -148,10 +148,20 @@ impl From<AskError> for ApiError {
     }
 }
 
-/// A handler that cannot fail returns a bare response.
-impl From<ApiResponse> for ApiResult {
-    fn from(response: ApiResponse) -> Self {
-        Ok(response)
+/// The return type of a synchronous handler: a result, or a bare response if the handler cannot fail.
+pub(crate) trait HandlerOutput {
+    fn into_result(self) -> ApiResult;
+}
+
+impl HandlerOutput for ApiResult {
+    fn into_result(self) -> ApiResult {
+        self
+    }
+}
+
+impl HandlerOutput for ApiResponse {
+    fn into_result(self) -> ApiResult {
+        Ok(self)
     }
 }
 

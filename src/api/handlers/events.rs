@@ -2,6 +2,10 @@
 //! `server::follow` makes a stream of them.
 
 use actix_web::http::StatusCode;
+use quorate_agent::event_stream::{Batch, ClusterEvent, Entry};
+use quorate_cluster::view::MemberChange;
+use quorate_core::access::Role;
+use quorate_core::coordinator::{Happened, TaskEvent};
 
 use super::approve;
 use super::call::{AtLeader, Call};
@@ -9,11 +13,7 @@ use super::error::{ApiError, ApiResult, json};
 use super::query::form_pairs;
 use super::runs;
 use super::time::rfc3339;
-use crate::access::Role;
-use crate::agent::event_stream::{Batch, ClusterEvent, Entry};
-use crate::api::bodies::{EventBody, EventsBody, RunBody};
-use crate::cluster::view::MemberChange;
-use crate::coordinator::{Happened, TaskEvent};
+use crate::bodies::{EventBody, EventsBody, RunBody};
 
 /// Maximum number of events in one answer.
 const BATCH: usize = 500;
@@ -105,7 +105,7 @@ fn shown(known: &AtLeader<'_>, epoch: u64, entry: &Entry) -> EventBody {
         },
         ClusterEvent::Member(MemberChange { id, state, voter, .. }) => EventBody {
             kind: "member".to_owned(),
-            what: state.map_or("removed", crate::cluster::member::MemberState::as_str).to_owned(),
+            what: state.map_or("removed", quorate_cluster::member::MemberState::as_str).to_owned(),
             agent: Some(id.to_string()),
             voter: Some(*voter),
             ..head

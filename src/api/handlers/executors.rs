@@ -1,12 +1,12 @@
 //! The executors: `GET /v1/cluster/executors`, and `PUT /v1/cluster/drain`.
 
 use actix_web::http::StatusCode;
+use quorate_agent::handle::{ApiResponse, ExecutorView, Request};
 use quorate_proto::MemberId;
 
 use super::call::{AtLeader, Call};
 use super::error::{ApiError, ApiResult, json};
-use crate::agent::handle::{ApiResponse, ExecutorView, Request};
-use crate::api::bodies::{DrainWanted, Drained, ExecutorBody, Executors};
+use crate::bodies::{DrainWanted, Drained, ExecutorBody, Executors};
 
 /// Converts a member for answers.
 pub(crate) fn shown(executor: &ExecutorView) -> ExecutorBody {

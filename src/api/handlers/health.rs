@@ -1,16 +1,16 @@
 //! Health checks for load balancers and process managers.
 
 use actix_web::http::StatusCode;
+use quorate_agent::handle::{ApiResponse, TasksSnapshot};
+use quorate_cluster::View;
+use quorate_cluster::autopilot::faults;
+use quorate_core::access::Role;
+use quorate_report::health::{Dependency, StandbyReport};
 
 use super::call::{AtAgent, Call};
 use super::error::{ApiError, ApiResult, json, text};
 use super::query::form_pairs;
-use crate::access::Role;
-use crate::agent::handle::{ApiResponse, TasksSnapshot};
-use crate::api::bodies::{Check, Health, Liveness, Readiness, Reason, StandbyBody};
-use crate::cluster::View;
-use crate::cluster::autopilot::faults;
-use crate::report::health::{Dependency, StandbyReport};
+use crate::bodies::{Check, Health, Liveness, Readiness, Reason, StandbyBody};
 
 fn is_verbose(query: &str) -> bool {
     form_pairs(query).iter().any(|(key, value)| key == "verbose" && !matches!(value.as_str(), "false" | "0"))

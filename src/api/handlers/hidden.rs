@@ -1,11 +1,11 @@
 //! `POST /v1/tasks/{name}/accept-hidden`.
 
 use actix_web::http::StatusCode;
+use quorate_agent::handle::Request;
 
 use super::call::{AtLeader, Call};
 use super::error::{ApiResult, json};
-use crate::agent::handle::Request;
-use crate::api::bodies::RequestId;
+use crate::bodies::RequestId;
 
 /// Lets a task go on without the data that the leader's token may not read.
 pub(crate) async fn accept(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {

@@ -5,15 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use actix_web::http::StatusCode;
 use chrono::DateTime;
+use quorate_core::access::Role;
+use quorate_core::roster::{RevisionOutcome, TaskRevision};
 use serde_json::Value;
 
 use super::call::{AtLeader, Call};
 use super::diff;
 use super::error::{ApiError, ApiResult, json};
 use super::time::rfc3339;
-use crate::access::Role;
-use crate::api::bodies::{DefinitionChange, ListedRevision, TaskHistory};
-use crate::roster::{RevisionOutcome, TaskRevision};
+use crate::bodies::{DefinitionChange, ListedRevision, TaskHistory};
 
 /// Keys with a path, which may differ between two machines without being a change.
 const WITH_PATHS: [&str; 2] = ["module", "command"];

@@ -4,15 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use actix_web::http::StatusCode;
+use quorate_core::definition::{Instance, InventoryQuery, Query, Selector};
+use quorate_source::inventory::{Inventory, Listing, nearest};
 use serde_json::{Map, Value, json};
 
 use super::call::{AtLeader, Call};
 use super::error::{ApiError, ApiResult, json};
 use super::path::percent_decode;
 use super::time::rfc3339;
-use crate::api::bodies::{InventoryBody, LeftOutBody, UnmatchedNameBody};
-use crate::definition::{Instance, InventoryQuery, Query, Selector};
-use crate::source::inventory::{Inventory, Listing, nearest};
+use crate::bodies::{InventoryBody, LeftOutBody, UnmatchedNameBody};
 
 /// A page ends after about this many bytes, so that a follower can forward it.
 const PAGE_BYTES: usize = 2 << 20;

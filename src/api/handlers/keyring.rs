@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 
 use actix_web::http::StatusCode;
+use quorate_agent::handle::{AskError, Handle};
+use quorate_agent::keyring::{Changed, KeyReference, KeyringError, KeyringRequest, KeyringService, Listed};
+use quorate_core::keyring::{MemberKeyState, Refusal, key_of_text};
 use quorate_proto::seal::Key;
 
 use super::call::{AtAgent, AtLeader, Call};
 use super::error::{ApiError, ApiResult, json};
-use crate::agent::handle::{AskError, Handle};
-use crate::agent::keyring::{Changed, KeyReference, KeyringError, KeyringRequest, KeyringService, Listed};
-use crate::api::bodies::{Keyring, KeyringChanged, KeyringKey, KeyringMember, NamedKey};
-use crate::api::limits;
-use crate::keyring::{MemberKeyState, Refusal, key_of_text};
+use crate::bodies::{Keyring, KeyringChanged, KeyringKey, KeyringMember, NamedKey};
+use crate::limits;
 
 /// `GET /v1/keyring`.
 pub(crate) async fn list(at: &AtAgent<'_>, call: &Call<'_>) -> ApiResult {

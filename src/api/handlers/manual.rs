@@ -1,15 +1,15 @@
 //! `POST /v1/tasks/{name}/terraform`, `/destroy` and `/inspect`. Each answers when its run is over.
 
 use actix_web::http::StatusCode;
+use quorate_agent::handle::{Plan, Request, RunMode};
+use quorate_core::task::RunId;
+use quorate_core::task::manual::{DestroyPlan, ManualResult, ManualRun, Printed, TerraformCommand};
 
 use super::call::{AtLeader, Call};
 use super::error::{ApiError, ApiResult, json};
 use super::patch::run_mode;
 use super::query::{flag, values};
-use crate::agent::handle::{Plan, Request, RunMode};
-use crate::api::bodies::{DestroyResult, InspectResult, TerraformResult, TerraformWanted};
-use crate::task::RunId;
-use crate::task::manual::{DestroyPlan, ManualResult, ManualRun, Printed, TerraformCommand};
+use crate::bodies::{DestroyResult, InspectResult, TerraformResult, TerraformWanted};
 
 /// The command in the body of a request.
 pub(crate) fn command_in(body: &[u8]) -> ApiResult<TerraformCommand> {

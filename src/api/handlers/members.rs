@@ -1,14 +1,14 @@
 //! The removal of members: `POST /v1/cluster/leave` and `POST /v1/cluster/force-leave`.
 
 use actix_web::http::StatusCode;
+use quorate_agent::handle::{ApiResponse, Handle, Request};
+use quorate_cluster::View;
+use quorate_cluster::tolerance::Tolerance;
 use quorate_proto::MemberId;
 
 use super::call::{AtAgent, AtLeader, Call};
 use super::error::{ApiError, ApiResult, json};
-use crate::agent::handle::{ApiResponse, Handle, Request};
-use crate::api::bodies::{ForceLeaveWanted, Left};
-use crate::cluster::View;
-use crate::cluster::tolerance::Tolerance;
+use crate::bodies::{ForceLeaveWanted, Left};
 
 /// This agent leaves.
 pub(crate) async fn leave(at: &AtAgent<'_>, call: &Call<'_>) -> ApiResult {

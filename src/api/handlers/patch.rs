@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 
 use actix_web::http::StatusCode;
+use quorate_agent::handle::{AskError, ChangeError, Plan, Request, RunMode};
+use quorate_core::task::TaskName;
 use serde_json::Value;
 
 use super::call::{AtLeader, Call};
 use super::cancel;
 use super::error::{ApiError, ApiResult, json};
 use super::query::values;
-use crate::agent::handle::{AskError, ChangeError, Plan, Request, RunMode};
-use crate::api::bodies::{PatchResponse, TrialPlan};
-use crate::task::TaskName;
+use crate::bodies::{PatchResponse, TrialPlan};
 
 pub(crate) async fn patch(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
     let Wanted { name, run, cancels, enabled } = Wanted::of(call).map_err(ApiError::plain)?;

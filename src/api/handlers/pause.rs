@@ -4,15 +4,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix_web::http::StatusCode;
+use quorate_agent::handle::{ApiResponse, Request, TasksSnapshot};
+use quorate_core::definition::duration;
+use quorate_core::records::Pause;
+use quorate_core::task::report::Activity;
 
 use super::call::{AtLeader, Call};
 use super::error::{ApiError, ApiResult, json};
 use super::time::rfc3339;
-use crate::agent::handle::{ApiResponse, Request, TasksSnapshot};
-use crate::api::bodies::{PauseBody, PauseStatus, PauseWanted};
-use crate::definition::duration;
-use crate::records::Pause;
-use crate::task::report::Activity;
+use crate::bodies::{PauseBody, PauseStatus, PauseWanted};
 
 /// Limit of the characters of a reason. Every refusal and a metric repeat it.
 const REASON_MAX: usize = 500;

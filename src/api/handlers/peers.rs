@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 
 use actix_web::http::StatusCode;
+use quorate_agent::handle::{ApiResponse, Handle, Message};
+use quorate_core::roster::Differs;
+use quorate_core::task::TaskName;
 use quorate_proto::MemberId;
+use quorate_run::state::service::PASS_ON;
 
 use super::call::Call;
 use super::error::{ApiError, ApiResult, json};
 use super::refusal::no_leader;
-use crate::agent::handle::{ApiResponse, Handle, Message};
-use crate::roster::Differs;
-use crate::run::state::service::PASS_ON;
-use crate::task::TaskName;
 
 /// A request about Terraform state, for a run on the other agent.
 pub(crate) async fn state(handle: &Handle, call: &Call<'_>) -> ApiResult {

@@ -1,11 +1,11 @@
 //! Refusals that several kinds of requests have in common.
 
 use actix_web::http::StatusCode;
+use quorate_agent::handle::ClusterSnapshot;
 
 use super::call::{AtAgent, AtLeader, Call};
 use super::error::{ApiError, ApiResult, text};
-use crate::agent::handle::ClusterSnapshot;
-use crate::api::bodies::ErrorCode;
+use crate::bodies::ErrorCode;
 
 /// The answer if this agent is asked as the leader but does not lead.
 pub(crate) fn no_leader(cluster: &ClusterSnapshot) -> ApiError {

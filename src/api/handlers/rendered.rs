@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use crate::agent::handle::ApiResponse;
+use quorate_agent::handle::ApiResponse;
 
 /// The last answer about a `T`. Answers about the same snapshot differ only in the id of their request.
 #[derive(Debug)]
@@ -57,7 +57,7 @@ mod tests {
     use actix_web::http::StatusCode;
 
     use super::*;
-    use crate::api::handlers::error::text;
+    use crate::handlers::error::text;
 
     #[test]
     fn a_snapshot_is_rendered_once_and_each_request_gets_its_own_id() {

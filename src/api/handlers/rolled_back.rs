@@ -1,11 +1,12 @@
 //! Compares the module of a deployment with the one that was rolled back. The coordinator cannot unpack modules.
 
+use quorate_agent::handle::{AskError, Message};
+use quorate_core::revision::RevisionId;
+use quorate_core::roster::Source;
+use quorate_terraform::revision::have_same_code;
+
 use super::call::AtLeader;
 use super::error::ApiResult;
-use crate::agent::handle::{AskError, Message};
-use crate::revision::RevisionId;
-use crate::roster::Source;
-use crate::terraform::revision::have_same_code;
 
 /// The ID of the task's rolled-back revision, if the sent module differs from its module only in unused files.
 pub(super) async fn with_same_code(at: &AtLeader<'_>, source: &Source) -> ApiResult<Option<RevisionId>> {

@@ -1,18 +1,18 @@
 //! The outputs of a task, and its place in a chain.
 
 use actix_web::http::StatusCode;
+use quorate_agent::handle::{Request, TasksSnapshot};
+use quorate_core::access::{Need, Role, Scope};
+use quorate_core::definition::TaskSpec;
+use quorate_core::rollout::Outputs;
+use quorate_core::rollout::chain::Chains;
 use serde_json::Value;
 
 use super::access;
 use super::activity::sync_body;
 use super::call::{AtLeader, Call};
 use super::error::{ApiResult, json};
-use crate::access::{Need, Role, Scope};
-use crate::agent::handle::{Request, TasksSnapshot};
-use crate::api::bodies::{ChainLink, OutputBody, OutputsBody, RolloutBody};
-use crate::definition::TaskSpec;
-use crate::rollout::Outputs;
-use crate::rollout::chain::Chains;
+use crate::bodies::{ChainLink, OutputBody, OutputsBody, RolloutBody};
 
 /// `GET /v1/tasks/{name}/outputs`.
 pub(crate) async fn outputs(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {

@@ -6,19 +6,19 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use actix_web::http::StatusCode;
 use chrono::{DateTime, Local};
+use quorate_core::access::{Role, ScopedRoles};
+use quorate_core::task::report::{ActiveRun, RunEvent};
+use quorate_core::task::resource_changes::{ResourceChanges, Summary};
+use quorate_core::task::{Cause, Change, InputChange, InputChanges, RunId, TaskName};
+use quorate_peer::at_rest::Unreadable;
+use quorate_run::logs::{LogReader, LogState, NoLog};
 
 use super::access;
 use super::call::{AtLeader, Call};
 use super::error::{ApiError, ApiResult, json};
 use super::query::{form_pairs, number};
 use super::time::{nanos, rfc3339};
-use crate::access::{Role, ScopedRoles};
-use crate::api::bodies::{CauseBody, ChangedInputsBody, InputChanged, LogBody, LogPiece, RunBody, RunText, Runs};
-use crate::peer::at_rest::Unreadable;
-use crate::run::logs::{LogReader, LogState, NoLog};
-use crate::task::report::{ActiveRun, RunEvent};
-use crate::task::resource_changes::{ResourceChanges, Summary};
-use crate::task::{Cause, Change, InputChange, InputChanges, RunId, TaskName};
+use crate::bodies::{CauseBody, ChangedInputsBody, InputChanged, LogBody, LogPiece, RunBody, RunText, Runs};
 
 /// Maximum and default number of runs in an answer.
 const LIMIT_MAX: usize = 1000;

@@ -2,15 +2,15 @@
 //! (`server::snapshot`). Each is a request on the client's route, so the leader checks the permission each time.
 
 use actix_web::http::StatusCode;
+use quorate_agent::backup::{Backup, BackupError, Outcome, RestoreOptions};
+use quorate_agent::handle::{ApiResponse, Handle};
 use quorate_proto::Epoch;
 use serde::{Deserialize, Serialize};
 
 use super::call::{AtLeader, Call};
 use super::error::{ApiError, ApiResult, json};
 use super::query::{flag, number, values};
-use crate::agent::backup::{Backup, BackupError, Outcome, RestoreOptions};
-use crate::agent::handle::{ApiResponse, Handle};
-use crate::api::bodies::{RequestId, SnapshotChecked, SnapshotHeader, SnapshotRestored};
+use crate::bodies::{RequestId, SnapshotChecked, SnapshotHeader, SnapshotRestored};
 
 /// The media type of a snapshot.
 pub(crate) const MEDIA: &str = "application/octet-stream";

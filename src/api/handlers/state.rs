@@ -1,17 +1,17 @@
 //! Terraform state for people: `/v1/cluster/state`. Runs use `server::backend`.
 
 use actix_web::http::StatusCode;
+use quorate_agent::handle::{ApiResponse, TasksSnapshot};
+use quorate_core::access::{Role, ScopedRoles};
+use quorate_core::coordinator;
+use quorate_core::state::{Caller, Request, StateAnswer, StateCall, StateService};
+use quorate_core::task::TaskName;
 
 use super::call::{AtLeader, Call};
 use super::error::{ApiError, ApiResult, JSON, json};
 use super::query::number;
 use super::refusal::at_leader;
-use crate::access::{Role, ScopedRoles};
-use crate::agent::handle::{ApiResponse, TasksSnapshot};
-use crate::api::bodies::{ErrorCode, RequestId, StatePushed, States, TaskState};
-use crate::coordinator;
-use crate::state::{Caller, Request, StateAnswer, StateCall, StateService};
-use crate::task::TaskName;
+use crate::bodies::{ErrorCode, RequestId, StatePushed, States, TaskState};
 
 /// How many similar names a warning lists.
 const SIMILAR_MAX: usize = 5;
@@ -117,7 +117,7 @@ pub(crate) async fn answer(
 }
 
 /// Removes the addresses of orphaned resources, unless the caller may see resource addresses.
-fn hide_addresses(state: &mut crate::state::Summary, roles: &ScopedRoles) {
+fn hide_addresses(state: &mut quorate_core::state::Summary, roles: &ScopedRoles) {
     if !roles.allow_task(Role::Operate, &state.task) {
         state.errored.iter_mut().filter_map(|it| it.orphaned.0.as_mut()).for_each(|it| it.addresses.clear());
     }
@@ -206,11 +206,12 @@ pub(crate) fn refusal(answer: &StateAnswer) -> (StatusCode, String) {
 
 #[cfg(test)]
 mod tests {
+    use quorate_agent::handle::ApiRequest;
+    use quorate_core::definition::TaskSpec;
+    use quorate_core::definition::spec::Work;
+
     use super::*;
-    use crate::agent::handle::ApiRequest;
-    use crate::api::routes::{Handler, Operation};
-    use crate::definition::TaskSpec;
-    use crate::definition::spec::Work;
+    use crate::routes::{Handler, Operation};
 
     fn request(method: &str, target: &str) -> ApiRequest {
         ApiRequest {
@@ -218,7 +219,7 @@ mod tests {
             target: target.to_owned(),
             body: b"x".to_vec(),
             request_id: String::new(),
-            caller: crate::agent::handle::Caller::unknown(),
+            caller: quorate_agent::handle::Caller::unknown(),
         }
     }
 

@@ -4,18 +4,20 @@
 //! request completes it.
 
 use actix_web::http::StatusCode;
+use quorate_agent::handle::Request;
+use quorate_core::access::{Need, Role, Scope};
+use quorate_core::state::rename::{self, RenameError};
+use quorate_core::state::{
+    self as stored, Caller, Content, StateAnswer, StateCall, StateFile, StateService as _, Summary,
+};
+use quorate_core::task::TaskName;
+use quorate_core::task::manual::ManualRun;
 
 use super::call::{AtLeader, Call};
 use super::error::{ApiError, ApiResult, json};
 use super::query::form_pairs;
 use super::{access, manual, state};
-use crate::access::{Need, Role, Scope};
-use crate::agent::handle::Request;
-use crate::api::bodies::{RequestId, StatePushed};
-use crate::state::rename::{self, RenameError};
-use crate::state::{self as stored, Caller, Content, StateAnswer, StateCall, StateFile, StateService as _, Summary};
-use crate::task::TaskName;
-use crate::task::manual::ManualRun;
+use crate::bodies::{RequestId, StatePushed};
 
 /// The new name in a query.
 pub(crate) fn target(query: &str) -> ApiResult<String> {

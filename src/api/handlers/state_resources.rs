@@ -1,19 +1,19 @@
 //! The resources and outputs of a Terraform state: `GET /v1/cluster/state/{name}/resources`.
 
 use actix_web::http::StatusCode;
+use quorate_agent::handle::{AskError, ChangeError, Request};
+use quorate_core::access::Role;
+use quorate_core::definition::spec::HIDDEN;
+use quorate_core::rollout::Outputs;
+use quorate_core::state::file::{Listing, Output, StateFile};
+use quorate_core::state::{StateAnswer, StateService as _};
 use tokio::sync::Semaphore;
 
 use super::call::{AtLeader, Call};
 use super::error::{ApiError, ApiResult, json};
 use super::query::{form_pairs, number};
 use super::state;
-use crate::access::Role;
-use crate::agent::handle::{AskError, ChangeError, Request};
-use crate::api::bodies::{StateOutput, StateResource, StateResources};
-use crate::definition::spec::HIDDEN;
-use crate::rollout::Outputs;
-use crate::state::file::{Listing, Output, StateFile};
-use crate::state::{StateAnswer, StateService as _};
+use crate::bodies::{StateOutput, StateResource, StateResources};
 
 /// Default and maximum number of resources in an answer.
 const LIMIT: usize = 1000;

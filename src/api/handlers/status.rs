@@ -1,6 +1,9 @@
 //! The status of tasks: in the form of CTS, and with their current activity.
 
 use actix_web::http::StatusCode;
+use quorate_agent::handle::{ApiResponse, SourceFault, SourceReport};
+use quorate_core::definition::SourceId;
+use quorate_core::task::report::{RunEvent, Status, TaskReport};
 
 use super::activity::now_body;
 use super::agent::{by_text, texts};
@@ -9,13 +12,10 @@ use super::error::{ApiError, ApiResult, json};
 use super::executors;
 use super::query::form_pairs;
 use super::time::{nanos, rfc3339};
-use crate::agent::handle::{ApiResponse, SourceFault, SourceReport};
-use crate::api::bodies::{
+use crate::bodies::{
     ClusterTasksBody, EnabledCounts, Event, EventConfig, Message, Overall, SourceBody, SourceFaultBody, StatusCounts,
     TaskStatus, TaskStatuses, TaskSummary,
 };
-use crate::definition::SourceId;
-use crate::task::report::{RunEvent, Status, TaskReport};
 
 /// `GET /v1/cluster/tasks`.
 pub(crate) fn cluster_tasks(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {

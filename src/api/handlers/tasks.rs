@@ -1,6 +1,9 @@
 //! `POST /v1/tasks`, and `GET` and `DELETE` of task definitions.
 
 use actix_web::http::StatusCode;
+use quorate_agent::handle::{ApiResponse, AskError, Plan, Request};
+use quorate_core::access::{Need, Role, Scope};
+use quorate_core::definition::TaskSpec;
 use serde_json::Value;
 
 use super::call::{AtLeader, Call};
@@ -8,10 +11,7 @@ use super::error::{ApiError, ApiResult, json};
 use super::query::values;
 use super::schema;
 use super::{access, cancel, patch};
-use crate::access::{Need, Role, Scope};
-use crate::agent::handle::{ApiResponse, AskError, Plan, Request};
-use crate::api::bodies::{Deleted, RunRequested, TaskObject, TaskResponse, TasksResponse, TrialPlan};
-use crate::definition::TaskSpec;
+use crate::bodies::{Deleted, RunRequested, TaskObject, TaskResponse, TasksResponse, TrialPlan};
 
 /// `GET /v1/tasks`.
 pub(crate) fn list(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {

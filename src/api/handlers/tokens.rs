@@ -2,14 +2,14 @@
 
 use actix_web::http::StatusCode;
 use chrono::{DateTime, SecondsFormat};
+use quorate_agent::access::{Authorizer, CreatedToken, NewToken, TokenStoreError};
+use quorate_agent::handle::ApiResponse;
+use quorate_core::access::{Identity, Record};
+use quorate_core::definition::duration;
 
 use super::call::{AtLeader, Call};
 use super::error::{ApiError, ApiResult, json};
-use crate::access::{Identity, Record};
-use crate::agent::access::{Authorizer, CreatedToken, NewToken, TokenStoreError};
-use crate::agent::handle::ApiResponse;
-use crate::api::bodies::{TokenBody, TokenMade, TokenRevoked, TokenRole, TokenSelf, TokenText, TokenWanted, Tokens};
-use crate::definition::duration;
+use crate::bodies::{TokenBody, TokenMade, TokenRevoked, TokenRole, TokenSelf, TokenText, TokenWanted, Tokens};
 
 /// `GET /v1/tokens`.
 pub(crate) fn list(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
@@ -140,8 +140,9 @@ fn shown(accessor: &str, record: &Record) -> TokenBody {
 
 #[cfg(test)]
 mod tests {
+    use quorate_core::access::Role;
+
     use super::*;
-    use crate::access::Role;
 
     #[test]
     fn a_request_is_parsed_or_its_error_explained() {

@@ -1,15 +1,15 @@
 //! `POST /v1/tasks/{name}/upgrade`: plans the newest revision that the constraints allow, and gives it to the task.
 
 use chrono::DateTime;
+use quorate_core::coordinator::DeployOptions;
+use quorate_core::revision::Package;
+use quorate_core::roster::{Source, TaskRevision};
 
 use super::call::{AtLeader, Call};
 use super::deploy::{self, Wanted};
 use super::error::{ApiError, ApiResult};
 use super::time::rfc3339;
-use crate::api::bodies::{RevisionBody, RevisionModule, RevisionNote, Upgrade};
-use crate::coordinator::DeployOptions;
-use crate::revision::Package;
-use crate::roster::{Source, TaskRevision};
+use crate::bodies::{RevisionBody, RevisionModule, RevisionNote, Upgrade};
 
 /// Converts a revision for answers. `None`: it has no module, or nothing has fetched that yet.
 pub(super) fn shown(of: &TaskRevision) -> Option<RevisionBody> {

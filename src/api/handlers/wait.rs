@@ -1,6 +1,11 @@
 //! `/v1/wait` and `/v1/instances/{instance}`. The leader answers at once, and `server/wait.rs` repeats the question.
 
 use actix_web::http::StatusCode;
+use quorate_agent::handle::{Request, TasksSnapshot};
+use quorate_core::access::{Need, Role, Scope, check_pattern};
+use quorate_core::definition::Presence;
+use quorate_core::rollout::wait::{Goal, Hint, InstanceName, Location, Question, Stage, Status, WaitError};
+use quorate_core::task::TaskName;
 
 use super::access;
 use super::activity::obstacle_body;
@@ -8,12 +13,7 @@ use super::call::{AtLeader, Call};
 use super::error::{ApiError, ApiResult, json};
 use super::path::percent_decode;
 use super::query::form_pairs;
-use crate::access::{Need, Role, Scope, check_pattern};
-use crate::agent::handle::{Request, TasksSnapshot};
-use crate::api::bodies::{AwaitedTask, InstanceBody, InstanceTask, ObstacleBody, WaitBody};
-use crate::definition::Presence;
-use crate::rollout::wait::{Goal, Hint, InstanceName, Location, Question, Stage, Status, WaitError};
-use crate::task::TaskName;
+use crate::bodies::{AwaitedTask, InstanceBody, InstanceTask, ObstacleBody, WaitBody};
 
 /// Ends the ID of a wait whose instance was found, so that the next leader does not take its name for a mistake.
 const SEEN_SUFFIX: &str = "-seen";
@@ -43,7 +43,7 @@ pub(crate) async fn status(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
 }
 
 /// Only a wait that is done is a success.
-pub(crate) fn response(body: &WaitBody) -> crate::agent::handle::ApiResponse {
+pub(crate) fn response(body: &WaitBody) -> quorate_agent::handle::ApiResponse {
     json(if body.done { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }, body)
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde_json::{Map, Value, json};
 
-use crate::api::bodies::TaskStatus;
+use crate::bodies::TaskStatus;
 
 /// Any JSON object.
 pub(super) type Object = Map<String, Value>;

@@ -9,7 +9,7 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'
 
 /// The method and path of a row, with the parameter and the query of one request.
 #[derive(Debug, Clone)]
-pub(crate) struct Endpoint {
+pub struct Endpoint {
     method: &'static str,
     path: &'static str,
     parameter: String,
@@ -22,12 +22,12 @@ impl Endpoint {
     }
 
     /// Sets the parameter in the path: the task, run or token.
-    pub(crate) fn of(self, parameter: &str) -> Self {
+    pub fn of(self, parameter: &str) -> Self {
         Self { parameter: utf8_percent_encode(parameter, ESCAPED).to_string(), ..self }
     }
 
     /// Adds a parameter to the query.
-    pub(crate) fn with(mut self, name: &str, value: impl Display) -> Self {
+    pub fn with(mut self, name: &str, value: impl Display) -> Self {
         let separator = if self.query.is_empty() { '?' } else { '&' };
         write!(self.query, "{separator}{name}={}", utf8_percent_encode(&format!("{value}"), ESCAPED))
             .expect("a string takes any text");
@@ -35,7 +35,7 @@ impl Endpoint {
     }
 
     /// Adds a parameter if it has a value.
-    pub(crate) fn with_some(self, name: &str, value: Option<impl Display>) -> Self {
+    pub fn with_some(self, name: &str, value: Option<impl Display>) -> Self {
         match value {
             Some(value) => self.with(name, value),
             None => self,
@@ -43,24 +43,25 @@ impl Endpoint {
     }
 
     /// Adds `name=true` if the flag is set.
-    pub(crate) fn flag(self, name: &str, is_set: bool) -> Self {
+    pub fn flag(self, name: &str, is_set: bool) -> Self {
         self.with_some(name, is_set.then_some(true))
     }
 
     /// Removes a parameter from the query.
-    pub(crate) fn without(self, name: &str) -> Self {
+    pub fn without(self, name: &str) -> Self {
         let pairs =
             self.query.split(['?', '&']).filter(|pair| pair.split_once('=').is_some_and(|(key, _)| key != name));
         let kept = pairs.collect::<Vec<_>>().join("&");
         Self { query: if kept.is_empty() { kept } else { format!("?{kept}") }, ..self }
     }
 
-    pub(crate) fn method(&self) -> &'static str {
+    /// The HTTP method.
+    pub fn method(&self) -> &'static str {
         self.method
     }
 
     /// The method, and the path with its query.
-    pub(crate) fn into_parts(self) -> (&'static str, String) {
+    pub fn into_parts(self) -> (&'static str, String) {
         let part = |part: &'static str| if part.starts_with('{') { self.parameter.as_str() } else { part };
         (self.method, self.path.split('/').map(part).collect::<Vec<_>>().join("/") + &self.query)
     }
@@ -68,7 +69,7 @@ impl Endpoint {
 
 #[cfg(test)]
 mod tests {
-    use crate::api::endpoints::RUN_TASK;
+    use crate::endpoints::RUN_TASK;
 
     #[test]
     fn names_and_values_are_encoded() {

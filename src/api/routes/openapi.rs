@@ -8,12 +8,12 @@ use schemars::generate::SchemaSettings;
 use schemars::transform::RecursiveTransform;
 use schemars::{Schema, SchemaGenerator};
 use serde_json::{Map, Value, json};
+use test_support::generated;
 
 use super::description::{Answer, Description, Takes};
 use super::{Route, TABLE, descriptions};
-use crate::api::bodies::Failure;
-use crate::api::handlers::schema;
-use crate::generated;
+use crate::bodies::Failure;
+use crate::handlers::schema;
 
 const SCHEMAS: &str = "/components/schemas";
 

@@ -1,12 +1,13 @@
 //! The meaning of a request: its row of the table, and the parameter in its path.
 
+use quorate_agent::handle::ApiRequest;
+use quorate_core::access::{Need, Role, Scope};
+
 use super::TABLE;
 use super::route::{BY_METHOD, Handler, Permission, Route, handler};
-use crate::access::{Need, Role, Scope};
-use crate::agent::handle::ApiRequest;
-use crate::api::handlers::call::Call;
-use crate::api::handlers::path::percent_decode;
-use crate::api::handlers::refusal;
+use crate::handlers::call::Call;
+use crate::handlers::path::percent_decode;
+use crate::handlers::refusal;
 
 /// The row of a request that the table does not have.
 const UNKNOWN: Route = Route::new("", "other", handler!(agent fn refusal::at_agent), BY_METHOD);
@@ -134,7 +135,7 @@ fn without_allowed_slash<'a>(method: &str, path: &'a str) -> &'a str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::routes::openapi::documented;
+    use crate::routes::openapi::documented;
 
     #[test]
     fn only_requests_that_plan_are_inspections() {

@@ -2,12 +2,12 @@
 
 use std::fmt::Write as _;
 
+use quorate_core::access::{OPEN_BY_DEFAULT, OPENABLE, Scope};
 use serde_json::{Map, Value};
+use test_support::generated;
 
 use super::{Operation, openapi};
-use crate::access::{OPEN_BY_DEFAULT, OPENABLE, Scope};
-use crate::api::bodies::ErrorCode;
-use crate::generated;
+use crate::bodies::ErrorCode;
 
 const HEAD: &str = "\
 # The HTTP API

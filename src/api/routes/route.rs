@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
+use quorate_agent::handle::Handle;
+use quorate_core::access::Role;
 
-use crate::access::Role;
-use crate::agent::handle::Handle;
-use crate::api::handlers::call::{AtAgent, AtLeader, Call};
-use crate::api::handlers::error::{ApiResult, Shape};
-use crate::api::handlers::state;
-use crate::api::limits::{self, Body};
+use crate::handlers::call::{AtAgent, AtLeader, Call};
+use crate::handlers::error::{ApiResult, Shape};
+use crate::handlers::state;
+use crate::limits::{self, Body};
 
 /// The method of rows that fit every method.
 const ANY: &str = "ANY";
@@ -223,7 +223,10 @@ macro_rules! handler {
     (agent $($rest:tt)+) => { handler!(Agent: $($rest)+) };
     (leader $($rest:tt)+) => { handler!(Leader: $($rest)+) };
     (peer $($rest:tt)+) => { handler!(Peer: $($rest)+) };
-    ($who:ident: fn $function:path) => { Handler::$who(|at, call| Box::pin(std::future::ready($function(at, call).into()))) };
+    ($who:ident: fn $function:path) => {{
+        use $crate::handlers::error::HandlerOutput as _;
+        Handler::$who(|at, call| Box::pin(std::future::ready($function(at, call).into_result())))
+    }};
     ($who:ident: async $function:path) => { Handler::$who(|at, call| Box::pin($function(at, call))) };
 }
 pub(super) use handler;
@@ -240,8 +243,11 @@ macro_rules! routes {
         ),*];
 
         /// The routes that the command line calls.
-        pub(crate) mod endpoints {
-            $($(pub(crate) const $name: super::Endpoint = super::Endpoint::new(stringify!($method), $path);)?)*
+        pub mod endpoints {
+            $($(
+                #[doc = concat!("`", stringify!($method $path), "`")]
+                pub const $name: super::Endpoint = super::Endpoint::new(stringify!($method), $path);
+            )?)*
         }
 
         #[cfg(test)]
@@ -249,7 +255,7 @@ macro_rules! routes {
             use serde_json::json;
 
             use self::description::*;
-            use crate::api::bodies::*;
+            use crate::bodies::*;
 
             vec![$(Vec::from([$($description)?]).pop()),*]
         }

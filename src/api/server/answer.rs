@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use actix_web::http::StatusCode;
 use chrono::{DateTime, Utc};
-
-use crate::agent::handle::ApiResponse;
+use quorate_agent::handle::ApiResponse;
 
 /// Default for `Retry-After`: a failover takes about this long.
 const RETRY_AFTER: Duration = Duration::from_secs(1);

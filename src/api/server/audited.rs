@@ -7,19 +7,19 @@ use std::net::IpAddr;
 
 use actix_web::HttpRequest;
 use actix_web::http::StatusCode;
+use quorate_agent::handle::{ApiRequest, ApiResponse, Caller, Handle, LastKnown, Message};
+use quorate_base::clock;
+use quorate_core::access::Identity;
+use quorate_report::audit::{Line, Outcome, Stage, Trail};
 use serde_json::{Value, json as object};
 
-use crate::access::Identity;
-use crate::agent::handle::{ApiRequest, ApiResponse, Caller, Handle, LastKnown, Message};
-use crate::api::handlers::call::Call;
-use crate::api::handlers::error::{Shape, error, message};
-use crate::api::handlers::path::percent_decode;
-use crate::api::handlers::query::form_pairs;
-use crate::api::handlers::{executors, manual, members, patch, pause, state_move};
-use crate::api::routes::Operation;
-use crate::api::{ApiContext, limits};
-use crate::clock;
-use crate::report::audit::{Line, Outcome, Stage, Trail};
+use crate::handlers::call::Call;
+use crate::handlers::error::{Shape, error, message};
+use crate::handlers::path::percent_decode;
+use crate::handlers::query::form_pairs;
+use crate::handlers::{executors, manual, members, patch, pause, state_move};
+use crate::routes::Operation;
+use crate::{ApiContext, limits};
 
 /// Refusals because of the caller, its address or the number of its requests. They are recorded even for reads.
 const REFUSALS: [u16; 3] = [401, 403, 429];
@@ -221,8 +221,9 @@ impl Inner {
             }
             "cluster.pause" => {
                 let Ok((reason, duration)) = pause::wanted(body) else { return };
-                self.after =
-                    Some(object!({"reason": reason, "duration": duration.map(crate::definition::duration::show)}));
+                self.after = Some(
+                    object!({"reason": reason, "duration": duration.map(quorate_core::definition::duration::show)}),
+                );
             }
             "cluster.force-leave" => self.after = members::wanted(body).ok().map(|it| object!({"member": it.as_str()})),
             "cluster.drain" => {

@@ -3,16 +3,16 @@
 use actix_web::HttpRequest;
 use actix_web::http::StatusCode;
 use actix_web::http::header::AUTHORIZATION;
+use quorate_agent::handle::{ApiRequest, Caller, Handle};
+use quorate_core::access::{Identity, Locked, Secret, TokenError, TokenIdentity, Unknown};
 
 use super::answer::Answer;
 use super::caller::is_local_administrator;
 use super::forward;
-use crate::access::{Identity, Locked, Secret, TokenError, TokenIdentity, Unknown};
-use crate::agent::handle::{ApiRequest, Caller, Handle};
-use crate::api::handlers::access::{Refused, allow};
-use crate::api::handlers::error::ApiError;
-use crate::api::routes::Operation;
-use crate::api::{ApiContext, FollowerRequests, limits};
+use crate::handlers::access::{Refused, allow};
+use crate::handlers::error::ApiError;
+use crate::routes::Operation;
+use crate::{ApiContext, FollowerRequests, limits};
 
 /// The header that Consul clients use for a token.
 const CONSUL_TOKEN: &str = "x-consul-token";

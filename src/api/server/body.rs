@@ -8,7 +8,7 @@ use actix_web::http::{StatusCode, header};
 use actix_web::web::Payload;
 use futures_util::StreamExt;
 
-use crate::api::limits::Body;
+use crate::limits::Body;
 
 /// Why a body is refused.
 #[derive(Debug, thiserror::Error)]

@@ -3,12 +3,12 @@
 use std::fs;
 
 use actix_web::HttpRequest;
+use quorate_agent::handle::Caller;
+use quorate_base::tls;
+use quorate_core::access::{Identity, NAME_MAX, NAMES_MAX};
 
 use super::stream::Stream;
-use crate::access::{Identity, NAME_MAX, NAMES_MAX};
-use crate::agent::handle::Caller;
-use crate::api::{ApiContext, USE_TOKEN_HEADER};
-use crate::tls;
+use crate::{ApiContext, USE_TOKEN_HEADER};
 
 /// The file with the names of the machine's users.
 const USERS: &str = "/etc/passwd";

@@ -11,15 +11,15 @@ use actix_web::HttpRequest;
 use actix_web::http::header::ACCEPT;
 use bytes::Bytes;
 use futures_util::Stream;
+use quorate_agent::handle::{ApiRequest, ApiResponse, Handle};
+use quorate_base::clock;
 use tokio_util::sync::CancellationToken;
 
 use super::answer::Answer;
 use super::forward;
 use super::stream::Busy;
-use crate::agent::handle::{ApiRequest, ApiResponse, Handle};
-use crate::api::routes::{Operation, Streamed};
-use crate::api::{ApiContext, FollowerRequests, limits};
-use crate::clock;
+use crate::routes::{Operation, Streamed};
+use crate::{ApiContext, FollowerRequests, limits};
 
 /// The source of a stream.
 pub(crate) trait Source {

@@ -3,21 +3,21 @@
 use actix_web::http::StatusCode;
 use futures_util::StreamExt;
 use futures_util::stream;
+use quorate_agent::handle::{
+    ApiRequest, ApiResponse, AskError, ClusterSnapshot, Forward, ForwardError, Forwarded, Handle,
+};
+use quorate_report::audit::Trail;
+use quorate_run::state::service::PATH as STATE_PATH;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::answer::Answer;
 use super::audited::Draft;
 use super::{large_state, leader, presence, stale};
-use crate::agent::handle::{
-    ApiRequest, ApiResponse, AskError, ClusterSnapshot, Forward, ForwardError, Forwarded, Handle,
-};
-use crate::api::bodies::ErrorCode;
-use crate::api::handlers::call::Call;
-use crate::api::handlers::error::ApiError;
-use crate::api::routes::{Operation, WithoutLeader};
-use crate::api::{FollowerRequests, limits};
-use crate::report::audit::Trail;
-use crate::run::state::service::PATH as STATE_PATH;
+use crate::bodies::ErrorCode;
+use crate::handlers::call::Call;
+use crate::handlers::error::ApiError;
+use crate::routes::{Operation, WithoutLeader};
+use crate::{FollowerRequests, limits};
 
 /// Answers a request for the leader of a local client. A follower forwards or redirects it, as configured.
 pub(crate) async fn resolve(

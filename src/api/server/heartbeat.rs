@@ -1,4 +1,4 @@
-//! Wraps slow responses and streams with heartbeats, for clients that ask for it ([`crate::api::heartbeat`]).
+//! Wraps slow responses and streams with heartbeats, for clients that ask for it ([`crate::heartbeat`]).
 
 use std::error::Error;
 use std::future::ready;
@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::stale::STALE;
-use crate::api::heartbeat::{BEAT, Frame, HEADER, Head, MEDIA_TYPE, VERSION};
+use crate::heartbeat::{BEAT, Frame, HEADER, Head, MEDIA_TYPE, VERSION};
 
 /// The longest silence. It is short enough for an idle timeout of one second.
 const INTERVAL: Duration = Duration::from_millis(500);

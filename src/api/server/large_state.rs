@@ -1,13 +1,14 @@
 //! A state that does not fit into one message moves in parts between the client's agent and the leader. The request and
 //! its answer then carry only the manifest, so the leader checks and records them like any other.
 
-use crate::agent::handle::{ApiRequest, ApiResponse, Handle};
-use crate::api::handlers::error::{Shape, error};
-use crate::api::handlers::state::refusal;
-use crate::api::routes::{Handler, Operation};
-use crate::run::state::service::ClusterState;
-use crate::state::parts::Manifest;
-use crate::state::{StateAnswer, WHOLE_MAX};
+use quorate_agent::handle::{ApiRequest, ApiResponse, Handle};
+use quorate_core::state::parts::Manifest;
+use quorate_core::state::{StateAnswer, WHOLE_MAX};
+use quorate_run::state::service::ClusterState;
+
+use crate::handlers::error::{Shape, error};
+use crate::handlers::state::refusal;
+use crate::routes::{Handler, Operation};
 
 /// Replaces a large state in a request by its manifest.
 pub(super) async fn stage(handle: &Handle, operation: &Operation, request: &mut ApiRequest) -> Result<(), ApiResponse> {

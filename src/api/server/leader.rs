@@ -2,15 +2,16 @@
 //!
 //! If this agent does not lead (any more), the answer is 503; the request is not forwarded a second time.
 
+use quorate_agent::handle::{ApiRequest, ApiResponse, Handle};
+use quorate_core::access::ScopedRoles;
+use quorate_core::state::StateService;
+
 use super::body::BodyError;
-use crate::access::ScopedRoles;
-use crate::agent::handle::{ApiRequest, ApiResponse, Handle};
-use crate::api::handlers::access::{self, Refused};
-use crate::api::handlers::call::{AtLeader, Call};
-use crate::api::handlers::error::{ApiError, ApiResult};
-use crate::api::handlers::{refusal, state};
-use crate::api::routes::{Handler, Operation};
-use crate::state::StateService;
+use crate::handlers::access::{self, Refused};
+use crate::handlers::call::{AtLeader, Call};
+use crate::handlers::error::{ApiError, ApiResult};
+use crate::handlers::{refusal, state};
+use crate::routes::{Handler, Operation};
 
 /// Errors are part of the answer.
 pub(super) async fn answer(handle: &Handle, operation: &Operation, mut request: ApiRequest) -> ApiResponse {

@@ -9,11 +9,11 @@ use std::os::unix::fs::FileTypeExt as _;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::Path;
 
+use quorate_base::listener::Addr;
 use rustix::fs::Mode;
 use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType};
 
-use crate::api::limits;
-use crate::listener::Addr;
+use crate::limits;
 
 /// A bound listener.
 #[derive(Debug)]

@@ -6,13 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix_web::http::StatusCode;
+use quorate_agent::handle::{ApiResponse, ClusterSnapshot, Handle};
+use quorate_cluster::member::MemberState;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::agent::handle::{ApiResponse, ClusterSnapshot, Handle};
-use crate::api::handlers::error::error;
-use crate::api::routes::Operation;
-use crate::cluster::member::MemberState;
+use crate::handlers::error::error;
+use crate::routes::Operation;
 
 /// How long an inspection outlives its caller. A client that closed only its sending side still gets a quick plan.
 pub(super) const ABSENCE_MAX: Duration = Duration::from_secs(10);

@@ -6,6 +6,8 @@ use actix_web::http::header::{self, HeaderValue};
 use actix_web::http::{Method, StatusCode};
 use actix_web::{HttpRequest, HttpResponse, HttpResponseBuilder, web};
 use futures_util::future::OptionFuture;
+use quorate_agent::handle::{ApiRequest, ApiResponse};
+use quorate_base::clock;
 
 use super::answer::Answer;
 use super::audited::Draft;
@@ -14,14 +16,12 @@ use super::follow::OpenStream;
 use super::snapshot::{Download, Transfer};
 use super::stream::{Busy, TableEntry};
 use super::{authentication, body, caller, follow, forward, heartbeat, presence, stale};
-use crate::agent::handle::{ApiRequest, ApiResponse};
-use crate::api::handlers::call::AtAgent;
-use crate::api::handlers::error::{ApiError, Shape, error};
-use crate::api::handlers::refusal;
-use crate::api::handlers::time::rfc3339;
-use crate::api::routes::{Handler, Operation, Streamed};
-use crate::api::{ApiContext, USE_TOKEN_HEADER, ui};
-use crate::clock;
+use crate::handlers::call::AtAgent;
+use crate::handlers::error::{ApiError, Shape, error};
+use crate::handlers::refusal;
+use crate::handlers::time::rfc3339;
+use crate::routes::{Handler, Operation, Streamed};
+use crate::{ApiContext, USE_TOKEN_HEADER, ui};
 
 /// What follows the head of an answer, instead of its body.
 enum Rest {

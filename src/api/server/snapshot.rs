@@ -5,6 +5,9 @@ use actix_web::http::StatusCode;
 use actix_web::web::Payload;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
+use quorate_agent::backup::PIECE;
+use quorate_agent::handle::{ApiRequest, ApiResponse, Handle};
+use quorate_base::clock;
 use tokio::sync::oneshot;
 use tracing::warn;
 
@@ -12,14 +15,11 @@ use super::answer::Answer;
 use super::audited::Draft;
 use super::stream::Busy;
 use super::{forward, leader};
-use crate::agent::backup::PIECE;
-use crate::agent::handle::{ApiRequest, ApiResponse, Handle};
-use crate::api::handlers::error::{ApiError, Shape, error, message};
-use crate::api::handlers::query::flag;
-use crate::api::handlers::snapshot::{self, Begun, Step};
-use crate::api::routes::Operation;
-use crate::api::{FollowerRequests, limits};
-use crate::clock;
+use crate::handlers::error::{ApiError, Shape, error, message};
+use crate::handlers::query::flag;
+use crate::handlers::snapshot::{self, Begun, Step};
+use crate::routes::Operation;
+use crate::{FollowerRequests, limits};
 
 /// The request of a client, from which the steps are made.
 #[derive(Debug, Clone)]

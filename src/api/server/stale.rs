@@ -1,15 +1,15 @@
 //! Answers reads while there is no leader, from this agent's own data, with headers that say how old it is.
 
 use actix_web::http::StatusCode;
+use quorate_agent::handle::{ApiRequest, Handle, LastKnown, Message};
 use tracing::debug;
 
 use super::answer::Answer;
 use super::leader;
-use crate::agent::handle::{ApiRequest, Handle, LastKnown, Message};
-use crate::api::handlers::access;
-use crate::api::handlers::call::AtLeader;
-use crate::api::limits;
-use crate::api::routes::{Operation, WithoutLeader};
+use crate::handlers::access;
+use crate::handlers::call::AtLeader;
+use crate::limits;
+use crate::routes::{Operation, WithoutLeader};
 
 /// Header with the value `true`: the answer does not come from the leader.
 pub(crate) const STALE: &str = "x-quorate-stale";

@@ -8,6 +8,8 @@ use std::rc::Rc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use quorate_base::clock;
+use quorate_peer::keepalive::probe_peer;
 use rustix::net::sockopt;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
@@ -15,9 +17,7 @@ use tokio_rustls::server::TlsStream;
 
 use super::connections::{Id, Phase, Table};
 use super::presence::{ABSENCE_MAX, Presence};
-use crate::api::limits;
-use crate::clock;
-use crate::peer::keepalive::probe_peer;
+use crate::limits;
 
 /// The answer to a request whose head is too long.
 const TOO_LONG: &[u8] =

@@ -10,14 +10,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use quorate_agent::handle::MetricsText;
+pub use quorate_base::tls::Authorities;
+pub use quorate_base::tls::server::{Tls, TlsError};
+use quorate_base::tls::{client_refusal, not_after};
 use rustls::ServerConfig;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
-
-use crate::agent::handle::MetricsText;
-pub use crate::tls::Authorities;
-pub use crate::tls::server::{Tls, TlsError};
-use crate::tls::{client_refusal, not_after};
 
 /// The time between two looks at the files of the certificate.
 const RENEWAL_CHECK: Duration = Duration::from_secs(5);
@@ -26,7 +25,7 @@ const RENEWAL_CHECK: Duration = Duration::from_secs(5);
 /// Anybody can cause one, so there is one in a second at most.
 pub(super) fn report_failed_handshake(error: &std::io::Error, client: Option<SocketAddr>) {
     static LAST_WARNING: AtomicU64 = AtomicU64::new(u64::MAX);
-    let (second, client) = (crate::clock::now().mono.as_secs(), client.map(tracing::field::display));
+    let (second, client) = (quorate_base::clock::now().mono.as_secs(), client.map(tracing::field::display));
     if let Some(reason) = client_refusal(error)
         && LAST_WARNING.swap(second, Ordering::Relaxed) != second
     {

@@ -3,17 +3,17 @@
 use std::time::Duration;
 
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use quorate_agent::handle::ApiRequest;
+use quorate_base::clock;
+use quorate_core::definition::duration;
 
 use super::answer::Answer;
 use super::forward;
-use crate::agent::handle::ApiRequest;
-use crate::api::bodies::WaitBody;
-use crate::api::handlers::error::{ApiError, message};
-use crate::api::handlers::wait::response;
-use crate::api::routes::Operation;
-use crate::api::{ApiContext, limits};
-use crate::clock;
-use crate::definition::duration;
+use crate::bodies::WaitBody;
+use crate::handlers::error::{ApiError, message};
+use crate::handlers::wait::response;
+use crate::routes::Operation;
+use crate::{ApiContext, limits};
 
 /// Pause between two questions.
 const PAUSE: Duration = Duration::from_millis(100);

@@ -4,18 +4,18 @@ use std::error::Error;
 use std::io::ErrorKind;
 use std::time::Duration;
 
+use quorate_api::Endpoint;
+use quorate_api::endpoints::GET_LIVE;
+use quorate_base::tls::{self, Probe, TlsProblem, causes};
 use reqwest::header::{AUTHORIZATION, HeaderMap, HeaderValue};
 use reqwest::{Method, RequestBuilder, Url};
 
 use super::RESPONSE_TIMEOUT;
 use super::origin::Origin;
 use super::response::Response;
-use crate::api::Endpoint;
-use crate::api::endpoints::GET_LIVE;
 use crate::cli::address::Address;
 use crate::cli::client_error::ClientError;
 use crate::cli::token_source::Token;
-use crate::tls::{self, Probe, TlsProblem, causes};
 
 /// The timeout of a liveness probe. It leaves room for a DNS lookup that has to try a second server.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -47,7 +47,7 @@ impl Connection {
             let host = url.host_str()?.to_owned();
             Some(Probe::new(&host, url.port_or_known_default()?, &host, has_client_certificate, &config))
         });
-        let mut builder = crate::http_client::builder(config)
+        let mut builder = quorate_base::http_client::builder(config)
             .connect_timeout(RESPONSE_TIMEOUT)
             .pool_idle_timeout(REUSE_WITHIN)
             // Agents are on the local network, so the environment's proxy does not apply.

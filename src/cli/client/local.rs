@@ -4,13 +4,14 @@ use std::io::ErrorKind;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
+use quorate_api::USE_TOKEN_HEADER;
+use quorate_config::{ADMIN_SOCKET, DATA_DIR, Overrides};
+
 use super::connection::Connection;
-use crate::api::USE_TOKEN_HEADER;
 use crate::cli::address::Address;
 use crate::cli::client_error::ClientError;
 use crate::cli::env::Environment;
 use crate::cli::token_source::Token;
-use crate::config::{self, ADMIN_SOCKET, DATA_DIR, Overrides};
 
 /// The configuration directory of the systemd unit.
 const CONFIG_DIR: &str = "/etc/quorate";
@@ -67,6 +68,6 @@ pub(in crate::cli) fn find_socket() -> Result<Option<PathBuf>, PathBuf> {
 fn configured_data_dir() -> Option<PathBuf> {
     let Environment { env, hostname, .. } = Environment::read();
     let cwd = Path::new(SERVICE_DIR);
-    let settings = config::load(&[CONFIG_DIR.into()], &Overrides::default(), &env, &hostname, cwd).ok()?;
+    let settings = quorate_config::load(&[CONFIG_DIR.into()], &Overrides::default(), &env, &hostname, cwd).ok()?;
     Some(cwd.join(settings.data_dir))
 }

@@ -1,15 +1,15 @@
 //! An agent's response. It reads the same whether or not the agent wrapped it with heartbeats.
 
 use bytes::Bytes;
+use quorate_api::heartbeat::{Decoder, Frame, HEADER, Head, InvalidFrame, MEDIA_TYPE, VERSION};
 use reqwest::header::CONTENT_TYPE;
 use reqwest::{RequestBuilder, StatusCode};
 
 use super::connection::Connection;
-use crate::api::heartbeat::{Decoder, Frame, HEADER, Head, InvalidFrame, MEDIA_TYPE, VERSION};
 use crate::cli::client_error::ClientError;
 
 /// The maximum size of a response body. The largest one is a Terraform state.
-const BODY_MAX: usize = crate::state::CONTENT_MAX + (1 << 20);
+const BODY_MAX: usize = quorate_core::state::CONTENT_MAX + (1 << 20);
 
 /// A response whose body is not read yet.
 pub(super) struct Response<'a> {

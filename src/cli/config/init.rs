@@ -12,20 +12,20 @@ mod texts;
 
 use std::path::PathBuf;
 
+use authority::{Authority, Certificate};
 use chrono::{DateTime, TimeDelta, Utc};
 use clap::Args;
-
-use crate::cli::exit::Exit;
-use crate::cli::keygen;
-use crate::cli::output::{Failure, print_stderr, print_stdout};
-use crate::config::Endpoints;
-use crate::{clock, config};
-use authority::{Authority, Certificate};
 use directory::{
     ADMIN, API_CERTIFICATE, API_KEY, AT_REST_KEY, AUTHORITY_CERTIFICATE, AUTHORITY_KEY, CLUSTER_CONFIG, Directory, ENV,
     GOSSIP_KEY, OWN_CONFIG,
 };
 use machine::Machine;
+use quorate_base::clock;
+use quorate_config::Endpoints;
+
+use crate::cli::exit::Exit;
+use crate::cli::keygen;
+use crate::cli::output::{Failure, print_stderr, print_stdout};
 
 /// A certificate that ends within this time is renewed without `-renew`.
 const RENEW_WITHIN: TimeDelta = TimeDelta::days(90);
@@ -140,7 +140,7 @@ fn create_cluster(args: &InitArgs, directory: &mut Directory, now: DateTime<Utc>
     for file in [GOSSIP_KEY, AT_REST_KEY] {
         directory.create(ADMIN, file, keygen::key().map_err(|failure| failure.to_string())? + "\n");
     }
-    let name = args.name.as_deref().unwrap_or(config::CLUSTER_NAME);
+    let name = args.name.as_deref().unwrap_or(quorate_config::CLUSTER_NAME);
     directory.create(ADMIN, CLUSTER_CONFIG, texts::cluster_config(name, &args.machines));
     Ok(())
 }
@@ -154,7 +154,7 @@ fn endpoints_of(id: &str, directory: &Directory) -> Result<Endpoints, String> {
 
 /// The other machines that are not seeds. Founders have none, so they can bootstrap.
 fn contacts(machine: &Machine, members: &[Endpoints], seeds: &[String]) -> Vec<String> {
-    let own = machine.with_port(config::GOSSIP_PORT);
+    let own = machine.with_port(quorate_config::GOSSIP_PORT);
     let all = members.iter().filter_map(|member| member.gossip.clone());
     all.filter(|address| *address != own && !seeds.contains(address)).take(CONTACTS_MAX).collect()
 }
@@ -171,7 +171,8 @@ fn record_agents(
     let old = directory.read(ADMIN, ENV)?;
     let new = if let Some(old) = &old {
         let hosts = seeds.iter().filter_map(|seed| seed.rsplit_once(':'));
-        let founders: Vec<String> = hosts.map(|(host, _)| format!("https://{host}:{}", config::HTTP_PORT)).collect();
+        let founders: Vec<String> =
+            hosts.map(|(host, _)| format!("https://{host}:{}", quorate_config::HTTP_PORT)).collect();
         environment::update(old, &agents, &founders)
     } else {
         let authority = std::path::absolute(args.out.join(ADMIN).join(AUTHORITY_CERTIFICATE));
@@ -224,13 +225,14 @@ fn check_matches_config(machine: &Machine, is_witness: bool, directory: &Directo
     let has_moved = certificate_of(id, directory)?.is_some_and(|certificate| certificate.host != *host);
     let mut words =
         config.lines().filter(|line| !line.trim_start().starts_with("contacts")).flat_map(|line| line.split('"'));
-    let missing = if has_moved && !words.any(|word| word == host || word == machine.with_port(config::GOSSIP_PORT)) {
-        format!("the address {host}")
-    } else if is_witness && !config.contains("\"witness\"") {
-        "role = \"witness\"".to_owned()
-    } else {
-        return Ok(());
-    };
+    let missing =
+        if has_moved && !words.any(|word| word == host || word == machine.with_port(quorate_config::GOSSIP_PORT)) {
+            format!("the address {host}")
+        } else if is_witness && !config.contains("\"witness\"") {
+            "role = \"witness\"".to_owned()
+        } else {
+            return Ok(());
+        };
     Err(format!(
         "{id}/{OWN_CONFIG} does not have {missing}, and is never overwritten\n\
          edit it and call this again; if the cluster has never started, you can delete the whole directory instead"

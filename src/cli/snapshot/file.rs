@@ -5,10 +5,11 @@ use std::fs::{self, File};
 use std::io::{self, IsTerminal, Read, Seek, Write};
 use std::path::{Path, PathBuf};
 
+use quorate_core::records::{REVISION_CONTENT, RUN, STATE};
+use quorate_store::snapshot::{Header, Item, ReadError, Reader};
+
 use super::progress::Progress;
 use crate::cli::file_argument::{self, Destination, directory};
-use crate::records::{REVISION_CONTENT, RUN, STATE};
-use crate::store::snapshot::{Header, Item, ReadError, Reader};
 
 /// Bytes that are read or written at a time.
 pub(super) const PIECE: usize = 1 << 20;

@@ -6,7 +6,13 @@ use std::fs::File;
 use std::path::PathBuf;
 
 use clap::Args;
+use quorate_base::text_file;
+use quorate_core::keyring;
+use quorate_core::records::{STATE, TASK, Values};
+use quorate_core::roster::Origin;
+use quorate_core::state::{Document, index_key, parts, slot_key};
 use quorate_proto::at_rest::{Keys, OpenError, of_cluster_key};
+use quorate_store::snapshot::{Header, Source};
 use serde::Serialize;
 
 use super::file::{self, Verified};
@@ -14,11 +20,6 @@ use crate::cli::color::{Color, clean};
 use crate::cli::output::{Failure, pretty, print_stdout, print_stdout_bytes};
 use crate::cli::state::size;
 use crate::cli::table::{Table, plain};
-use crate::records::{STATE, TASK, Values};
-use crate::roster::Origin;
-use crate::state::{Document, index_key, parts, slot_key};
-use crate::store::snapshot::{Header, Source};
-use crate::{keyring, text_file};
 
 /// Flags of `snapshot inspect`.
 #[derive(Debug, Args)]

@@ -4,21 +4,21 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use quorate_api::Endpoint;
+use quorate_api::bodies::{SnapshotChecked, SnapshotRestored};
+use quorate_api::endpoints::{CHECK_SNAPSHOT, RESTORE_SNAPSHOT};
+use quorate_base::clock;
+use quorate_store::snapshot::Header;
 use serde_json::{Value, json};
 
 use super::file::{self, Verified};
 use super::progress::Progress;
-use crate::api::Endpoint;
-use crate::api::bodies::{SnapshotChecked, SnapshotRestored};
-use crate::api::endpoints::{CHECK_SNAPSHOT, RESTORE_SNAPSHOT};
 use crate::cli::address::Address;
 use crate::cli::client::Client;
 use crate::cli::client_error::ClientError;
 use crate::cli::color::clean;
 use crate::cli::confirm::Approval;
 use crate::cli::output::{Failure, pretty, print_stdout};
-use crate::clock;
-use crate::store::snapshot::Header;
 
 /// Timeout for a leader, and the pause between two requests meanwhile.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);

@@ -3,12 +3,14 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use quorate_api::endpoints::SAVE_SNAPSHOT;
 use quorate_proto::ClusterId;
+use quorate_store::snapshot::{Origin, Reader, Source, Writer};
+use quorate_store::{OpenError, Store};
 use serde_json::json;
 
 use super::file::{PIECE, Unverified, Verified};
 use super::progress::Progress;
-use crate::api::endpoints::SAVE_SNAPSHOT;
 use crate::cli::address::Address;
 use crate::cli::client::Client;
 use crate::cli::client_error::ClientError;
@@ -16,8 +18,6 @@ use crate::cli::color::clean;
 use crate::cli::file_argument::Destination;
 use crate::cli::output::{Failure, pretty, print_message};
 use crate::cli::state::size;
-use crate::store::snapshot::{Origin, Reader, Source, Writer};
-use crate::store::{self, OpenError, Store};
 
 /// Flags of `snapshot save`.
 #[derive(Debug, Args)]
@@ -101,7 +101,7 @@ fn from_directory(directory: &Path, file: &mut Unverified) -> Result<(), String>
         other => other.to_string(),
     })?;
     let (durable, files) =
-        read.ok_or_else(|| format!("{shown} has no {}: give the `data_dir` of an agent", store::FILE))?;
+        read.ok_or_else(|| format!("{shown} has no {}: give the `data_dir` of an agent", quorate_store::FILE))?;
     if durable.registers.is_empty() {
         return Err(format!("the agent of {shown} never joined a cluster, so it has no data"));
     }

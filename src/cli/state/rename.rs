@@ -1,14 +1,14 @@
 //! `quorate state move` and `state delete`: the state of a task that was renamed or removed.
 
 use clap::Args;
+use quorate_api::bodies::TaskState;
+use quorate_api::endpoints::{DELETE_STATE, GET_STATE_HISTORY, MOVE_STATE};
 
 use super::super::address::Address;
 use super::super::client::Client;
 use super::super::color::clean;
 use super::super::confirm::Approval;
 use super::super::output::{Failure, pretty, print_stderr, print_stdout};
-use crate::api::bodies::TaskState;
-use crate::api::endpoints::{DELETE_STATE, GET_STATE_HISTORY, MOVE_STATE};
 
 /// Flags of `state move`.
 #[derive(Debug, Args)]

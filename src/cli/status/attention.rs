@@ -1,13 +1,13 @@
 //! Prints the list of what needs a person. Problems that differ only in their subject share one paragraph.
 
 use chrono::{DateTime, FixedOffset};
+use quorate_api::attention::listed;
+use quorate_api::bodies::{ProblemBody, Severity};
 
 use super::super::color::{Color, Style, clean};
 use super::super::table::{WIDTH, wrap};
 use super::super::time;
 use super::{INDENT, StatusOutput, sync};
-use crate::api::attention::listed;
-use crate::api::bodies::{ProblemBody, Severity};
 
 const TEXT_WIDTH: usize = WIDTH - INDENT;
 

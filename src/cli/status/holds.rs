@@ -1,8 +1,9 @@
 //! Describes the holds and marks of tasks, each with the command that releases it.
 
+use quorate_api::bodies::ClusterTaskBody;
+
 use super::super::color::{Color, Style, clean};
 use super::{INDENT, StatusOutput};
-use crate::api::bodies::ClusterTaskBody;
 
 /// One paragraph for each. The command has its own line, which is never wrapped or cut, so that it can be copied.
 pub(in crate::cli) fn holds(tasks: &[ClusterTaskBody], color: Color) -> String {

@@ -2,16 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::{Map, Value, json};
-
-use crate::api::attention::{self, Answers};
-use crate::api::bodies::{
+use quorate_api::attention::{self, Answers};
+use quorate_api::bodies::{
     AttentionBody, Cluster, ClusterTasksBody, MemberHealthBody, ProblemBody, States, TasksResponse,
 };
-use crate::api::endpoints::{GET_ATTENTION, GET_CLUSTER, GET_CLUSTER_TASKS, GET_STATES, GET_TASKS};
+use quorate_api::endpoints::{GET_ATTENTION, GET_CLUSTER, GET_CLUSTER_TASKS, GET_STATES, GET_TASKS};
+use quorate_base::clock;
+use serde_json::{Map, Value, json};
+
 use crate::cli::client::Client;
 use crate::cli::client_error::ClientError;
-use crate::clock;
 
 /// Interval for tasks while watching, because the long poll returns only for changes of the cluster.
 const WATCH_WAIT: &str = "2s";

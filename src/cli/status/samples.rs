@@ -1,8 +1,7 @@
 //! Example answers of an agent, for the tests of the commands.
 
 use chrono::{DateTime, FixedOffset};
-
-use crate::api::bodies::{
+use quorate_api::bodies::{
     ActiveRunBody, Activity, Cluster, ClusterTaskBody, ClusterTasksBody, Details, ExecutorBody, Member, Quorum,
 };
 

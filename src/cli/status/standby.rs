@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::api::attention::listed;
-use crate::api::bodies::{Cluster, StandbyBody};
+use quorate_api::attention::listed;
+use quorate_api::bodies::{Cluster, StandbyBody};
 
 /// The reports of the agents that have something to prepare.
 pub(super) fn by_agent(cluster: &Cluster) -> BTreeMap<&str, &StandbyBody> {

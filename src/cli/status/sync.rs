@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use chrono::{DateTime, FixedOffset};
+use quorate_api::bodies::{ClusterTaskBody, ObstacleBody, SyncBody};
 
 use super::super::color::{Style, clean};
 use super::super::table::{Cell, wrap};
 use super::super::time;
-use crate::api::bodies::{ClusterTaskBody, ObstacleBody, SyncBody};
 
 /// `None`: the task is in sync, or the agent does not know.
 pub(in crate::cli) fn behind(task: &ClusterTaskBody) -> Option<&SyncBody> {

@@ -1,13 +1,13 @@
 //! Describes tasks: what they do now, and how their last run ended.
 
 use chrono::{DateTime, FixedOffset};
+use quorate_api::bodies::{ActiveRunBody, Activity, ClusterTaskBody, ProblemBody, Progress};
+use quorate_core::task::Trigger;
 
 use super::super::color::Style;
 use super::super::table::{Cell, Table, WIDTH, cell, plain};
 use super::super::time;
 use super::sync;
-use crate::api::bodies::{ActiveRunBody, Activity, ClusterTaskBody, ProblemBody, Progress};
-use crate::task::Trigger;
 
 /// Longest reason for waiting that fits in the table; a longer one is printed below the row.
 const WAITS_MAX: usize = 26;

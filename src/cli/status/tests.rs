@@ -1,12 +1,12 @@
 //! Tests of the status screen.
 
+use quorate_api::attention::{Answers, problems};
+use quorate_api::bodies::{AccessBody, Quorum, SourceBody, SourceFaultBody, Subject};
 use serde_json::json;
 
 use super::super::table::WIDTH;
 use super::samples::{sample, sample_tasks};
 use super::*;
-use crate::api::attention::{Answers, problems};
-use crate::api::bodies::{AccessBody, Quorum, SourceBody, SourceFaultBody, Subject};
 
 const NO_COLOUR: Color = Color { enabled: false };
 
@@ -278,7 +278,7 @@ fn the_witness_in_consul_is_shown_with_its_current_state() {
 }
 
 /// A task that is behind since 04:00:00.
-fn behind(name: &str, reason: &Value) -> crate::api::bodies::ClusterTaskBody {
+fn behind(name: &str, reason: &Value) -> quorate_api::bodies::ClusterTaskBody {
     let mut task = sample_tasks().tasks.remove(0);
     let needs_person = reason["ends"] == "by-person";
     let sync = json!({"state": "behind", "since": "2026-11-23T04:00:00Z", "reason": reason, "needs_person": needs_person, "overdue": false});

@@ -1,6 +1,8 @@
 //! `quorate task plan`, `approve` and `reject`: shows a waiting plan and decides about it.
 
 use clap::Args;
+use quorate_api::bodies::{PlanBody, PlanText};
+use quorate_api::endpoints::{APPROVE_PLAN, GET_PLAN, REJECT_PLAN};
 
 use super::super::address::Address;
 use super::super::client::Client;
@@ -11,8 +13,6 @@ use super::super::pause::Force;
 use super::follow::{Requested, follow};
 use super::names::one_name;
 use super::{logs, resources};
-use crate::api::bodies::{PlanBody, PlanText};
-use crate::api::endpoints::{APPROVE_PLAN, GET_PLAN, REJECT_PLAN};
 
 /// Flags of `task plan`.
 #[derive(Debug, Args)]
@@ -161,9 +161,10 @@ pub(super) fn decision_text(plan: &PlanBody) -> String {
 
 #[cfg(test)]
 mod tests {
+    use quorate_api::bodies::PlanDecision;
+    use quorate_core::task::resource_changes::{ResourceChange, Summary};
+
     use super::*;
-    use crate::api::bodies::PlanDecision;
-    use crate::task::resource_changes::{ResourceChange, Summary};
 
     #[test]
     fn a_plan_is_shown_with_its_id() {

@@ -6,11 +6,11 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc;
 
+use quorate_api::bodies::{ClusterTaskBody, ClusterTasksBody};
+use quorate_api::endpoints::GET_CLUSTER_TASKS;
 use serde_json::{Value, json};
 
 use super::names::select;
-use crate::api::bodies::{ClusterTaskBody, ClusterTasksBody};
-use crate::api::endpoints::GET_CLUSTER_TASKS;
 use crate::cli::client::Client;
 use crate::cli::color::clean;
 use crate::cli::confirm::{Approval, indented};

@@ -3,6 +3,9 @@
 use std::time::Duration;
 
 use clap::Args;
+use quorate_api::bodies::{ClusterTaskBody, ClusterTasksBody};
+use quorate_api::endpoints::{CANCEL_TASK, GET_CLUSTER_TASKS};
+use quorate_base::clock;
 use serde::Deserialize;
 
 use super::super::address::Address;
@@ -11,9 +14,6 @@ use super::super::client_error::ClientError;
 use super::super::color::clean;
 use super::super::output::{Failure, print_stdout};
 use super::names::one_name;
-use crate::api::bodies::{ClusterTaskBody, ClusterTasksBody};
-use crate::api::endpoints::{CANCEL_TASK, GET_CLUSTER_TASKS};
-use crate::clock;
 
 /// Interval of the requests for the state of the run.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -99,7 +99,7 @@ fn end_of(task: &ClusterTaskBody, run: &str) -> Option<String> {
 
 /// `1m30s`, as the agent writes it.
 fn grace(text: &str) -> Duration {
-    crate::definition::duration::parse(text).unwrap_or_default()
+    quorate_core::definition::duration::parse(text).unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use chrono::{DateTime, FixedOffset};
+use quorate_api::bodies::ChainLink;
 
-use crate::api::bodies::ChainLink;
 use crate::cli::color::{Color, Style};
 use crate::cli::status::sync;
 use crate::cli::table::{Table, WIDTH, cell, plain};

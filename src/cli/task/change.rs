@@ -1,6 +1,7 @@
 //! `quorate task enable|disable|delete`: changes an existing task.
 
 use clap::Args;
+use quorate_api::endpoints::{DELETE_TASK, UPDATE_TASK};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -14,7 +15,6 @@ use super::super::output::{Failure, print_stdout};
 use super::super::pause::Force;
 use super::batch::{Batch, Done, has_changes};
 use super::names::{has_pattern, one_name};
-use crate::api::endpoints::{DELETE_TASK, UPDATE_TASK};
 
 /// Flags of `task disable`.
 #[derive(Debug, Args)]

@@ -3,6 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use quorate_api::endpoints::CREATE_TASK;
+use quorate_config::{TaskFile, task_file};
+use quorate_core::definition::spec::HIDDEN;
+use quorate_terraform::template::is_template;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -16,10 +20,6 @@ use super::super::exit::Exit;
 use super::super::interrupt::during_run;
 use super::super::output::{Failure, pretty, print_stderr, print_stdout};
 use super::super::pause::Force;
-use crate::api::endpoints::CREATE_TASK;
-use crate::config::{TaskFile, task_file};
-use crate::definition::spec::HIDDEN;
-use crate::terraform::template::is_template;
 
 /// Flags of `task create`.
 #[derive(Debug, Args)]

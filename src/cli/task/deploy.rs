@@ -8,6 +8,7 @@ mod sent;
 use std::path::PathBuf;
 
 use clap::Args;
+use quorate_api::bodies::{DeployRequest, DeploymentBody};
 
 use self::sent::SentTask;
 use super::super::output::Failure;
@@ -15,7 +16,6 @@ use super::create::read_task_file;
 use super::dialogue::{Change, Flags, change_task};
 use super::history::{change_line, diff_lines};
 use super::names::one_name;
-use crate::api::bodies::{DeployRequest, DeploymentBody};
 
 /// Flags of `task deploy`.
 #[derive(Debug, Args)]

@@ -5,14 +5,14 @@ mod recovery;
 use std::time::Duration;
 
 use clap::Args;
+use quorate_api::Endpoint;
+use quorate_api::bodies::{BatchBody, ChangeOutcome, DeployRequest, ErrorCode};
+use quorate_api::endpoints::{DEPLOY_TASK, GET_PLAN, ROLL_BACK_TASK, UPGRADE_TASK};
 use reqwest::StatusCode;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use super::{deploy, upgrade};
-use crate::api::Endpoint;
-use crate::api::bodies::{BatchBody, ChangeOutcome, DeployRequest, ErrorCode};
-use crate::api::endpoints::{DEPLOY_TASK, GET_PLAN, ROLL_BACK_TASK, UPGRADE_TASK};
 use crate::cli::address::Address;
 use crate::cli::client::Client;
 use crate::cli::client_error::ClientError;

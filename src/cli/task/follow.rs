@@ -3,19 +3,19 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use quorate_api::Endpoint;
+use quorate_api::bodies::{ClusterTaskBody, ClusterTasksBody, RunBody, Runs};
+use quorate_api::endpoints::{GET_CLUSTER_TASKS, GET_RUNS};
+use quorate_base::clock;
+use quorate_core::task::{ObstacleKind, Trigger};
 use serde_json::Value;
 
 use super::logs;
-use crate::api::Endpoint;
-use crate::api::bodies::{ClusterTaskBody, ClusterTasksBody, RunBody, Runs};
-use crate::api::endpoints::{GET_CLUSTER_TASKS, GET_RUNS};
 use crate::cli::client::Client;
 use crate::cli::client_error::ClientError;
 use crate::cli::color::clean;
 use crate::cli::interrupt::StartedRun;
 use crate::cli::output::{Failure, print_stderr};
-use crate::clock;
-use crate::task::{ObstacleKind, Trigger};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a command that follows a run keeps trying while no leader answers.

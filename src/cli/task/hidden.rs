@@ -1,6 +1,7 @@
 //! `quorate task accept-hidden`: for rights that were taken from Consul's token on purpose.
 
 use clap::Args;
+use quorate_api::endpoints::ACCEPT_HIDDEN;
 
 use super::super::address::Address;
 use super::super::client::Client;
@@ -8,7 +9,6 @@ use super::super::color::clean;
 use super::super::confirm::Approval;
 use super::super::output::{Failure, print_stdout};
 use super::names::one_name;
-use crate::api::endpoints::ACCEPT_HIDDEN;
 
 /// Flags of `task accept-hidden`.
 #[derive(Debug, Args)]

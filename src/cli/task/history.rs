@@ -1,6 +1,9 @@
 //! `quorate task history`: lists the last revisions of a task.
 
 use clap::Args;
+use quorate_api::bodies::{DefinitionChange, FileDiff, TaskHistory};
+use quorate_api::endpoints::GET_TASK_HISTORY;
+use quorate_base::clock;
 
 use super::super::address::Address;
 use super::super::client::Client;
@@ -9,9 +12,6 @@ use super::super::output::{Failure, pretty, print_stdout};
 use super::super::table::{Table, plain};
 use super::super::time;
 use super::names::one_name;
-use crate::api::bodies::{DefinitionChange, FileDiff, TaskHistory};
-use crate::api::endpoints::GET_TASK_HISTORY;
-use crate::clock;
 
 /// The most changes that are listed for one revision.
 const CHANGES_MAX: usize = 10;

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use quorate_api::bodies::{ChangedInputsBody, InputsBody, RunBody, Runs};
+use quorate_api::endpoints::{GET_INPUTS, GET_RUNS};
 use serde_json::Value;
 
-use crate::api::bodies::{ChangedInputsBody, InputsBody, RunBody, Runs};
-use crate::api::endpoints::{GET_INPUTS, GET_RUNS};
 use crate::cli::client::Client;
 use crate::cli::color::{Color, clean};
 use crate::cli::output::Failure;
@@ -106,10 +106,10 @@ fn one(value: &Value) -> String {
 
 #[cfg(test)]
 mod tests {
+    use quorate_api::bodies::InputChanged;
     use serde_json::json;
 
     use super::*;
-    use crate::api::bodies::InputChanged;
 
     #[test]
     fn inputs_are_a_line_each() {

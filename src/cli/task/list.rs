@@ -4,17 +4,17 @@ use std::collections::BTreeSet;
 
 use chrono::{DateTime, FixedOffset};
 use clap::Args;
+use quorate_api::bodies::{ClusterTaskBody, ClusterTasksBody};
+use quorate_api::endpoints::GET_CLUSTER_TASKS;
+use quorate_base::clock;
 
 use super::{names, stale_head};
-use crate::api::bodies::{ClusterTaskBody, ClusterTasksBody};
-use crate::api::endpoints::GET_CLUSTER_TASKS;
 use crate::cli::client::Client;
 use crate::cli::color::{Color, Style};
 use crate::cli::list_args::ListArgs;
 use crate::cli::output::{Failure, on_terminal, pretty, print_message, print_stdout};
 use crate::cli::status::{activity, add_reason, ended, holds, status, sync};
 use crate::cli::table::{Table, cell, plain, yes};
-use crate::clock;
 
 /// Flags of `task list`.
 #[derive(Debug, Args)]

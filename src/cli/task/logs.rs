@@ -7,6 +7,9 @@ use std::io::Write as _;
 use std::time::Duration;
 
 use clap::Args;
+use quorate_api::bodies::{RunBody, RunText, Runs};
+use quorate_api::endpoints::{GET_RUN, GET_RUN_LOG, GET_RUNS};
+use quorate_core::task::Trigger;
 
 use super::super::address::Address;
 use super::super::client::Client;
@@ -14,9 +17,6 @@ use super::super::client_error::ClientError;
 use super::super::color::{clean, clean_shown};
 use super::super::output::{Failure, on_terminal, pretty, print_stderr, print_stdout};
 use super::one_name;
-use crate::api::bodies::{RunBody, RunText, Runs};
-use crate::api::endpoints::{GET_RUN, GET_RUN_LOG, GET_RUNS};
-use crate::task::Trigger;
 
 /// Number and pauses of the requests for the result of a run whose log is complete.
 const RESULT_RETRIES: (u32, Duration) = (50, Duration::from_millis(200));
@@ -177,8 +177,9 @@ fn whole(bytes: &[u8]) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use quorate_api::bodies::LogBody;
+
     use super::*;
-    use crate::api::bodies::LogBody;
 
     fn run(id: &str, has_log: bool) -> RunBody {
         let log = has_log.then_some(LogBody { bytes: 1, left_out: 0, open: false });

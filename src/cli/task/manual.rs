@@ -4,6 +4,8 @@ use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use clap::Args;
+use quorate_api::bodies::{DestroyResult, InspectResult, TerraformResult};
+use quorate_api::endpoints::{DESTROY_TASK, INSPECT_TASK, RUN_TERRAFORM};
 use serde_json::json;
 
 use super::super::address::Address;
@@ -18,8 +20,6 @@ use super::super::pause::Force;
 use super::batch::{Batch, Done};
 use super::current;
 use super::names::{has_pattern, one_name};
-use crate::api::bodies::{DestroyResult, InspectResult, TerraformResult};
-use crate::api::endpoints::{DESTROY_TASK, INSPECT_TASK, RUN_TERRAFORM};
 
 /// Number and pauses of the looks at a task whose run may be about to end.
 const BUSY_RETRIES: (u32, Duration) = (50, Duration::from_millis(200));

@@ -1,10 +1,11 @@
 //! Names and patterns of tasks on the command line.
 
+use quorate_api::bodies::ClusterTaskBody;
+use quorate_core::access::matches;
+
 use super::super::color::clean;
 use super::super::exit::Exit;
 use super::super::output::Failure;
-use crate::access::matches;
-use crate::api::bodies::ClusterTaskBody;
 
 /// Exactly one name. Otherwise the error is in CTS's words.
 pub(super) fn one_name<'a>(names: &'a [String], command: &str) -> Result<&'a str, Failure> {

@@ -1,15 +1,15 @@
 //! `quorate task outputs`.
 
 use clap::Args;
+use quorate_api::bodies::{OutputBody, OutputsBody};
+use quorate_api::endpoints::GET_OUTPUTS;
+use quorate_core::definition::spec::HIDDEN;
 
 use super::names::one_name;
-use crate::api::bodies::{OutputBody, OutputsBody};
-use crate::api::endpoints::GET_OUTPUTS;
 use crate::cli::address::Address;
 use crate::cli::client::Client;
 use crate::cli::color::clean;
 use crate::cli::output::{Failure, pretty, print_stdout};
-use crate::definition::spec::HIDDEN;
 
 /// Flags of `task outputs`.
 #[derive(Debug, Args)]

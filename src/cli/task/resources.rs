@@ -1,7 +1,8 @@
 //! Lists of changed resources as text.
 
+use quorate_api::bodies::ResourceChangeBody;
+
 use super::super::color::{Color, Style, clean};
-use crate::api::bodies::ResourceChangeBody;
 
 /// One indented line for each resource, and one for the `more` that are not named.
 pub(super) fn lines(resources: &[ResourceChangeBody], more: u64, indent: usize, color: Color) -> String {

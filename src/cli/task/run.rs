@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
 use clap::Args;
+use quorate_api::bodies::{RunBody, RunText};
+use quorate_api::endpoints::RUN_TASK;
 use serde_json::{Value, json};
 
 use super::super::address::Address;
@@ -17,8 +19,6 @@ use super::batch::{Batch, Done};
 use super::follow::{Requested, check_not_rejected, follow};
 use super::logs;
 use super::names::{has_pattern, one_name};
-use crate::api::bodies::{RunBody, RunText};
-use crate::api::endpoints::RUN_TASK;
 
 /// Flags of `task run`.
 #[derive(Debug, Args)]

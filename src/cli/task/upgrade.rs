@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use clap::Args;
+use quorate_api::bodies::{DeployRequest, RevisionBody, Upgrade};
 
 use super::super::color::clean_lines;
 use super::super::output::Failure;
 use super::dialogue::{Change, Flags, change_task};
 use super::names::one_name;
-use crate::api::bodies::{DeployRequest, RevisionBody, Upgrade};
 
 /// Flags of `task upgrade`.
 #[derive(Debug, Args)]

@@ -3,10 +3,13 @@
 use std::time::Duration;
 
 use clap::Args;
+use quorate_api::bodies::WaitBody;
+use quorate_api::endpoints::WAIT;
+use quorate_base::clock;
+use quorate_core::definition::duration;
+use quorate_core::rollout::wait::{InstanceName, Mistake, WaitError};
 use serde_json::json;
 
-use crate::api::bodies::WaitBody;
-use crate::api::endpoints::WAIT;
 use crate::cli::address::Address;
 use crate::cli::client::Client;
 use crate::cli::client_error::ClientError;
@@ -14,9 +17,6 @@ use crate::cli::color::clean;
 use crate::cli::output::{Failure, pretty, print_stderr, print_stdout};
 use crate::cli::status::sync;
 use crate::cli::table::WIDTH;
-use crate::clock;
-use crate::definition::duration;
-use crate::rollout::wait::{InstanceName, Mistake, WaitError};
 
 /// The agent answers after this time at the latest, so that the command can show its progress.
 const STEP: &str = "1s";

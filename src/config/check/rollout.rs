@@ -4,12 +4,11 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use chrono::{DateTime, FixedOffset, Local, SecondsFormat};
+use quorate_base::clock;
+use quorate_core::definition::Rollout;
+use quorate_core::definition::duration::show;
+use quorate_core::rollout::{Blocks, Target, Window};
 use serde::Serialize;
-
-use crate::clock;
-use crate::definition::Rollout;
-use crate::definition::duration::show;
-use crate::rollout::{Blocks, Target, Window};
 
 /// Three openings show the rhythm of a window.
 const OPENINGS: usize = 3;

@@ -3,18 +3,18 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
+use quorate_base::clock;
+use quorate_base::secret::has_secret_argument;
+use quorate_base::tls::server::Tls;
+use quorate_cluster::settings::LeadershipMode;
+use quorate_core::definition::cron::Upcoming;
+use quorate_core::definition::duration::show;
+use quorate_core::definition::spec::{Condition, Executors, RunOn, TaskSpec, Work};
 use quorate_proto::identity::AgentRole;
 use serde::Serialize;
 
 use super::rollout::{BlocksSummary, RolloutSummary};
-use crate::clock;
-use crate::cluster::settings::LeadershipMode;
-use crate::config::settings::{AtRest, HighAvailability, Settings};
-use crate::definition::cron::Upcoming;
-use crate::definition::duration::show;
-use crate::definition::spec::{Condition, Executors, RunOn, TaskSpec, Work};
-use crate::secret::has_secret_argument;
-use crate::tls::server::Tls;
+use crate::settings::{AtRest, HighAvailability, Settings};
 
 /// The summary of a valid configuration.
 #[derive(Debug, Clone, Serialize)]
@@ -183,7 +183,7 @@ impl TaskSummary {
                     _ => argv.join(" "),
                 },
                 Work::Terraform(work) => {
-                    format!("module {}", crate::definition::address::hide_credentials(&work.module))
+                    format!("module {}", quorate_core::definition::address::hide_credentials(&work.module))
                 }
             },
             buffer: task

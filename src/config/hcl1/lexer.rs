@@ -3,9 +3,10 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use crate::config::diagnostic::Diagnostic;
-use crate::config::span::{SourceFile, Span};
-use crate::terraform::template::go_escape;
+use quorate_terraform::template::go_escape;
+
+use crate::diagnostic::Diagnostic;
+use crate::span::{SourceFile, Span};
 
 /// How far a lenient reading looks for the end of a `${`, in characters.
 const INTERPOLATION_MAX: usize = 1024;

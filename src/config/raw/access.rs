@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::config::read::{Spanned, raw};
+use crate::read::{Spanned, raw};
 
 raw! {
     /// `access`

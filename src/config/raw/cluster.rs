@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::config::read::{Labelled, Spanned, raw};
+use crate::read::{Labelled, Spanned, raw};
 
 raw! {
     /// `high_availability`

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::config::read::{Spanned, raw};
+use crate::read::{Spanned, raw};
 
 raw! {
     /// `consul`

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::task::{RawLimits, RawRunEnv};
-use crate::config::read::raw;
-use crate::config::tree::Value;
+use crate::read::raw;
+use crate::tree::Value;
 
 raw! {
     /// `inventory "<name>"`

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::RawBuffer;
-use crate::config::diagnostic::Problems;
-use crate::config::read::{Labelled, Many, Read, Spanned, raw};
-use crate::config::tree::{Kind, Value};
+use crate::diagnostic::Problems;
+use crate::read::{Labelled, Many, Read, Spanned, raw};
+use crate::tree::{Kind, Value};
 
 /// The value of a variable, as text in Terraform's language. Unlike in other texts, `true` stays `true`.
 #[derive(Debug, Clone, PartialEq)]
-pub(in crate::config) struct Literal(pub(in crate::config) String);
+pub(crate) struct Literal(pub(crate) String);
 
 impl Read for Literal {
     fn read(value: &Value, path: &str, problems: &mut Problems) -> Option<Self> {

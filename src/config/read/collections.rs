@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::{Read, Spanned, mismatch, spanned, taken};
-use crate::config::diagnostic::Problems;
-use crate::config::tree::{Entry, Kind, Value};
+use crate::diagnostic::Problems;
+use crate::tree::{Entry, Kind, Value};
 
 /// A list; a single value is a list of one. Later files replace it.
 impl<T: Read> Read for Vec<Spanned<T>> {
@@ -70,7 +70,7 @@ impl<T: Read> Read for BTreeMap<String, Spanned<T>> {
 
 /// Blocks that may be repeated. Later files append.
 #[derive(Debug, Clone, PartialEq)]
-pub(in crate::config) struct Many<T>(pub(in crate::config) Vec<Spanned<T>>);
+pub(crate) struct Many<T>(pub(crate) Vec<Spanned<T>>);
 
 impl<T: Read> Read for Many<T> {
     const TAKES_LISTS: bool = true;

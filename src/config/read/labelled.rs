@@ -1,13 +1,13 @@
 //! Blocks with a label: `driver "terraform" { .. }`.
 
 use super::{Read, mismatch, single};
-use crate::config::diagnostic::{Diagnostic, Problems};
-use crate::config::span::Format;
-use crate::config::tree::{Entry, Kind, Value};
+use crate::diagnostic::{Diagnostic, Problems};
+use crate::span::Format;
+use crate::tree::{Entry, Kind, Value};
 
 /// The content of `keyword "label" { .. }`, with one entry for each label.
 #[derive(Debug, Clone, PartialEq)]
-pub(in crate::config) struct Labelled(pub(in crate::config) Vec<Entry>);
+pub(crate) struct Labelled(pub(crate) Vec<Entry>);
 
 impl Read for Labelled {
     fn read(value: &Value, path: &str, problems: &mut Problems) -> Option<Self> {

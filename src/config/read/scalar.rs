@@ -4,10 +4,11 @@
 
 use std::time::Duration;
 
+use quorate_core::definition::duration::{self, DurationError};
+
 use super::{Read, mismatch, only, taken};
-use crate::config::diagnostic::{Diagnostic, Problems};
-use crate::config::tree::{Kind, Value};
-use crate::definition::duration::{self, DurationError};
+use crate::diagnostic::{Diagnostic, Problems};
+use crate::tree::{Kind, Value};
 
 impl Read for String {
     fn read(value: &Value, path: &str, problems: &mut Problems) -> Option<Self> {

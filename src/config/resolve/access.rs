@@ -3,15 +3,16 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use quorate_base::listener::Addr;
+use quorate_base::tls::server::Tls;
+use quorate_core::access::{Anonymous, CertificateRule, OPENABLE, PATTERNS_MAX, Role, Rules, check_pattern};
+
 use super::choice;
 use super::http_addr::SOCKET_MAX;
-use crate::access::{Anonymous, CertificateRule, OPENABLE, PATTERNS_MAX, Role, Rules, check_pattern};
-use crate::config::diagnostic::{Diagnostic, Problems};
-use crate::config::raw::RawRoot;
-use crate::config::raw::access::{RawAccess, RawByCertificate};
-use crate::config::read::{Spanned, nearest};
-use crate::listener::Addr;
-use crate::tls::server::Tls;
+use crate::diagnostic::{Diagnostic, Problems};
+use crate::raw::RawRoot;
+use crate::raw::access::{RawAccess, RawByCertificate};
+use crate::read::{Spanned, nearest};
 
 /// Converts the block to rules. `None`: access is not controlled.
 pub(super) fn access(raw: &RawRoot, tls: Option<&Tls>, data_dir: &Path, problems: &mut Problems) -> Option<Rules> {
@@ -21,12 +22,12 @@ pub(super) fn access(raw: &RawRoot, tls: Option<&Tls>, data_dir: &Path, problems
         return None;
     }
     let words = [("deny", Anonymous::Deny), ("read", Anonymous::Read), ("write", Anonymous::Write)];
-    let socket = data_dir.join(crate::config::ADMIN_SOCKET);
+    let socket = data_dir.join(crate::ADMIN_SOCKET);
     let length = socket.as_os_str().len();
     if length > SOCKET_MAX {
         let message = format!(
             "the path of {} in `data_dir` has {length} bytes, the system allows {SOCKET_MAX}",
-            crate::config::ADMIN_SOCKET
+            crate::ADMIN_SOCKET
         );
         let at = raw.data_dir.as_ref().map_or(&block.key, |dir| &dir.span);
         problems.add(Diagnostic::error(message).at(at, "too long").help("choose a shorter `data_dir`"));

@@ -15,7 +15,7 @@ pub(super) fn socket(text: &str, ip: IpAddr, port: u16) -> Result<SocketAddr, St
 }
 
 /// A host name or IP address with a port, as `host:port`; the port may be missing.
-pub(in crate::config) fn seed(text: &str, port: u16) -> Result<String, String> {
+pub(crate) fn seed(text: &str, port: u16) -> Result<String, String> {
     let (host, given) = split(text)?;
     let port = given.unwrap_or(port);
     if port == 0 {
@@ -40,7 +40,7 @@ pub(in crate::config) fn seed(text: &str, port: u16) -> Result<String, String> {
 }
 
 /// The host, which may be empty, and the port if there is one.
-pub(in crate::config) fn split(text: &str) -> Result<(&str, Option<u16>), String> {
+pub(crate) fn split(text: &str) -> Result<(&str, Option<u16>), String> {
     let text = text.trim();
     if text.is_empty() {
         return Err("is empty".to_owned());

@@ -1,11 +1,12 @@
 //! `tls` at the top level: the API's own certificate.
 
+use quorate_base::tls::Authorities;
+use quorate_base::tls::server::{Tls, TlsError};
+
 use super::{ConfigContext, given};
-use crate::config::diagnostic::{Diagnostic, Problems};
-use crate::config::raw::{RawApiTls, RawRoot};
-use crate::config::read::Spanned;
-use crate::tls::Authorities;
-use crate::tls::server::{Tls, TlsError};
+use crate::diagnostic::{Diagnostic, Problems};
+use crate::raw::{RawApiTls, RawRoot};
+use crate::read::Spanned;
 
 /// Converts the block to settings, and reads and checks its files. `None`: plain HTTP, or an error was added.
 pub(super) fn api_tls(raw: &RawRoot, world: &ConfigContext<'_>, problems: &mut Problems) -> Option<Tls> {

@@ -2,13 +2,13 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
+use quorate_base::text_file::key_lines;
 
 use super::{ConfigContext, seal};
-use crate::config::diagnostic::{Diagnostic, Problems};
-use crate::config::raw::cluster::RawAtRest;
-use crate::config::read::Spanned;
-use crate::config::settings::{AtRest, ClusterKey};
-use crate::text_file::key_lines;
+use crate::diagnostic::{Diagnostic, Problems};
+use crate::raw::cluster::RawAtRest;
+use crate::read::Spanned;
+use crate::settings::{AtRest, ClusterKey};
 
 /// Maximum number of keys in a file. A rotation needs two.
 const KEYS_MAX: usize = 16;

@@ -1,10 +1,11 @@
 //! `audit`: where the audit trail is written.
 
+use quorate_report::audit::{FileSettings, Settings};
+
 use super::ConfigContext;
-use crate::config::diagnostic::{Diagnostic, Problems};
-use crate::config::raw::RawAudit;
-use crate::config::read::Spanned;
-use crate::report::audit::{FileSettings, Settings};
+use crate::diagnostic::{Diagnostic, Problems};
+use crate::raw::RawAudit;
+use crate::read::Spanned;
 
 /// Default size at which the file is rotated: some 250,000 lines.
 const ROTATE_BYTES: u64 = 100 << 20;

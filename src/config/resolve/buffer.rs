@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use crate::config::diagnostic::{Diagnostic, Problems};
-use crate::config::raw::RawBuffer;
-use crate::config::read::Spanned;
-use crate::definition::spec::{Buffer, Condition, GlobalDefault};
+use quorate_core::definition::spec::{Buffer, Condition, GlobalDefault};
+
+use crate::diagnostic::{Diagnostic, Problems};
+use crate::raw::RawBuffer;
+use crate::read::Spanned;
 
 /// CTS's buffer period.
 const BUFFER: Buffer = Buffer { min: Duration::from_secs(5), max: Duration::from_secs(20) };
@@ -61,7 +62,7 @@ pub(super) fn inherited(raw: Option<&Spanned<RawBuffer>>) -> Option<GlobalDefaul
 }
 
 /// The buffer period as the API defines it: missing values are zero, and `max` is never below `min`.
-pub(in crate::config) fn api(enabled: Option<bool>, min: Option<Duration>, max: Option<Duration>) -> Option<Buffer> {
+pub(crate) fn api(enabled: Option<bool>, min: Option<Duration>, max: Option<Duration>) -> Option<Buffer> {
     let min = min.unwrap_or_default();
     enabled.unwrap_or(true).then(|| Buffer { min, max: max.unwrap_or_default().max(min) })
 }

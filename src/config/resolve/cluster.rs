@@ -4,17 +4,18 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
+use quorate_cluster::settings::{LeadershipMode, Profile};
+use quorate_cluster::version::{NEWEST, OLDEST};
+
 use super::seal::{Seal, seal};
 use super::{ConfigContext, address, at_rest, choice, timing, witness};
-use crate::cluster::settings::{LeadershipMode, Profile};
-use crate::cluster::version::{NEWEST, OLDEST};
-use crate::config::diagnostic::{Diagnostic, Problems};
-use crate::config::raw::RawRoot;
-use crate::config::raw::cluster::{RawCluster, RawGossip, RawHighAvailability, RawStorage};
-use crate::config::read::{Read, Spanned};
-use crate::config::settings::{CLUSTER_NAME, FollowerRequests, GOSSIP_PORT, HighAvailability};
-use crate::config::span::{Format, Span};
-use crate::config::tree::Kind;
+use crate::diagnostic::{Diagnostic, Problems};
+use crate::raw::RawRoot;
+use crate::raw::cluster::{RawCluster, RawGossip, RawHighAvailability, RawStorage};
+use crate::read::{Read, Spanned};
+use crate::settings::{CLUSTER_NAME, FollowerRequests, GOSSIP_PORT, HighAvailability};
+use crate::span::{Format, Span};
+use crate::tree::Kind;
 
 /// Maximum number of voters. With five, two may fail, and a write still waits for only two others.
 const MAX_VOTERS: usize = 5;
@@ -75,7 +76,7 @@ pub(super) fn high_availability(
         Seal::Missing | Seal::Waived | Seal::Broken => Vec::new(),
     };
     let at_rest = cluster.and_then(|cluster| cluster.value.at_rest.as_ref());
-    let settings = crate::cluster::Settings {
+    let settings = quorate_cluster::Settings {
         name,
         expect,
         seeds: seeds.into_iter().map(|(seed, _)| seed).collect::<BTreeSet<_>>().into_iter().collect(),
@@ -92,7 +93,7 @@ pub(super) fn high_availability(
     let witness = cluster.and_then(|cluster| witness::witness(&cluster.value, &settings, problems));
     Some(HighAvailability {
         at_rest: at_rest.and_then(|raw| at_rest::at_rest(raw, &keys, world, problems)),
-        cluster: crate::cluster::Settings { tiebreaker: witness.is_some(), ..settings },
+        cluster: quorate_cluster::Settings { tiebreaker: witness.is_some(), ..settings },
         witness,
         profile,
         bind,

@@ -1,13 +1,14 @@
 //! `condition` and `module_input` of a task.
 
+use quorate_core::definition::spec::{Condition, ModuleInput};
+
 use super::query::{self, QueryUse};
 use super::schedule::schedule;
-use crate::config::diagnostic::{Diagnostic, Problems};
-use crate::config::raw::task::{RawMembers, RawSchedule, RawTask};
-use crate::config::read::{Labelled, Many, Read, Spanned, known, nearest, object};
-use crate::config::span::Span;
-use crate::config::tree::Entry;
-use crate::definition::spec::{Condition, ModuleInput};
+use crate::diagnostic::{Diagnostic, Problems};
+use crate::raw::task::{RawMembers, RawSchedule, RawTask};
+use crate::read::{Labelled, Many, Read, Spanned, known, nearest, object};
+use crate::span::Span;
+use crate::tree::Entry;
 
 const CONDITIONS: [&str; 5] = ["services", "catalog-services", "consul-kv", "schedule", "members"];
 const INPUTS: [&str; 4] = ["services", "consul-kv", "members", "outputs"];

@@ -2,13 +2,14 @@
 
 use std::path::PathBuf;
 
+use quorate_source::consul::settings::{Registration, Settings, Tls, Transport};
+use quorate_source::vault;
+
 use super::query::text;
 use super::{ConfigContext, given, secret};
-use crate::config::diagnostic::{Diagnostic, Problems};
-use crate::config::raw::consul::{RawClientTls, RawConsul, RawRegistration, RawTransport, RawVault};
-use crate::config::read::Spanned;
-use crate::source::consul::settings::{Registration, Settings, Tls, Transport};
-use crate::source::vault;
+use crate::diagnostic::{Diagnostic, Problems};
+use crate::raw::consul::{RawClientTls, RawConsul, RawRegistration, RawTransport, RawVault};
+use crate::read::Spanned;
 
 /// The value of the block, otherwise that of the first variable that is set.
 fn or_env(raw: Option<&Spanned<String>>, names: &[&str], world: &ConfigContext<'_>) -> String {
@@ -69,7 +70,7 @@ fn token(raw: &RawConsul, world: &ConfigContext<'_>, problems: &mut Problems) ->
         None => or_env(None, &["CONSUL_TOKEN", "CONSUL_HTTP_TOKEN"], world),
     };
     let Some(file) = env("CONSUL_HTTP_TOKEN_FILE", world).filter(|_| token.is_empty()) else { return token };
-    match crate::text_file::read_secret(&world.path(file)) {
+    match quorate_base::text_file::read_secret(&world.path(file)) {
         Ok(token) => token.expose().to_owned(),
         Err(error) => {
             let message = format!("the token file {file} of CONSUL_HTTP_TOKEN_FILE {error}");
@@ -178,7 +179,7 @@ pub(super) fn vault(
     let own = own.unwrap_or_default();
     let token = vault::token::token(at.as_deref(), &own, env("VAULT_TOKEN", world), home.as_deref());
     let token = token.unwrap_or_else(|error| {
-        let name = at.as_deref().map(crate::text_file::name).unwrap_or_default();
+        let name = at.as_deref().map(quorate_base::text_file::name).unwrap_or_default();
         let diagnostic = if error.is_not_found() {
             Diagnostic::warning(format!("`vault_agent_token_file` does not exist yet: {name}"))
                 .help("the agent waits until Vault Agent has written it")

@@ -2,18 +2,18 @@
 
 use std::collections::BTreeMap;
 
+use quorate_cluster::settings::LeadershipMode;
+use quorate_core::definition::spec::{TaskSpec, Work};
+use quorate_terraform::location::TASK_PLACEHOLDER;
+use quorate_terraform::{Backend, RequiredProvider, Settings};
 use serde_json::{Map, Value as Json};
 
 use super::{ConfigContext, given};
-use crate::cluster::settings::LeadershipMode;
-use crate::config::diagnostic::{Diagnostic, Problems};
-use crate::config::raw::{RawRoot, RawTerraformDriver};
-use crate::config::read::{Labelled, Read, Spanned, nearest};
-use crate::config::span::Span;
-use crate::config::tree::{Entry, Kind};
-use crate::definition::spec::{TaskSpec, Work};
-use crate::terraform::location::TASK_PLACEHOLDER;
-use crate::terraform::{Backend, RequiredProvider, Settings};
+use crate::diagnostic::{Diagnostic, Problems};
+use crate::raw::{RawRoot, RawTerraformDriver};
+use crate::read::{Labelled, Read, Spanned, nearest};
+use crate::span::Span;
+use crate::tree::{Entry, Kind};
 
 /// The backends of CTS, and Terraform's standard backend `http`.
 const BACKENDS: [&str; 10] = ["azurerm", "consul", "cos", "gcs", "http", "kubernetes", "local", "manta", "pg", "s3"];

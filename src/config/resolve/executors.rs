@@ -2,15 +2,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_cluster::settings::LeadershipMode;
+use quorate_core::definition::spec::{Executor, Executors, RunOn};
 use quorate_proto::MemberId;
 
 use super::choice;
-use crate::cluster::settings::LeadershipMode;
-use crate::config::diagnostic::{Diagnostic, Problems};
-use crate::config::raw::RawRoot;
-use crate::config::raw::task::RawRunOn;
-use crate::config::read::Spanned;
-use crate::definition::spec::{Executor, Executors, RunOn};
+use crate::diagnostic::{Diagnostic, Problems};
+use crate::raw::RawRoot;
+use crate::raw::task::RawRunOn;
+use crate::read::Spanned;
 
 /// Maximum number of runs that the guardian of an agent accepts.
 const CAPACITY_MAX: u16 = 64;

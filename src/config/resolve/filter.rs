@@ -4,8 +4,8 @@
 //!
 //! The names of fields, which differ between the endpoints of Consul.
 
-use crate::config::diagnostic::{Diagnostic, Problems};
-use crate::config::read::Spanned;
+use crate::diagnostic::{Diagnostic, Problems};
+use crate::read::Spanned;
 
 /// Deeper expressions are not checked, so that they cannot exhaust the stack.
 const DEPTH_MAX: usize = 50;

@@ -2,14 +2,15 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
+use quorate_base::listener::Addr;
+use quorate_base::tls::server::Tls;
+
 use super::{ConfigContext, address};
-use crate::config::diagnostic::{Diagnostic, Problems};
-use crate::config::raw::RawRoot;
-use crate::config::read::Spanned;
-use crate::config::settings::{HTTP_ADDR, HTTP_PORT};
-use crate::config::span::Format;
-use crate::listener::Addr;
-use crate::tls::server::Tls;
+use crate::diagnostic::{Diagnostic, Problems};
+use crate::raw::RawRoot;
+use crate::read::Spanned;
+use crate::settings::{HTTP_ADDR, HTTP_PORT};
+use crate::span::Format;
 
 /// Longest path of a socket that the kernel accepts.
 pub(super) const SOCKET_MAX: usize = 107;

@@ -1,7 +1,7 @@
 //! Warnings about blocks that are accepted but have no effect.
 
-use crate::config::diagnostic::{Diagnostic, Problems};
-use crate::config::raw::RawRoot;
+use crate::diagnostic::{Diagnostic, Problems};
+use crate::raw::RawRoot;
 
 /// A warning for each such block of a whole configuration.
 pub(super) fn notices(raw: &RawRoot, problems: &mut Problems) {

@@ -4,16 +4,17 @@ mod built_in;
 
 use std::time::Duration;
 
+use quorate_core::definition::spec::{RunOptions, Services};
+use quorate_core::definition::{InventoryQuery, Selector, duration};
+use quorate_source::inventory::settings::{Kind, Settings};
+
 use super::{ConfigContext, run_options, work};
-use crate::config::diagnostic::{Diagnostic, Problems};
-use crate::config::raw::RawRoot;
-use crate::config::raw::inventory::RawInventory;
-use crate::config::raw::task::{RawServices, RawTask};
-use crate::config::read::{Read, Spanned, nearest};
-use crate::config::tree::Entry;
-use crate::definition::spec::{RunOptions, Services};
-use crate::definition::{InventoryQuery, Selector, duration};
-use crate::source::inventory::settings::{Kind, Settings};
+use crate::diagnostic::{Diagnostic, Problems};
+use crate::raw::RawRoot;
+use crate::raw::inventory::RawInventory;
+use crate::raw::task::{RawServices, RawTask};
+use crate::read::{Read, Spanned, nearest};
+use crate::tree::Entry;
 
 /// The default of `every` and `timeout`.
 const DEFAULT: Duration = Duration::from_secs(30);

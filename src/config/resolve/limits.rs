@@ -1,9 +1,10 @@
 //! `limits`: the limits of connections to the API.
 
-use crate::config::diagnostic::{Diagnostic, Problems};
-use crate::config::raw::RawLimits;
-use crate::config::read::Spanned;
-use crate::listener::Limits;
+use quorate_base::listener::Limits;
+
+use crate::diagnostic::{Diagnostic, Problems};
+use crate::raw::RawLimits;
+use crate::read::Spanned;
 
 /// Reads the block. Missing keys have their defaults.
 pub(super) fn limits(raw: Option<&Spanned<RawLimits>>, problems: &mut Problems) -> Limits {

@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use quorate_report::notify::{Format, Kind, Settings, Transport};
+
 use super::ConfigContext;
 use super::secret;
-use crate::config::diagnostic::{Diagnostic, Problems};
-use crate::config::raw::RawNotify;
-use crate::config::read::{Labelled, Many, Read, Spanned, nearest};
-use crate::config::tree::Entry;
-use crate::report::notify::{Format, Kind, Settings, Transport};
+use crate::diagnostic::{Diagnostic, Problems};
+use crate::raw::RawNotify;
+use crate::read::{Labelled, Many, Read, Spanned, nearest};
+use crate::tree::Entry;
 
 /// Timeout of a delivery.
 const TIMEOUT: Duration = Duration::from_secs(10);

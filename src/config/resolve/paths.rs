@@ -3,16 +3,17 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use quorate_base::text_file::is_for_shell;
+use quorate_core::definition::spec::{TaskSpec, Work};
+use quorate_terraform::directory::real_path;
+use quorate_terraform::workspace::is_generated_name;
+
 use super::ConfigContext;
-use crate::config::diagnostic::{Diagnostic, Problems};
-use crate::config::raw::RawRoot;
-use crate::config::raw::task::RawTask;
-use crate::config::read::Spanned;
-use crate::config::span::Span;
-use crate::definition::spec::{TaskSpec, Work};
-use crate::terraform::directory::real_path;
-use crate::terraform::workspace::is_generated_name;
-use crate::text_file::is_for_shell;
+use crate::diagnostic::{Diagnostic, Problems};
+use crate::raw::RawRoot;
+use crate::raw::task::RawTask;
+use crate::read::Spanned;
+use crate::span::Span;
 
 /// The advice for every overlap.
 const OWN_DIRECTORY: &str =
@@ -74,7 +75,7 @@ pub(super) fn overlaps(
 }
 
 /// Checks a task of the API against its own module.
-pub(in crate::config) fn own_overlaps(
+pub(crate) fn own_overlaps(
     block: &Spanned<RawTask>,
     spec: &TaskSpec,
     world: &ConfigContext<'_>,

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use crate::config::diagnostic::{Diagnostic, Problems};
-use crate::config::raw::task::{RawPolicy, RawTask};
-use crate::config::read::Spanned;
-use crate::definition::Query;
-use crate::definition::duration::show;
-use crate::definition::spec::{Condition, Guards, Park, Retry, RetryLater, Work};
+use quorate_core::definition::Query;
+use quorate_core::definition::duration::show;
+use quorate_core::definition::spec::{Condition, Guards, Park, Retry, RetryLater, Work};
+
+use crate::diagnostic::{Diagnostic, Problems};
+use crate::raw::task::{RawPolicy, RawTask};
+use crate::read::Spanned;
 
 /// Maximum number of retries. More would hide a broken task for hours.
 const RETRIES_MAX: u32 = 100;

@@ -2,16 +2,16 @@
 
 use std::collections::BTreeMap;
 
+use quorate_core::definition::TaskSpec;
+use quorate_core::definition::spec::Work;
+use quorate_terraform::template::{Lookup, is_template_variable, lookups_of};
+use quorate_terraform::{Provider, Settings};
 use serde_json::{Map, Value as Json};
 
-use crate::config::diagnostic::{Diagnostic, Problems};
-use crate::config::raw::RawRoot;
-use crate::config::span::Span;
-use crate::config::tree::{Entry, Kind, Object, Value};
-use crate::definition::TaskSpec;
-use crate::definition::spec::Work;
-use crate::terraform::template::{Lookup, is_template_variable, lookups_of};
-use crate::terraform::{Provider, Settings};
+use crate::diagnostic::{Diagnostic, Problems};
+use crate::raw::RawRoot;
+use crate::span::Span;
+use crate::tree::{Entry, Kind, Object, Value};
 
 /// All instances in the order of the files.
 pub(super) fn providers(raw: &RawRoot, problems: &mut Problems) -> Vec<Provider> {

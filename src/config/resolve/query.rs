@@ -2,14 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use quorate_core::definition::consul_query::{CatalogQuery, KvQuery, RegexpQuery, ServiceQuery};
+use quorate_core::definition::spec::{NamedService, Services};
+
 use super::filter;
-use crate::config::diagnostic::{Diagnostic, Problems};
-use crate::config::raw::task::{RawCatalogServices, RawConsulKv, RawServices};
-use crate::config::read::{Read, Spanned};
-use crate::config::span::Span;
-use crate::config::tree::Entry;
-use crate::definition::consul_query::{CatalogQuery, KvQuery, RegexpQuery, ServiceQuery};
-use crate::definition::spec::{NamedService, Services};
+use crate::diagnostic::{Diagnostic, Problems};
+use crate::raw::task::{RawCatalogServices, RawConsulKv, RawServices};
+use crate::read::{Read, Spanned};
+use crate::span::Span;
+use crate::tree::Entry;
 
 /// The use of a query.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -169,7 +170,7 @@ fn as_input(
 
 /// Checks a regular expression.
 fn compiles(regexp: &Spanned<String>, problems: &mut Problems) {
-    if let Err(why) = crate::source::regexp::compile(&regexp.value) {
+    if let Err(why) = quorate_source::regexp::compile(&regexp.value) {
         let message = format!("failed to compile regexp {:?}: {why}", regexp.value);
         let diagnostic = Diagnostic::error(message).at(&regexp.span, "not a regular expression");
         problems.add(diagnostic.help("the language is RE2: no look-around, no back-references"));

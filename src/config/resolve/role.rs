@@ -1,13 +1,13 @@
 //! `role`: the role of this agent, and parts of the configuration that a witness ignores.
 
+use quorate_cluster::settings::LeadershipMode;
 use quorate_proto::identity::AgentRole;
 
 use super::choice;
-use crate::cluster::settings::LeadershipMode;
-use crate::config::diagnostic::{Diagnostic, Problems};
-use crate::config::raw::RawRoot;
-use crate::config::settings::{Reporting, Settings, Sources};
-use crate::config::span::Span;
+use crate::diagnostic::{Diagnostic, Problems};
+use crate::raw::RawRoot;
+use crate::settings::{Reporting, Settings, Sources};
+use crate::span::Span;
 
 const ROLES: [(&str, AgentRole); 2] = [("agent", AgentRole::Agent), ("witness", AgentRole::Witness)];
 
@@ -61,7 +61,7 @@ pub(super) fn settings(raw: &RawRoot, settings: Settings, problems: &mut Problem
         let note = Diagnostic::note(format!("a witness has no use for {}: ignored here", unused.join(", ")));
         problems.add(if let Some(at) = &at { note.at(at, "votes, and watches nothing") } else { note });
     }
-    let terraform = crate::terraform::Settings::default();
+    let terraform = quorate_terraform::Settings::default();
     let reporting = Reporting { notify: Vec::new(), ..settings.reporting };
     Settings { tasks: Vec::new(), sources: Sources::default(), reporting, terraform, ..settings }
 }

@@ -2,18 +2,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_base::clock;
+use quorate_core::definition::Rollout;
+use quorate_core::definition::duration::show;
+use quorate_core::definition::spec::{ModuleInput, TaskSpec, Work};
+use quorate_core::rollout::chain::{ChainError, Chains, has_instances};
+use quorate_core::rollout::{Blocks, Target, Window};
+
 use super::{ConfigContext, schedule};
-use crate::clock;
-use crate::config::diagnostic::{Diagnostic, Problems};
-use crate::config::raw::RawRoot;
-use crate::config::raw::task::{RawOutputs, RawTarget, RawTask, RawWindow};
-use crate::config::read::{Labelled, Many, Read as _, Spanned, nearest};
-use crate::config::tree::Entry;
-use crate::definition::Rollout;
-use crate::definition::duration::show;
-use crate::definition::spec::{ModuleInput, TaskSpec, Work};
-use crate::rollout::chain::{ChainError, Chains, has_instances};
-use crate::rollout::{Blocks, Target, Window};
+use crate::diagnostic::{Diagnostic, Problems};
+use crate::raw::RawRoot;
+use crate::raw::task::{RawOutputs, RawTarget, RawTask, RawWindow};
+use crate::read::{Labelled, Many, Read as _, Spanned, nearest};
+use crate::tree::Entry;
 
 /// Longest name of a block.
 const NAME_MAX: usize = 64;

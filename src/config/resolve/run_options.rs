@@ -4,15 +4,16 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use quorate_core::definition::duration::show;
+use quorate_core::definition::spec::{Approval, Drift, Inherit, Limits, Review, RunAs, RunEnv, RunOptions, Work};
+use quorate_terraform::template::is_template_variable;
+
 use super::executors;
-use crate::config::diagnostic::{Diagnostic, Problems};
-use crate::config::raw::task::{RawLimits, RawRunEnv, RawTask};
-use crate::config::read::{Spanned, nearest};
-use crate::config::span::Span;
-use crate::config::tree::{Kind, Value};
-use crate::definition::duration::show;
-use crate::definition::spec::{Approval, Drift, Inherit, Limits, Review, RunAs, RunEnv, RunOptions, Work};
-use crate::terraform::template::is_template_variable;
+use crate::diagnostic::{Diagnostic, Problems};
+use crate::raw::task::{RawLimits, RawRunEnv, RawTask};
+use crate::read::{Spanned, nearest};
+use crate::span::Span;
+use crate::tree::{Kind, Value};
 
 /// Minimum memory limit. With less, programs cannot start.
 const MEMORY_MIN: u64 = 8 << 20;

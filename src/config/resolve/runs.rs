@@ -1,10 +1,11 @@
 //! `runs`: how many logs of runs are kept.
 
+use quorate_core::task::LogBounds;
+
 use super::run_options::{bytes, text};
-use crate::config::diagnostic::{Diagnostic, Problems};
-use crate::config::raw::RawRuns;
-use crate::config::read::Spanned;
-use crate::task::LogBounds;
+use crate::diagnostic::{Diagnostic, Problems};
+use crate::raw::RawRuns;
+use crate::read::Spanned;
 
 /// Maximum number of logs per task.
 const KEEP_MAX: u16 = 1000;

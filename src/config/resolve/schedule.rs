@@ -2,15 +2,16 @@
 
 use std::ops::Range;
 
+use quorate_base::clock;
+use quorate_core::definition::cron::{Cron, CronError, Zone, doubts, with_second_first};
+use quorate_core::definition::spec::Condition;
+
 use super::given;
-use crate::clock;
-use crate::config::diagnostic::{Diagnostic, Problems};
-use crate::config::raw::task::RawSchedule;
-use crate::config::read::{Read as _, Spanned, nearest};
-use crate::config::span::Span;
-use crate::config::tree::Entry;
-use crate::definition::cron::{Cron, CronError, Zone, doubts, with_second_first};
-use crate::definition::spec::Condition;
+use crate::diagnostic::{Diagnostic, Problems};
+use crate::raw::task::RawSchedule;
+use crate::read::{Read as _, Spanned, nearest};
+use crate::span::Span;
+use crate::tree::Entry;
 
 /// `default_zone`: the `timezone` of the top level.
 pub(super) fn schedule(entry: &Entry, default_zone: Option<&str>, problems: &mut Problems) -> Condition {

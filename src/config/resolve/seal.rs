@@ -5,18 +5,17 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
-
+use quorate_base::secret::looks_like_secret;
+use quorate_base::text_file::key_lines;
 use quorate_proto::seal::RING_MAX;
 
 use super::{ConfigContext, secret};
-use crate::config::diagnostic::{Diagnostic, Problems};
-use crate::config::raw::cluster::RawGossip;
-use crate::config::read::Spanned;
-use crate::config::settings::ClusterKey;
-use crate::config::source;
-use crate::config::span::Span;
-use crate::secret::looks_like_secret;
-use crate::text_file::key_lines;
+use crate::diagnostic::{Diagnostic, Problems};
+use crate::raw::cluster::RawGossip;
+use crate::read::Spanned;
+use crate::settings::ClusterKey;
+use crate::source;
+use crate::span::Span;
 
 /// The encryption of the traffic.
 pub(super) enum Seal {

@@ -1,9 +1,10 @@
 //! Secrets that the agent itself needs: a text, or a template that is filled in at start.
 
+use quorate_terraform::template::{Lookup, TextLocation, fill_here, is_template, lookups};
+
 use super::ConfigContext;
-use crate::config::diagnostic::{Diagnostic, Problems};
-use crate::config::read::Spanned;
-use crate::terraform::template::{Lookup, TextLocation, fill_here, is_template, lookups};
+use crate::diagnostic::{Diagnostic, Problems};
+use crate::read::Spanned;
 
 /// The text, with values of files and the environment filled in. Templates may read from Vault only `with_vault`. Such
 /// a text stays unchanged here and is filled in when the agent starts.

@@ -1,15 +1,16 @@
 //! The deprecated `services` of a task, with options from `service` blocks.
 
+use quorate_core::definition::consul_query::ServiceQuery;
+use quorate_core::definition::spec::{Condition, ModuleInput, NamedService, Services};
+
 use super::filter;
 use super::query::{map, text};
-use crate::config::diagnostic::{Diagnostic, Problems};
-use crate::config::raw::RawRoot;
-use crate::config::raw::consul::RawService;
-use crate::config::raw::task::RawTask;
-use crate::config::read::Spanned;
-use crate::config::span::Span;
-use crate::definition::consul_query::ServiceQuery;
-use crate::definition::spec::{Condition, ModuleInput, NamedService, Services};
+use crate::diagnostic::{Diagnostic, Problems};
+use crate::raw::RawRoot;
+use crate::raw::consul::RawService;
+use crate::raw::task::RawTask;
+use crate::read::Spanned;
+use crate::span::Span;
 
 /// Checks the `service` blocks: each needs a name and a unique id.
 pub(super) fn blocks(raw: &RawRoot, problems: &mut Problems) {

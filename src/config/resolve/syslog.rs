@@ -1,10 +1,10 @@
 //! `syslog`: copies the log to the syslog of the machine.
 
 use super::{ConfigContext, choice, given};
-use crate::config::Syslog;
-use crate::config::diagnostic::{Diagnostic, Problems};
-use crate::config::raw::RawSyslog;
-use crate::config::read::Spanned;
+use crate::Syslog;
+use crate::diagnostic::{Diagnostic, Problems};
+use crate::raw::RawSyslog;
+use crate::read::Spanned;
 
 /// Names and numbers of RFC 3164, section 4.1.1, as syslog(3) names them.
 const FACILITIES: [(&str, u8); 20] = [

@@ -3,15 +3,16 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use quorate_core::definition::spec::{Condition, GlobalDefault, Inherited, ModuleInput, RunOptions, TaskSpec, Work};
+use quorate_terraform::template::looks_like_template;
+
 use super::{ConfigContext, buffer, condition, policy, run_options, service, work};
-use crate::config::diagnostic::{Diagnostic, Problems};
-use crate::config::object_context::ObjectContext;
-use crate::config::raw::RawRoot;
-use crate::config::raw::task::RawTask;
-use crate::config::read::Spanned;
-use crate::config::span::Span;
-use crate::definition::spec::{Condition, GlobalDefault, Inherited, ModuleInput, RunOptions, TaskSpec, Work};
-use crate::terraform::template::looks_like_template;
+use crate::diagnostic::{Diagnostic, Problems};
+use crate::object_context::ObjectContext;
+use crate::raw::RawRoot;
+use crate::raw::task::RawTask;
+use crate::read::Spanned;
+use crate::span::Span;
 
 /// Longest task name: it names a directory and a Terraform workspace.
 const NAME_MAX: usize = 64;
@@ -56,7 +57,7 @@ pub(super) fn tasks(
 }
 
 /// One task; `raw` has the `service` blocks that its deprecated `services` list may name.
-pub(in crate::config) fn one(
+pub(crate) fn one(
     block: &Spanned<RawTask>,
     raw: &RawRoot,
     context: &ObjectContext,
@@ -120,7 +121,7 @@ fn inherited(task: &RawTask) -> Inherited {
 }
 
 /// The grace and the timeout of a task that sets none.
-pub(in crate::config) fn default_times(work: &Work) -> (Duration, Duration) {
+pub(crate) fn default_times(work: &Work) -> (Duration, Duration) {
     match work {
         Work::Command { .. } => (COMMAND_GRACE, COMMAND_TIMEOUT),
         Work::Terraform(_) => (TERRAFORM_GRACE, TERRAFORM_TIMEOUT),

@@ -4,13 +4,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use quorate_base::secret::SecretString;
+use quorate_report::telemetry::{Settings, TIMEOUT};
+
 use super::ConfigContext;
 use super::secret;
-use crate::config::diagnostic::{Diagnostic, Problems};
-use crate::config::raw::{RawOtlp, RawTelemetry};
-use crate::config::read::Spanned;
-use crate::report::telemetry::{Settings, TIMEOUT};
-use crate::secret::SecretString;
+use crate::diagnostic::{Diagnostic, Problems};
+use crate::raw::{RawOtlp, RawTelemetry};
+use crate::read::Spanned;
 
 /// The path for traces, relative to the address of a collector.
 const PATH: &str = "/v1/traces";

@@ -5,12 +5,13 @@
 
 use std::time::Duration;
 
-use crate::cluster::settings::{GossipTiming, LeaseTiming, Profile, Timing};
-use crate::config::diagnostic::{Diagnostic, Problems};
-use crate::config::raw::cluster::{RawGossip, RawTiming};
-use crate::config::read::Spanned;
-use crate::config::span::Span;
-use crate::definition::duration::show;
+use quorate_cluster::settings::{GossipTiming, LeaseTiming, Profile, Timing};
+use quorate_core::definition::duration::show;
+
+use crate::diagnostic::{Diagnostic, Problems};
+use crate::raw::cluster::{RawGossip, RawTiming};
+use crate::read::Spanned;
+use crate::span::Span;
 
 /// Minimum round trip. A shorter one cannot be distinguished from a pause of an ordinary operating system.
 const RTT_MIN: Duration = Duration::from_millis(10);
@@ -229,7 +230,7 @@ fn check_lease(timing: &Timing, base: &Timing, broken: &mut Broken) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::tests::{bad, good};
+    use crate::tests::{bad, good};
 
     #[test]
     fn a_lease_that_is_not_given_fits_the_timers_that_are() {

@@ -6,19 +6,20 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use quorate_terraform::hcl::quoted;
+use quorate_terraform::hcl::reader::{self, Content};
+use quorate_terraform::literal;
+use quorate_terraform::template::{is_template_variable, lookups_of};
+
 use super::ConfigContext;
-use crate::config::diagnostic::{Diagnostic, Problems};
-use crate::config::json;
-use crate::config::raw::RawRoot;
-use crate::config::raw::task::RawTask;
-use crate::config::read::Spanned;
-use crate::config::source::text;
-use crate::config::span::{Format, SourceFile, Span};
-use crate::config::tree::{Kind, Value};
-use crate::terraform::hcl::quoted;
-use crate::terraform::hcl::reader::{self, Content};
-use crate::terraform::literal;
-use crate::terraform::template::{is_template_variable, lookups_of};
+use crate::diagnostic::{Diagnostic, Problems};
+use crate::json;
+use crate::raw::RawRoot;
+use crate::raw::task::RawTask;
+use crate::read::Spanned;
+use crate::source::text;
+use crate::span::{Format, SourceFile, Span};
+use crate::tree::{Kind, Value};
 
 /// All variables. Later files have priority over earlier ones, and `variables` over files.
 pub(super) fn variables(
@@ -36,7 +37,7 @@ pub(super) fn variables(
             template(text).map_err(|(why, help)| {
                 Diagnostic::error(format!("variable `{name}`: {why}")).at(&raw.span, "a template").help(help)
             })
-        } else if text == crate::definition::spec::HIDDEN {
+        } else if text == quorate_core::definition::spec::HIDDEN {
             Err(Diagnostic::error(format!(
                 "variable `{name}` has the text that the API shows in the place of a secret"
             ))

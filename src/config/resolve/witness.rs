@@ -1,13 +1,13 @@
 //! `witness "consul"`: a key in Consul that has the third vote of two agents.
 
+use quorate_cluster::Settings;
+use quorate_cluster::settings::LeadershipMode;
 use quorate_proto::identity::AgentRole;
 
-use crate::cluster::Settings;
-use crate::cluster::settings::LeadershipMode;
-use crate::config::diagnostic::{Diagnostic, Problems};
-use crate::config::raw::cluster::{RawCluster, RawWitness};
-use crate::config::read::Read;
-use crate::config::span::Span;
+use crate::diagnostic::{Diagnostic, Problems};
+use crate::raw::cluster::{RawCluster, RawWitness};
+use crate::read::Read;
+use crate::span::Span;
 
 /// Longest path, in bytes: Consul's own limit for keys.
 const PATH_MAX: usize = 512;

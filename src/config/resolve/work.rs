@@ -1,18 +1,18 @@
 //! The work of a task: a command, or a Terraform module with its inputs.
 
+use quorate_core::definition::spec::{TerraformWork, Work};
+
 use super::{ConfigContext, given, variables};
-use crate::config::diagnostic::{Diagnostic, Problems};
-use crate::config::raw::task::RawTask;
-use crate::config::read::{Spanned, nearest};
-use crate::config::span::Span;
-use crate::config::tree::{Kind, Value};
-use crate::definition::spec::{TerraformWork, Work};
-use crate::terraform;
+use crate::diagnostic::{Diagnostic, Problems};
+use crate::raw::task::RawTask;
+use crate::read::{Spanned, nearest};
+use crate::span::Span;
+use crate::tree::{Kind, Value};
 
 /// Resolves the work of a task. It must have exactly one of `module` and `command`.
 pub(super) fn work(
     block: &Spanned<RawTask>,
-    terraform: &terraform::Settings,
+    terraform: &quorate_terraform::Settings,
     world: &ConfigContext<'_>,
     problems: &mut Problems,
 ) -> Work {
@@ -111,7 +111,7 @@ fn module(module: &Spanned<String>, world: &ConfigContext<'_>, problems: &mut Pr
     if text.is_empty() {
         problems.add(Diagnostic::error("module for the task is required").at(&module.span, "an empty text"));
     }
-    if text.contains(crate::definition::spec::HIDDEN) {
+    if text.contains(quorate_core::definition::spec::HIDDEN) {
         let diagnostic = Diagnostic::error("`module` lacks its credentials, which the API does not show");
         problems.add(diagnostic.at(&module.span, "a copy of a shown address").help("write the whole address"));
     }
@@ -137,10 +137,10 @@ fn module(module: &Spanned<String>, world: &ConfigContext<'_>, problems: &mut Pr
 
 fn check_providers<'a>(
     used: impl Iterator<Item = &'a Spanned<String>>,
-    terraform: &terraform::Settings,
+    terraform: &quorate_terraform::Settings,
     problems: &mut Problems,
 ) {
-    let ids: Vec<String> = terraform.providers.iter().map(terraform::Provider::id).collect();
+    let ids: Vec<String> = terraform.providers.iter().map(quorate_terraform::Provider::id).collect();
     let ids: Vec<&str> = ids.iter().map(String::as_str).collect();
     let mut seen: Vec<(&str, &Span)> = Vec::new();
     for provider in used {

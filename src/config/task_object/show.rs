@@ -1,14 +1,16 @@
 //! Converts definitions to task objects of the API, with all defaults.
 
+use quorate_core::definition::address::hide_credentials;
+use quorate_core::definition::consul_query::KvQuery;
+use quorate_core::definition::duration;
+use quorate_core::definition::spec::{
+    Approval, Condition, HIDDEN, ModuleInput, Retry, RetryLater, Services, TaskSpec, Work,
+};
+use quorate_terraform::template::is_template_variable;
 use serde_json::{Map, Value, json};
 
-use crate::config::object_context::ObjectContext;
-use crate::config::resolve::default_times;
-use crate::definition::address::hide_credentials;
-use crate::definition::consul_query::KvQuery;
-use crate::definition::duration;
-use crate::definition::spec::{Approval, Condition, HIDDEN, ModuleInput, Retry, RetryLater, Services, TaskSpec, Work};
-use crate::terraform::template::is_template_variable;
+use crate::object_context::ObjectContext;
+use crate::resolve::default_times;
 
 /// The object of a task, without the keys that confine its runs. Additions to CTS appear only if they are set.
 ///
@@ -31,7 +33,7 @@ pub fn to_object(spec: &TaskSpec, context: &ObjectContext) -> Value {
 }
 
 /// The same with sensitive values, for the person who creates the task.
-pub(in crate::config) fn whole(spec: &TaskSpec, context: &ObjectContext) -> Value {
+pub(crate) fn whole(spec: &TaskSpec, context: &ObjectContext) -> Value {
     let mut task = Map::new();
     let mut put = |key: &str, value: Value| drop(task.insert(key.to_owned(), value));
     put("name", json!(spec.name));

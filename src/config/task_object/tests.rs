@@ -1,10 +1,9 @@
 use std::path::Path;
 
+use quorate_core::definition::spec::{ModuleInput, Services, Work};
 use serde_json::json;
 
 use super::*;
-use crate::definition::spec::{ModuleInput, Services, Work};
-use crate::terraform;
 
 fn context() -> ObjectContext {
     ObjectContext {
@@ -14,7 +13,7 @@ fn context() -> ObjectContext {
         cwd: "/srv".into(),
         in_cluster: true,
         inventories: None,
-        terraform: terraform::Settings::default(),
+        terraform: quorate_terraform::Settings::default(),
     }
 }
 

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use quorate_core::definition::Query;
+use quorate_core::definition::consul_query::KvQuery;
+use quorate_core::definition::spec::{Condition, Guards, ModuleInput, Park, Services, Work};
+
 use super::*;
-use crate::definition::Query;
-use crate::definition::consul_query::KvQuery;
-use crate::definition::spec::{Condition, Guards, ModuleInput, Park, Services, Work};
 
 fn with(text: &str, env: &[(&str, &str)]) -> Settings {
     let env = env.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use quorate_core::definition::spec::{Executors, RunOn};
+
 use super::{bad, good};
-use crate::config::check::Check;
-use crate::definition::spec::{Executors, RunOn};
+use crate::check::Check;
 
 fn shared(top: &str, task: &str) -> String {
     format!(
@@ -104,7 +105,7 @@ fn the_executor_mode_has_two_values_and_needs_a_majority() {
 fn the_cluster_version_can_be_held_at_a_known_one() {
     let cluster = |inner: &str| format!("high_availability {{ cluster {{ {inner} gossip {{}} }} }}");
     let version = |inner: &str| good(&cluster(inner)).cluster.expect("a cluster").cluster.version;
-    assert_eq!((version("version = 1"), version("")), (1, crate::cluster::version::NEWEST));
+    assert_eq!((version("version = 1"), version("")), (1, quorate_cluster::version::NEWEST));
     for wrong in ["version = 0", "version = 200"] {
         assert!(bad(&cluster(wrong))[0].contains("`version` of a cluster must be 1 to"), "{wrong}");
     }

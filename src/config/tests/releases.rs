@@ -6,20 +6,20 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use quorate_core::definition::consul_query::ConsulQuery;
+use quorate_core::definition::spec::Work;
+use quorate_core::definition::{Data, Instance, Query, TaskSpec};
+use quorate_core::records::tasks::StoredTasks;
+use quorate_core::roster::{self, Machine, OwnFiles, Roster};
+use quorate_core::task::{self, MemberInput};
 use quorate_proto::hex;
+use quorate_terraform::binary::Kind;
+use quorate_terraform::fingerprint::fingerprint;
+use quorate_terraform::version::Version;
+use quorate_terraform::{Binary, DefaultBackend, backend, workspace};
 
 use super::{good, task};
-use crate::config::Settings;
-use crate::definition::consul_query::ConsulQuery;
-use crate::definition::spec::Work;
-use crate::definition::{Data, Instance, Query, TaskSpec};
-use crate::records::tasks::StoredTasks;
-use crate::roster::{self, Machine, OwnFiles, Roster};
-use crate::task::{self, MemberInput};
-use crate::terraform::binary::Kind;
-use crate::terraform::fingerprint::fingerprint;
-use crate::terraform::version::Version;
-use crate::terraform::{self, Binary, DefaultBackend, backend, workspace};
+use crate::Settings;
 
 /// The hashes of the definitions, from the data directories of `700a805e` and `b0012e1c`.
 const FIRST: [(&str, &str); 4] = [
@@ -84,7 +84,7 @@ fn runs_have_the_fingerprints_of_the_second_release() {
         let module = if let Work::Terraform(work) = &spec.work {
             let mut state = backend::choose(settings.terraform.backend.as_ref(), None, &DefaultBackend::Local);
             state.env.extend(workspace::by_env(spec, work, &settings.terraform).unwrap());
-            let inputs = terraform::Inputs::of(&members).with(data);
+            let inputs = quorate_terraform::Inputs::of(&members).with(data);
             hex(&fingerprint(spec, work, &inputs, &binary, &settings.terraform, &state).unwrap()[16..])
         } else {
             "-".to_owned()

@@ -3,7 +3,7 @@
 use quorate_proto::identity::AgentRole;
 
 use super::*;
-use crate::config::diagnostic::Severity;
+use crate::diagnostic::Severity;
 
 fn cluster(expect: u16, more: &str) -> String {
     format!(

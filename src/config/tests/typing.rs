@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use quorate_core::definition::spec::{Condition, Services};
+
 use super::*;
-use crate::definition::spec::{Condition, Services};
 
 fn at(name: &str, text: &str) -> Result<Settings, Report> {
     load_text(name, text, &Overrides::default(), &BTreeMap::new(), "host", Path::new("/srv"))

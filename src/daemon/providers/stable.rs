@@ -3,9 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use quorate_terraform::template::{DynamicError, Lookup, Texts, fill, is_template};
 use serde_json::Value;
-
-use crate::terraform::template::{DynamicError, Lookup, Texts, fill, is_template};
 
 /// Fills in the templates from `answers`, in which [`placeholder`] stands for each dynamic secret. A template that
 /// cannot work with a placeholder, for example because it decodes the value, stays as it is.
@@ -56,10 +55,10 @@ fn replaced(value: &Value, place: &str) -> Value {
 
 #[cfg(test)]
 mod tests {
+    use quorate_terraform::template::TextLocation;
     use serde_json::json;
 
     use super::*;
-    use crate::terraform::template::TextLocation;
 
     #[tokio::test]
     async fn only_the_dynamic_part_of_a_text_does_not_count() {

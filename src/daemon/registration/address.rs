@@ -2,9 +2,10 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 
+use quorate_config::Settings;
+use quorate_source::consul::settings::Registration;
+
 use super::CHECK_ADVICE;
-use crate::config::Settings;
-use crate::source::consul::settings::Registration;
 
 /// Points the default check, and the service with it, at the API where `localhost` would not reach it.
 pub(super) fn fill_in(registration: &mut Registration, settings: &Settings, port: u16, is_tls: bool) {
@@ -18,7 +19,7 @@ pub(super) fn fill_in(registration: &mut Registration, settings: &Settings, port
 }
 
 /// A warning if the configuration alone shows that the default check will not reach this agent.
-pub(in crate::daemon) fn unreachable_check(settings: &Settings) -> Option<String> {
+pub(crate) fn unreachable_check(settings: &Settings) -> Option<String> {
     let why = Route::of_default_check(settings)?.problem()?;
     Some(format!(
         "this agent registers a health check on localhost in Consul, which stays critical {why}. {CHECK_ADVICE}"

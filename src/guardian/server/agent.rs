@@ -12,7 +12,7 @@ use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg}
 use rustix::process::{Pid, PidfdFlags, getppid, pidfd_open};
 use rustix::stdio;
 
-use crate::guardian::frames::{Frames, frame};
+use crate::frames::{Frames, frame};
 
 /// Output is queued only while fewer bytes than this wait. So a slow agent loses output and costs no memory.
 const OUTPUT_BACKLOG_MAX: usize = 64 * 1024;

@@ -1,9 +1,9 @@
 //! Until when, and under which epoch, the guardian may start and keep runs. Pure: the time is an argument.
 
+use quorate_cluster::Now;
 use quorate_proto::Epoch;
 
-use crate::cluster::Now;
-use crate::guardian::message::Ends;
+use crate::message::Ends;
 
 /// The authority that the agent's lease gives, as last reported.
 #[derive(Debug, Default)]

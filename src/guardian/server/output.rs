@@ -6,7 +6,7 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 use rustix::io::{Errno, ioctl_fionbio, read};
 
-use crate::guardian::message::Stream;
+use crate::message::Stream;
 
 /// Bytes in one message.
 const CHUNK: usize = 8 * 1024;

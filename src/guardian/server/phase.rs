@@ -3,8 +3,9 @@
 
 use std::time::Duration;
 
-use crate::cluster::Now;
-use crate::guardian::message::Cause;
+use quorate_cluster::Now;
+
+use crate::message::Cause;
 
 /// The time between SIGTERM and SIGKILL for processes that outlive the main one. It is long enough for a plugin to end
 /// properly, and short enough not to delay the next run.

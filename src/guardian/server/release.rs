@@ -7,8 +7,9 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 use std::time::Duration;
 
-use crate::cluster::Now;
-use crate::guardian::message::{Datagram, Ends, OnDeath, OnSuccess};
+use quorate_cluster::Now;
+
+use crate::message::{Datagram, Ends, OnDeath, OnSuccess};
 
 /// When to send, after the first time. One lost datagram in ten then costs nothing in 999 of 1000 cases.
 const REPEATS: [Duration; 3] = [Duration::ZERO, Duration::from_millis(20), Duration::from_millis(60)];

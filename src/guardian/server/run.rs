@@ -6,6 +6,7 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::process::Child;
 use std::time::Duration;
 
+use quorate_cluster::Now;
 use quorate_proto::Epoch;
 use rustix::io::{Errno, ioctl_fionbio, write};
 use rustix::process::{Signal, getpgrp};
@@ -13,12 +14,11 @@ use rustix::process::{Signal, getpgrp};
 use super::output::Output;
 use super::phase::{Phase, Seen};
 use super::startup::Startup;
-use crate::cluster::Now;
-use crate::guardian::cgroup::Cgroup;
-use crate::guardian::limits::LimitCgroups;
-use crate::guardian::message::{Cause, EncodedSpawn, Ends, Exit, Stream};
-use crate::guardian::signals;
-use crate::guardian::tree::{self, Proc};
+use crate::cgroup::Cgroup;
+use crate::limits::LimitCgroups;
+use crate::message::{Cause, EncodedSpawn, Ends, Exit, Stream};
+use crate::signals;
+use crate::tree::{self, Proc};
 
 /// A run that is active or being stopped.
 #[derive(Debug)]

@@ -1,13 +1,14 @@
 //! Starts a run, if it is allowed.
 
+use quorate_base::clock;
+
 use super::agent::Agent;
 use super::run::Run;
 use super::startup;
 use super::{RUNS_MAX, Server};
-use crate::clock;
-use crate::guardian::cgroup::Cgroup;
-use crate::guardian::limits::LimitCgroups;
-use crate::guardian::message::{Bounds, EncodedSpawn, Exit, FromGuardian, Refusal, RunKey};
+use crate::cgroup::Cgroup;
+use crate::limits::LimitCgroups;
+use crate::message::{Bounds, EncodedSpawn, Exit, FromGuardian, Refusal, RunKey};
 
 impl Server {
     pub(super) fn spawn(&mut self, order: EncodedSpawn) -> Result<(), Refusal> {

@@ -7,7 +7,7 @@ use std::process::{Child, Stdio};
 
 use rustix::io::{Errno, FdFlags, fcntl_setfd, ioctl_fionbio, read};
 
-use crate::guardian::message::EncodedSpawn;
+use crate::message::EncodedSpawn;
 
 /// The longest error message that is read. Messages come from a process of ours and are shorter.
 const ERROR_TEXT_MAX: usize = 16 * 1024;

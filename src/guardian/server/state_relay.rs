@@ -7,9 +7,9 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::process::{Child, Command, Stdio};
 
-use crate::guardian::launch::LAUNCH;
-use crate::guardian::message::StateRelay;
-use crate::guardian::stderr::print_stderr;
+use crate::launch::LAUNCH;
+use crate::message::StateRelay;
+use crate::stderr::print_stderr;
 
 /// The subcommand of the agent's program.
 const SUBCOMMAND: &str = "state-relay";

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::io;
 
+use quorate_base::clock;
+use quorate_cluster::Now;
 use rustix::process::getpid;
 
 use super::run::Run;
-use crate::clock;
-use crate::cluster::Now;
-use crate::guardian::cgroup::Cgroups;
-use crate::guardian::message::RunKey;
-use crate::guardian::tree::{self, Members, Tree};
+use crate::cgroup::Cgroups;
+use crate::message::RunKey;
+use crate::tree::{self, Members, Tree};
 
 /// Knows which processes belong to which run.
 pub(super) struct Tracker {

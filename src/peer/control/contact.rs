@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use super::frames::{Frame, Unsigned, next, write};
 use super::inbound::run;
 use super::{CONNECT_TIMEOUT, Control};
-use crate::peer::api_request::{ApiRequest, ApiResponse};
+use crate::api_request::{ApiRequest, ApiResponse};
 
 /// The data that such a process needs. It contains the keys of the cluster.
 #[derive(Clone, PartialEq, Eq, Encode, Decode)]

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use quorate_core::access::Caller;
 use quorate_proto::bincode_derive::{Decode, Encode};
 use quorate_proto::noise::Channel;
 use quorate_proto::{BlobHash, MemberId, codec};
@@ -11,8 +12,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::IDLE_TIMEOUT;
-use crate::access::Caller;
-use crate::peer::api_request::{ApiRequest, ApiResponse};
+use crate::api_request::{ApiRequest, ApiResponse};
 
 /// The content of a frame.
 #[derive(Debug, Encode, Decode)]

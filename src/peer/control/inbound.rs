@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use quorate_base::clock;
 use quorate_proto::codec;
 use quorate_proto::noise::{Channel, Handshake};
 use quorate_proto::seal::Fingerprint;
@@ -16,7 +17,6 @@ use tracing::debug;
 
 use super::admission::{Admission, Admissions};
 use super::{CONNECT_TIMEOUT, Control, Frame, Shared};
-use crate::clock;
 
 /// Maximum size of the first frame of a connection, which is a hello or a request for contents.
 const FIRST_MAX: usize = 256;

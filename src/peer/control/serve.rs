@@ -13,9 +13,9 @@ use tracing::debug;
 use super::frames::{CALLERS_PATH, Frame, next, write};
 use super::inbound::InboundSlot;
 use super::{Control, IDLE_TIMEOUT, QUEUE, RUNS_PATH};
-use crate::peer::api_request::{ApiRequest, ApiResponse, Forwarded};
-use crate::peer::gossip::command::Command;
-use crate::peer::keepalive::set_keepalive;
+use crate::api_request::{ApiRequest, ApiResponse, Forwarded};
+use crate::gossip::command::Command;
+use crate::keepalive::set_keepalive;
 
 /// The unanswered requests of one connection, by number. Dropping an entry tells its handler that nobody waits.
 type OpenRequests = BTreeMap<u64, oneshot::Sender<()>>;

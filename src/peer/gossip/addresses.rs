@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
+use quorate_cluster::View;
 use tokio::sync::watch;
 use tracing::info;
 
-use crate::cluster::View;
-use crate::peer::unknown_senders::UnknownSenders;
+use crate::unknown_senders::UnknownSenders;
 
 /// The addresses that the gossip thread knows.
 pub struct Addresses {

@@ -3,18 +3,16 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
+use quorate_cluster::membership::Routes;
+use quorate_cluster::tiebreaker::Answer;
+use quorate_cluster::{Success, Ticket};
+pub use quorate_core::commit::ProposeError;
+use quorate_core::commit::{Freshness, Place};
+use quorate_core::coordinator::ClusterCommand;
 use quorate_proto::message::{Entry, Put, Value};
 use quorate_proto::seal::Ring;
 use quorate_proto::{BlobHash, Epoch, Generation, MemberId, Stamp};
 use tokio::sync::oneshot;
-
-use crate::cluster::membership::Routes;
-use crate::cluster::tiebreaker::Answer;
-use crate::cluster::{Success, Ticket};
-pub use crate::commit::ProposeError;
-use crate::commit::{Freshness, Place};
-use crate::coordinator::ClusterCommand;
-use crate::store;
 
 /// Commands to the core.
 #[derive(Debug)]
@@ -112,5 +110,5 @@ pub struct Reading {
     /// left out.
     pub registers: Vec<(String, Stamp, Value, bool)>,
     /// The files.
-    pub files: store::Blobs,
+    pub files: quorate_store::Blobs,
 }

@@ -2,11 +2,11 @@
 
 use std::net::SocketAddr;
 
+use quorate_cluster::{Cluster, Success};
 use quorate_proto::seal::{Ring, Sealers};
 use tokio::sync::watch;
 
 use super::encryption::Encryption;
-use crate::cluster::{Cluster, Success};
 
 /// Encrypted datagrams and their receivers.
 pub type Datagrams = Vec<(SocketAddr, Vec<u8>)>;

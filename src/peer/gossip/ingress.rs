@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
+use quorate_base::clock;
 use quorate_proto::seal::{Kind, Opened, Refused};
+use quorate_report::metrics::Direction;
 use tracing::{debug, error, warn};
 
 use super::Core;
-use crate::clock;
-use crate::report::metrics::Direction;
 
 /// Limit of datagrams that are received before the timers are checked again.
 const DATAGRAMS_PER_WAKE: usize = 256;

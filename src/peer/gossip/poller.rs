@@ -57,8 +57,9 @@ impl Poller {
 
 #[cfg(test)]
 mod tests {
+    use quorate_base::clock;
+
     use super::*;
-    use crate::clock;
 
     #[test]
     fn each_wake_and_each_unread_datagram_ends_a_wait() {

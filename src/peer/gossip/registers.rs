@@ -2,15 +2,15 @@
 
 use std::collections::BTreeMap;
 
+use quorate_base::clock;
+use quorate_core::commit::{CommitQueue, Committed, Finished};
 use quorate_proto::message::{Entry, Put, Value};
 use quorate_proto::{Epoch, Stamp};
 use tokio::sync::oneshot;
 
 use super::Core;
 use super::command::{ProposeError, Reading};
-use crate::clock;
-use crate::commit::{CommitQueue, Committed, Finished};
-use crate::peer::blobs;
+use crate::blobs;
 
 type WriteReply = oneshot::Sender<Result<(), ProposeError>>;
 

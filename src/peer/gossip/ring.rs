@@ -1,13 +1,13 @@
 //! The keys of the gossip thread: it takes over new keys and informs the other parts when the register of the keys
 //! changes.
 
+use quorate_cluster::Ticket;
 use quorate_proto::Stamp;
 use quorate_proto::message::Value;
 use quorate_proto::seal::Ring;
 use tokio::sync::watch;
 
 use super::Core;
-use crate::cluster::Ticket;
 
 /// Reports the register of the keys: the last value, and whether it is on disk.
 #[derive(Debug)]

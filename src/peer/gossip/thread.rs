@@ -3,11 +3,11 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use quorate_base::clock;
 use tracing::debug;
 
 use super::Core;
 use super::poller::Poller;
-use crate::clock;
 
 /// The requested size of the receive buffer. A pause of a second with 50 members must not lose packets.
 const RECEIVE_BUFFER: usize = 1 << 21;

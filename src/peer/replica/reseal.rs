@@ -13,8 +13,8 @@ use tokio::sync::oneshot;
 use tracing::{error, info, warn};
 
 use super::{Replica, start, whole};
-use crate::peer::at_rest::HEADER_SIZE;
-use crate::peer::gossip::command::{Command, ProposeError};
+use crate::at_rest::HEADER_SIZE;
+use crate::gossip::command::{Command, ProposeError};
 
 /// Limit of small values in one write.
 const BATCH: usize = 64;
@@ -152,9 +152,9 @@ mod tests {
     use quorate_proto::at_rest::Keys;
 
     use super::*;
-    use crate::peer::at_rest::{AtRest, Source};
-    use crate::peer::replica::testing::leading;
-    use crate::peer::traffic_keys::TrafficKeys;
+    use crate::at_rest::{AtRest, Source};
+    use crate::replica::testing::leading;
+    use crate::traffic_keys::TrafficKeys;
 
     const EPOCH: Epoch = Epoch(1);
 

@@ -1,22 +1,24 @@
 //! Registers for tests without a cluster: writes apply at once.
+#![expect(clippy::unwrap_used, reason = "only tests use this module")]
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use quorate_proto::message::Value;
 use quorate_proto::{Epoch, Instance, MemberId, Seq, Stamp};
+use quorate_store::Store;
 use tokio::sync::mpsc;
 
 use super::{AtRest, Command, Reading, Replica};
-use crate::peer::gossip::command::ProposeError;
-use crate::store::Store;
+use crate::gossip::command::ProposeError;
 
 /// The fake registers, and how they react to writes.
 #[derive(Debug, Default)]
-pub(crate) struct FakeRegisters {
-    pub(crate) kept: BTreeMap<String, (u64, Vec<u8>)>,
+pub struct FakeRegisters {
+    /// The sequence number and value of each register.
+    pub kept: BTreeMap<String, (u64, Vec<u8>)>,
     /// Writes of this register are refused.
-    pub(crate) refused: Option<&'static str>,
+    pub refused: Option<&'static str>,
     /// Another write of this register happens before the next value is encrypted again.
     pub(crate) meanwhile: Option<(&'static str, Vec<u8>)>,
     /// How many times values were encrypted again.
@@ -26,7 +28,7 @@ pub(crate) struct FakeRegisters {
 
 impl FakeRegisters {
     /// Writes a register.
-    pub(crate) fn put(&mut self, key: &str, value: Vec<u8>) {
+    pub fn put(&mut self, key: &str, value: Vec<u8>) {
         self.writes += 1;
         self.kept.insert(key.to_owned(), (self.writes, value));
     }
@@ -49,7 +51,7 @@ impl FakeRegisters {
 }
 
 /// The replica of a leader with these registers.
-pub(crate) fn leading(at_rest: AtRest) -> (Replica, Arc<Mutex<FakeRegisters>>) {
+pub fn leading(at_rest: AtRest) -> (Replica, Arc<Mutex<FakeRegisters>>) {
     let (commands, mut core) = mpsc::channel(8);
     let fake = Arc::new(Mutex::new(FakeRegisters::default()));
     let shared = fake.clone();

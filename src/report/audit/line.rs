@@ -1,10 +1,9 @@
 //! One line of the audit trail.
 
 use chrono::{DateTime, SecondsFormat, Utc};
+use quorate_base::plain_text::is_control;
 use serde::Serialize;
 use serde_json::Value;
-
-use crate::plain_text::is_control;
 
 /// Longest text of a field that a client can choose, in characters.
 const TEXT_MAX: usize = 256;
@@ -127,10 +126,11 @@ impl Line {
         if json.contains(is_control) { json.chars().map(escaped).collect() } else { json }
     }
 
-    #[cfg(test)]
-    pub(crate) fn sample() -> Self {
+    /// A sample line for tests.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn sample() -> Self {
         Self {
-            time: DateTime::from_timestamp_micros(1_800_000_000_123_456).unwrap(),
+            time: DateTime::from_timestamp_micros(1_800_000_000_123_456).unwrap_or_default(),
             stage: Stage::Done,
             request_id: "r".to_owned(),
             agent: "a1".to_owned(),

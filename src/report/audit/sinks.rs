@@ -3,10 +3,11 @@
 use std::io;
 use std::sync::Arc;
 
+use quorate_base::clock;
+
 use super::{LogFile, Settings, Sink, Trail, Written};
-use crate::clock;
-use crate::report::metrics::text::MetricsText;
-use crate::report::syslog::{Socket, Syslog};
+use crate::metrics::text::MetricsText;
+use crate::syslog::{Socket, Syslog};
 
 /// Facility without a `syslog` block: `AUTHPRIV`, for messages that not all users may read.
 const FACILITY: u8 = 10;
@@ -36,7 +37,7 @@ pub fn start(settings: &Settings, syslog: Option<&Syslog>, metrics: Arc<dyn Metr
     })
 }
 
-/// Lines as messages, in the form of [`crate::report::syslog`].
+/// Lines as messages, in the form of [`crate::syslog`].
 struct ToSyslog {
     socket: Socket,
     facility: u8,

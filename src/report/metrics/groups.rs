@@ -17,7 +17,7 @@ use super::labels::{
     ByDirection, ByEndpointAndStatus, ByKind, ByNoticeAndOutcome, ByOutcome, ByPath, ByReason, BySink, ByState, ByTask,
     ByTaskAndOutcome, LabelValue, Outcome, RunSeconds,
 };
-use crate::report::udp_queue;
+use crate::udp_queue;
 
 /// The reasons for refusing control connections: too many a second from one address, no free slot, no proof of the key
 /// in time, too many connections of members.

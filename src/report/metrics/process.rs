@@ -6,11 +6,11 @@ use std::fs;
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::MetricType;
+use quorate_base::clock;
 use rustix::process::{Resource, getrlimit};
 use rustix::time::{ClockId, clock_gettime};
 
 use super::scrape::gauge;
-use crate::clock;
 
 /// Collects the metrics of the agent's own process. Created when the process starts.
 #[derive(Debug)]

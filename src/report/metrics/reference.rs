@@ -4,25 +4,25 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 
 use chrono::{DateTime, Local};
+use quorate_cluster::member::MemberState;
+use quorate_core::access::{Record, TokenTable};
+use quorate_core::hold::{Hold, Reason};
+use quorate_core::records::Pause;
+use quorate_core::records::plans::{PlanView, Summary};
+use quorate_core::task::drift::DriftState;
+use quorate_core::task::report::{ActiveRun, Activity, RunEvent, RunResult, Status, TaskReport};
+use quorate_core::task::sync::Behind;
+use quorate_core::task::{ObstacleKind, RunId, Trigger};
 use quorate_proto::MemberId;
 use quorate_proto::autopilot::{Cause, Fault, Protocol};
 use quorate_proto::identity::AgentRole;
 use serde_json::json;
+use test_support::generated;
 use tokio::sync::watch;
 
 use super::*;
-use crate::access::{Record, TokenTable};
-use crate::cluster::member::MemberState;
-use crate::generated;
-use crate::hold::{Hold, Reason};
-use crate::records::Pause;
-use crate::records::plans::{PlanView, Summary};
-use crate::report::health::{Check, Dependency, Finding, Findings, Health};
-use crate::report::tasks_snapshot::{ExecutorView, SourceReport, TasksSnapshot};
-use crate::task::drift::DriftState;
-use crate::task::report::{ActiveRun, Activity, RunEvent, RunResult, Status, TaskReport};
-use crate::task::sync::Behind;
-use crate::task::{ObstacleKind, RunId, Trigger};
+use crate::health::{Check, Dependency, Finding, Findings, Health};
+use crate::tasks_snapshot::{ExecutorView, SourceReport, TasksSnapshot};
 
 const HEAD: &str = "\
 # Metrics
@@ -122,7 +122,7 @@ fn sources() -> (Sources, (watch::Sender<Arc<TasksSnapshot>>, watch::Sender<Heal
     let tasks = TasksSnapshot {
         leading: true,
         tasks: [Arc::new(report())].into(),
-        sources: [(crate::definition::SourceId::Consul, SourceReport::default())].into(),
+        sources: [(quorate_core::definition::SourceId::Consul, SourceReport::default())].into(),
         pause: Some(Arc::new(Pause::new("a".to_owned(), "b".to_owned(), plan.made.to_utc(), Some(plan.made.to_utc())))),
         plans: BTreeMap::from([("web".into(), Arc::new(plan))]),
         executors: vec![ExecutorView {
@@ -162,7 +162,7 @@ fn example() -> String {
     let (sources, _senders) = sources();
     metrics.read_from(sources);
     metrics.api_certificate(1);
-    let mut view = crate::samples::view(7, &[("a", MemberState::Alive)]);
+    let mut view = quorate_cluster::samples::view(7, &[("a", MemberState::Alive)]);
     let fault = |cause| Fault { member: view.observer.clone(), peer: MemberId::new("b").unwrap(), cause };
     view.replication_faults =
         [Cause::Network(Protocol::Tcp), Cause::Network(Protocol::Udp), Cause::Storage].map(fault).into();

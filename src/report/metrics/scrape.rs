@@ -11,15 +11,15 @@ use chrono::{DateTime, Local};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeGaugeValue};
 use prometheus_client::metrics::MetricType;
+use quorate_base::plain_text;
+use quorate_core::access::TokenTable;
+use quorate_core::records::Pause;
+use quorate_core::task::report::TaskReport;
 use quorate_proto::identity::AgentRole;
 use tokio::sync::watch;
 
-use crate::access::TokenTable;
-use crate::plain_text;
-use crate::records::Pause;
-use crate::report::health::Health;
-use crate::report::tasks_snapshot::TasksSnapshot;
-use crate::task::report::TaskReport;
+use crate::health::Health;
+use crate::tasks_snapshot::TasksSnapshot;
 
 /// The sources of the values.
 #[derive(Debug)]
@@ -118,9 +118,9 @@ fn leader(to: &mut DescriptorEncoder<'_>, snapshot: &TasksSnapshot) -> Result<()
         "task_last_run_success",
         "1 if the last run was successful and the newest revision is not rejected, by task",
         of(|task| {
-            task.events
-                .first()
-                .map(|event| i64::from(event.is_success() && task.status != crate::task::report::Status::Errored))
+            task.events.first().map(|event| {
+                i64::from(event.is_success() && task.status != quorate_core::task::report::Status::Errored)
+            })
         }),
     )?;
     labelled(
@@ -174,7 +174,7 @@ fn leader(to: &mut DescriptorEncoder<'_>, snapshot: &TasksSnapshot) -> Result<()
 
 /// Adds the values about the sources of the tasks.
 fn sources(to: &mut DescriptorEncoder<'_>, snapshot: &TasksSnapshot) -> Result<(), Error> {
-    let counts = |report: &crate::report::tasks_snapshot::SourceReport| {
+    let counts = |report: &crate::tasks_snapshot::SourceReport| {
         let failing = report.faults.iter().map(|fault| fault.queries.len()).sum();
         let states = [("failing", failing), ("waiting", report.waiting), ("watched", report.watched)];
         states.map(|(state, count)| (("state", state), i64::try_from(count).unwrap_or(i64::MAX)))
@@ -187,7 +187,7 @@ fn sources(to: &mut DescriptorEncoder<'_>, snapshot: &TasksSnapshot) -> Result<(
     });
     let help = "Queries to each source: all watched ones, those without a first answer, those that fail now";
     labelled(to, "source_queries", help, all)?;
-    let Some(consul) = snapshot.sources.get(&crate::definition::SourceId::Consul) else { return Ok(()) };
+    let Some(consul) = snapshot.sources.get(&quorate_core::definition::SourceId::Consul) else { return Ok(()) };
     let help = "Queries to Consul: all watched ones, those without a first answer, those that fail now";
     labelled(to, "consul_queries", help, counts(consul).map(|(state, count)| ([state], count)))
 }

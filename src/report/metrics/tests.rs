@@ -62,7 +62,7 @@ fn every_setter_shows_in_the_text() {
 
 #[test]
 fn a_view_sets_every_state_also_to_nothing() {
-    let mut view = crate::samples::view(7, &[("a", MemberState::Alive), ("b", MemberState::Suspect)]);
+    let mut view = quorate_cluster::samples::view(7, &[("a", MemberState::Alive), ("b", MemberState::Suspect)]);
     let metrics = Metrics::new();
     metrics.observe_view(&view, true);
     let text = metrics.text();

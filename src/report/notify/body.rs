@@ -1,9 +1,9 @@
 //! The content of a notice.
 
+use quorate_base::plain_text;
 use serde::Serialize;
 
 use super::{Format, Kind};
-use crate::plain_text;
 
 /// A message about an event.
 #[derive(Debug, Clone, PartialEq, Eq)]

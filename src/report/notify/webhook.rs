@@ -4,13 +4,13 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use aws_lc_rs::hmac;
+use quorate_base::http_client;
+use quorate_base::secret::SecretString;
+use quorate_base::tls::{self, Authorities};
+use quorate_core::definition::spec::HIDDEN;
 use reqwest::StatusCode;
 
 use super::{Format, Notice, Undelivered};
-use crate::definition::spec::HIDDEN;
-use crate::http_client;
-use crate::secret::SecretString;
-use crate::tls::{self, Authorities};
 
 /// Header with the signature: `sha256=` and, in hex, HMAC-SHA256 of the time of [`TIME`], a dot, and the body.
 pub const SIGNATURE: &str = "X-Quorate-Signature";

@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceResponse;
 use prost::Message as _;
+use quorate_base::http_client;
+use quorate_base::secret::SecretString;
+use quorate_base::tls::{self, Authorities};
 use reqwest::StatusCode;
 use reqwest::header::{HeaderMap, HeaderName, HeaderValue, RETRY_AFTER};
 
 use super::message;
 use super::span::SpanRecord;
 use super::{Settings, TIMEOUT};
-use crate::http_client;
-use crate::secret::SecretString;
-use crate::tls::{self, Authorities};
 
 /// The largest part of an answer that is read, in bytes.
 const ANSWER_MAX: usize = 4096;

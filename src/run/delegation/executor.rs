@@ -5,21 +5,21 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use quorate_base::clock;
+use quorate_core::definition::spec;
+use quorate_core::delegation::calls::{Call, Reply, RunEnd, RunQuery, WireOutcome};
+use quorate_core::delegation::exits::Receipt;
+use quorate_core::delegation::{Answer, RunDecision, Taken};
+use quorate_core::roster::{module_directory, place_module, supply_variants};
+use quorate_core::task::{RunId, RunKind, Start};
+use quorate_guardian::RunKey;
 use quorate_proto::{Epoch, MemberId};
 use tracing::{debug, info, warn};
 
 use super::leases::{DelegatedLeases, ExecutorRun, lock};
 use super::start::StartRecord;
-use crate::clock;
-use crate::definition::spec;
-use crate::delegation::calls::{Call, Reply, RunEnd, RunQuery, WireOutcome};
-use crate::delegation::exits::Receipt;
-use crate::delegation::{Answer, RunDecision, Taken};
-use crate::guardian::RunKey;
-use crate::roster::{module_directory, place_module, supply_variants};
-use crate::run::revisions::Copies;
-use crate::run::runner::{RunOutcome, Runner};
-use crate::task::{RunId, RunKind, Start};
+use crate::revisions::Copies;
+use crate::runner::{RunOutcome, Runner};
 
 /// Timeout for the leader to accept the end of a run. The report is repeated.
 const END_REPORT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -36,16 +36,19 @@ const LOG_UPLOAD_INTERVAL: Duration = Duration::from_millis(250);
 const LOG_MAX: usize = 256 * 1024;
 
 /// Accepts runs from the leader, executes them, and reports their logs and ends.
-pub(crate) struct Executor {
-    pub(crate) leases: Arc<DelegatedLeases>,
-    pub(crate) runner: Arc<Runner>,
+pub struct Executor {
+    /// The leases under which delegated runs execute.
+    pub leases: Arc<DelegatedLeases>,
+    /// Executes the runs.
+    pub runner: Arc<Runner>,
     /// Knows the tasks in the files of this agent.
-    pub(crate) copies: Arc<Copies>,
-    pub(crate) own: spec::Executor,
+    pub copies: Arc<Copies>,
+    /// This agent's executor settings.
+    pub own: spec::Executor,
     /// The directory for tasks whose directories have their names.
-    pub(crate) working_dir: PathBuf,
+    pub working_dir: PathBuf,
     /// This agent is about to end, so it accepts no new runs.
-    pub(crate) stopping: AtomicBool,
+    pub stopping: AtomicBool,
 }
 
 impl Executor {
@@ -229,7 +232,7 @@ impl Executor {
     }
 
     /// Stops all delegated runs, because this agent is about to end. The leader gets their ends.
-    pub(crate) fn stop(&self, why: &str) {
+    pub fn stop(&self, why: &str) {
         self.stopping.store(true, Ordering::Release);
         for key in self.leases.keys() {
             lock(&self.leases.delegated).stop(key.id().into());

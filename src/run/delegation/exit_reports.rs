@@ -3,25 +3,25 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use quorate_base::clock;
+use quorate_cluster::Feature;
+use quorate_core::delegation::calls::{Call, Reply};
+use quorate_core::delegation::exits::{DetachedRun, Exits, REPORT_INTERVAL};
+use quorate_core::task::RunId;
+use quorate_guardian::{Guardian, RunKey};
 use quorate_proto::MemberId;
 use tokio::sync::Notify;
 use tracing::warn;
 
 use super::Transport;
 use super::leases::lock;
-use crate::clock;
-use crate::cluster::Feature;
-use crate::delegation::calls::{Call, Reply};
-use crate::delegation::exits::{DetachedRun, Exits, REPORT_INTERVAL};
-use crate::guardian::{Guardian, RunKey};
-use crate::task::RunId;
 
 /// The timeout of one report. The next one is sent without waiting for it if the leader changes.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The [`Exits`] of this agent, shared by its runs.
 #[derive(Debug, Default)]
-pub(crate) struct ExitReports {
+pub struct ExitReports {
     exits: Mutex<Exits>,
     changed: Notify,
 }
@@ -36,7 +36,7 @@ impl Drop for PendingDelivery {
 }
 
 impl ExitReports {
-    pub(crate) fn update(&self, change: impl FnOnce(&mut Exits)) {
+    pub fn update(&self, change: impl FnOnce(&mut Exits)) {
         change(&mut lock(&self.exits));
         self.changed.notify_one();
     }
@@ -47,7 +47,7 @@ impl ExitReports {
     }
 
     /// Whether the exit of a matching run is withheld.
-    pub(crate) fn is_delivering(&self, matches: impl Fn(RunId) -> bool) -> bool {
+    pub fn is_delivering(&self, matches: impl Fn(RunId) -> bool) -> bool {
         lock(&self.exits).delivering().into_iter().any(matches)
     }
 

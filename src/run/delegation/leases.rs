@@ -5,23 +5,23 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use quorate_base::clock;
+use quorate_cluster::member::MemberState;
+use quorate_cluster::{Feature, Lease};
+use quorate_core::coordinator::Plan;
+use quorate_core::delegation::calls::{Call, ExecutorProcess, Reply};
+use quorate_core::delegation::{Answer, DelegatedRuns, DelegationTiming, Rules};
+use quorate_core::rollout::Outputs;
+use quorate_core::task::resource_changes::ResourceChanges;
+use quorate_core::task::{RunId, TaskName};
+use quorate_core::workspace::Workspace;
+use quorate_guardian::RunKey;
 use quorate_proto::identity::AgentRole;
 use quorate_proto::{BootNonce, MemberId, codec};
 use tokio::sync::Notify;
 
 use super::Transport;
-use crate::clock;
-use crate::cluster::member::MemberState;
-use crate::cluster::{Feature, Lease};
-use crate::coordinator::Plan;
-use crate::delegation::calls::{Call, ExecutorProcess, Reply};
-use crate::delegation::{Answer, DelegatedRuns, DelegationTiming, Rules};
-use crate::guardian::RunKey;
-use crate::rollout::Outputs;
-use crate::run::plans::Record;
-use crate::task::resource_changes::ResourceChanges;
-use crate::task::{RunId, TaskName};
-use crate::workspace::Workspace;
+use crate::plans::Record;
 
 /// Timeout for the leader to write the journal or to store a plan.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -47,7 +47,7 @@ pub(super) struct ExecutorRun {
 }
 
 /// The authority of this agent for delegated runs, by run. The runs and the code that asks the leader share it.
-pub(crate) struct DelegatedLeases {
+pub struct DelegatedLeases {
     boot: BootNonce,
     pub(super) timing: DelegationTiming,
     pub(super) transport: Transport,
@@ -72,14 +72,14 @@ pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 impl DelegatedLeases {
     /// Without any runs.
-    pub(crate) fn new(boot: BootNonce, timing: DelegationTiming, transport: Transport) -> Self {
+    pub fn new(boot: BootNonce, timing: DelegationTiming, transport: Transport) -> Self {
         let delegated = Mutex::new(DelegatedRuns::new(Rules::default(), timing.keep));
         let (runs, changed, ask) = (Mutex::default(), Notify::new(), Notify::new());
         Self { boot, timing, transport, delegated, runs, changed, ask }
     }
 
     /// Whether this run is executed for a leader that has delegated it.
-    pub(crate) fn holds(&self, run: RunId) -> bool {
+    pub fn holds(&self, run: RunId) -> bool {
         lock(&self.runs).contains_key(&run)
     }
 
@@ -91,17 +91,17 @@ impl DelegatedLeases {
     }
 
     /// The runs that are executed here for leaders.
-    pub(crate) fn keys(&self) -> Vec<RunKey> {
+    pub fn keys(&self) -> Vec<RunKey> {
         lock(&self.runs).iter().map(|(run, it)| RunKey::new(it.task.as_str(), run.uuid())).collect()
     }
 
     /// Whether there are no such runs.
-    pub(crate) fn is_idle(&self) -> bool {
+    pub fn is_idle(&self) -> bool {
         lock(&self.runs).is_empty()
     }
 
     /// The delegated run of this task on this agent, also if it has not begun.
-    pub(crate) fn of_task(&self, task: &str) -> Option<RunId> {
+    pub fn of_task(&self, task: &str) -> Option<RunId> {
         lock(&self.delegated).of_task(task)
     }
 

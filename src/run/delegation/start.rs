@@ -4,17 +4,15 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
+use quorate_core::definition::spec::{TaskSpec, Work};
+use quorate_core::definition::{Data, Fingerprint, Query};
 use quorate_core::extensible::is_default;
+use quorate_core::rollout::OutputsByTask;
+use quorate_core::task::{Inputs, Leeway, RunId, RunKind, Start, TaskName, Trigger};
+use quorate_core::workspace::Workspace;
 use quorate_proto::Epoch;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-
-use crate::definition::spec::{TaskSpec, Work};
-use crate::definition::{Data, Fingerprint, Query};
-use crate::rollout::OutputsByTask;
-use crate::task::{Inputs, Leeway, RunId, RunKind, Start, TaskName, Trigger};
-use crate::terraform;
-use crate::workspace::Workspace;
 
 /// The trigger of an inspection. An executor that does not know inspections refuses it, and so applies nothing.
 const INSPECTION: &str = "inspection";
@@ -82,7 +80,7 @@ impl StartRecord {
 
     /// The run for this executor. `working_dir`: the directory for the tasks of this agent. `Err`: why it cannot
     /// execute the run.
-    pub(super) fn start(self, working_dir: &Path, terraform: &terraform::Settings) -> Result<Start, String> {
+    pub(super) fn start(self, working_dir: &Path, terraform: &quorate_terraform::Settings) -> Result<Start, String> {
         let mut spec = self.spec;
         if self.by_name {
             spec.working_dir = working_dir.join(spec.name.as_str());

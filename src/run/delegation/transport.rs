@@ -3,16 +3,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_base::clock;
+use quorate_cluster::View;
+use quorate_core::delegation::calls::{Call, Reply};
+use quorate_core::task::{RunId, Start};
+use quorate_peer::api_request::{ApiRequest, ApiResponse};
+use quorate_peer::control::{Control, RUNS_PATH};
 use quorate_proto::{MemberId, codec};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::start::StartRecord;
-use crate::clock;
-use crate::cluster::View;
-use crate::delegation::calls::{Call, Reply};
-use crate::peer::api_request::{ApiRequest, ApiResponse};
-use crate::peer::control::{Control, RUNS_PATH};
-use crate::task::{RunId, Start};
 
 /// Timeout for an executor to accept a run. It starts nothing before it has answered.
 const ASSIGN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -20,15 +20,19 @@ const ASSIGN_TIMEOUT: Duration = Duration::from_secs(5);
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A call for the coordinator of this agent, and who gets the reply.
-pub(crate) type LeaderCall = (Call, oneshot::Sender<Reply>);
+pub type LeaderCall = (Call, oneshot::Sender<Reply>);
 
 /// Sends a call about a run to another member, or to this agent's own coordinator. Cheap to clone.
 #[derive(Debug, Clone)]
-pub(crate) struct Transport {
-    pub(crate) me: MemberId,
-    pub(crate) views: watch::Receiver<Arc<View>>,
-    pub(crate) control: Control,
-    pub(crate) coordinator: mpsc::UnboundedSender<LeaderCall>,
+pub struct Transport {
+    /// This agent's ID.
+    pub me: MemberId,
+    /// The cluster view, which has the addresses of the members.
+    pub views: watch::Receiver<Arc<View>>,
+    /// The control connections to other agents.
+    pub control: Control,
+    /// Delivers calls to this agent's own coordinator.
+    pub coordinator: mpsc::UnboundedSender<LeaderCall>,
 }
 
 impl Transport {
@@ -48,7 +52,7 @@ impl Transport {
     }
 
     /// Delegates an attempt to a member. `Err`: it has refused, or has not answered. The reason is for people.
-    pub(crate) async fn assign(&self, start: &Start, member: &MemberId) -> Result<(), String> {
+    pub async fn assign(&self, start: &Start, member: &MemberId) -> Result<(), String> {
         let record = serde_json::to_vec(&StartRecord::new(start, start.began(clock::wall()).timestamp_micros()))
             .unwrap_or_default();
         let call = Call::Assign { epoch: start.epoch, leader: self.me.clone(), start: record };
@@ -61,12 +65,12 @@ impl Transport {
     }
 
     /// Asks a member to end a run. Returns whether it has answered.
-    pub(crate) async fn cancel(&self, member: &MemberId, run: RunId, by: String, grace: Option<Duration>) -> bool {
+    pub async fn cancel(&self, member: &MemberId, run: RunId, by: String, grace: Option<Duration>) -> bool {
         self.send(member, &Call::Cancel { run, by, grace }, CANCEL_TIMEOUT).await.is_some()
     }
 
     /// Calls another member. `None`: no answer came in time.
-    pub(crate) async fn send(&self, to: &MemberId, call: &Call, limit: Duration) -> Option<Reply> {
+    pub async fn send(&self, to: &MemberId, call: &Call, limit: Duration) -> Option<Reply> {
         let address = self.views.borrow().members.iter().find(|member| member.id == *to)?.gossip_addr;
         let request = ApiRequest::of_member(&self.me, "POST", RUNS_PATH, codec::encode(call).unwrap_or_default());
         let response = self.control.ask(address, request, limit).await?;

@@ -4,11 +4,10 @@
 
 use std::collections::BTreeSet;
 
+use quorate_core::task::LogBounds as Bounds;
+use quorate_core::task::RunId;
 use quorate_proto::bincode_derive::{Decode, Encode};
 use quorate_proto::codec;
-
-use crate::task::LogBounds as Bounds;
-use crate::task::RunId;
 
 /// A stored log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]

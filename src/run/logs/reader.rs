@@ -5,14 +5,15 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use quorate_core::records::{TERRAFORM_RUNS, history};
+use quorate_core::task::report::RunEvent;
+use quorate_core::task::{RunId, TaskName};
+use quorate_peer::at_rest::Unreadable;
+use quorate_peer::replica::Replica;
+
 use super::index::{Index, StoredLog};
 use super::text::{Piece, Text};
 use super::{INDEX_PREFIX, Live, Logs, index_key, slot_key};
-use crate::peer::at_rest::Unreadable;
-use crate::peer::replica::Replica;
-use crate::records::{TERRAFORM_RUNS, history};
-use crate::task::report::RunEvent;
-use crate::task::{RunId, TaskName};
 
 /// A run as far as this agent knows it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -58,7 +59,8 @@ pub struct LogReader {
 }
 
 impl LogReader {
-    pub(crate) fn new(logs: Arc<Logs>, replica: Replica) -> Self {
+    /// Creates a reader for the logs on this agent's disk and in the replicated store.
+    pub fn new(logs: Arc<Logs>, replica: Replica) -> Self {
         Self { logs, replica }
     }
 

@@ -10,10 +10,9 @@ use std::io::{Read as _, Write as _};
 use flate2::Compression;
 use flate2::read::DeflateDecoder;
 use flate2::write::DeflateEncoder;
+use quorate_core::task::RunId;
 use quorate_proto::bincode_derive::{Decode, Encode};
 use quorate_proto::codec;
-
-use crate::task::RunId;
 
 /// The largest size of a block of text. Large blocks compress better. Small ones are faster to read from the middle.
 const BLOCK_MAX: usize = 64 * 1024;

@@ -6,8 +6,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use quorate_base::clock;
+use quorate_cluster::Lease;
+use quorate_core::task::{LogBounds as Bounds, RunId, TaskName};
+use quorate_peer::gossip::command::ProposeError;
+use quorate_peer::replica::Replica;
 use quorate_proto::Epoch;
 use quorate_proto::message::Entry;
+use quorate_report::tasks_snapshot::TasksSnapshot;
 use tokio::sync::{mpsc, watch};
 use tokio::time::MissedTickBehavior;
 use tracing::{debug, warn};
@@ -15,12 +21,6 @@ use tracing::{debug, warn};
 use super::index::Index;
 use super::text::Text;
 use super::{INDEX_PREFIX, Job, Live, Logs, index_key, line, slot_key};
-use crate::clock;
-use crate::cluster::Lease;
-use crate::peer::gossip::command::ProposeError;
-use crate::peer::replica::Replica;
-use crate::report::tasks_snapshot::TasksSnapshot;
-use crate::task::{LogBounds as Bounds, RunId, TaskName};
 
 /// Limit of logs in one batch. With `max_size` each, the batch is in memory twice.
 const BATCH_MAX: usize = 16;
@@ -33,7 +33,7 @@ const PRUNE_BATCH_MAX: usize = 500;
 const END_LOST: &str = "the run has ended; the rest of its log was lost with a leader";
 
 /// Stores the logs of runs in batches.
-pub(crate) struct LogWriter {
+pub struct LogWriter {
     logs: Arc<Logs>,
     bounds: Bounds,
     replica: Replica,
@@ -52,7 +52,7 @@ struct Batch {
 impl LogWriter {
     /// Starts the writer, which runs as long as the agent. Without `replica` nothing is stored, because the registers
     /// outlive no leader.
-    pub(crate) fn start(
+    pub fn start(
         bounds: Bounds,
         replica: Option<Replica>,
         lease: watch::Receiver<Option<Lease>>,

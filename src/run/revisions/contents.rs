@@ -3,19 +3,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_cluster::member::MemberState;
+use quorate_core::definition::TaskSpec;
+use quorate_core::delegation::calls::{Call, Reply};
+use quorate_core::records::REVISION_CONTENT;
+use quorate_core::revision::{Content, Layer, ModuleSnapshot};
+use quorate_core::roster::TaskRevision;
+use quorate_peer::at_rest::Unreadable;
+use quorate_peer::replica::Replica;
 use quorate_proto::MemberId;
 use tracing::debug;
 
 use super::copies::Copies;
-use crate::cluster::member::MemberState;
-use crate::definition::TaskSpec;
-use crate::delegation::calls::{Call, Reply};
-use crate::peer::at_rest::Unreadable;
-use crate::peer::replica::Replica;
-use crate::records::REVISION_CONTENT;
-use crate::revision::{Content, Layer, ModuleSnapshot};
-use crate::roster::TaskRevision;
-use crate::run::delegation::Transport;
+use crate::delegation::Transport;
 
 /// Timeout for a member to send what a task last ran with.
 const LAST_USED_TIMEOUT: Duration = Duration::from_secs(8);
@@ -25,7 +25,7 @@ const READ_PAUSE: Duration = Duration::from_millis(50);
 
 /// Why the files of a revision are not available.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum ContentError {
+pub enum ContentError {
     #[error("{0}")]
     Unreadable(Unreadable),
     #[error("the stored files of the revision ({0}) cannot be read")]
@@ -36,19 +36,21 @@ pub(crate) enum ContentError {
 
 /// Gets the files of revisions.
 #[derive(Debug)]
-pub(crate) struct Contents {
-    pub(crate) copies: Arc<Copies>,
+pub struct Contents {
+    /// This agent's own module files.
+    pub copies: Arc<Copies>,
     replica: Replica,
     transport: Transport,
 }
 
 impl Contents {
-    pub(crate) fn new(copies: Arc<Copies>, replica: Replica, transport: Transport) -> Self {
+    /// Creates a lookup over this agent's files, the replicated store and other members.
+    pub fn new(copies: Arc<Copies>, replica: Replica, transport: Transport) -> Self {
         Self { copies, replica, transport }
     }
 
     /// The files of this revision's module.
-    pub(crate) async fn of(&self, revision: &TaskRevision) -> Result<Content, ContentError> {
+    pub async fn of(&self, revision: &TaskRevision) -> Result<Content, ContentError> {
         let mut contents = Vec::new();
         for layer in &revision.layers {
             contents.push(self.layer(layer).await?);
@@ -72,7 +74,7 @@ impl Contents {
     }
 
     /// What is in the task's directory on that agent, or here if it has nothing or has left the cluster.
-    pub(crate) async fn last_used(
+    pub async fn last_used(
         &self,
         spec: TaskSpec,
         agent: &MemberId,

@@ -5,19 +5,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use quorate_base::clock;
+use quorate_cluster::View;
+use quorate_core::coordinator::own_process;
+use quorate_core::definition::spec::{TaskSpec, Work};
+use quorate_core::delegation::calls::{Call, Reply};
+use quorate_core::revision::{Cause, Content, Digest, ModuleSnapshot, Origin, Package, Packed};
+use quorate_core::roster::{ModuleCopies, ModuleCopy, Providers, Roster, ToRead, plain_variables};
 use quorate_proto::codec;
+use quorate_terraform::fingerprint;
+use quorate_terraform::revision::{Installation, PackageDigests, Program, Sources};
 use serde::{Deserialize, Serialize};
 use tracing::warn;
-
-use crate::clock;
-use crate::cluster::View;
-use crate::coordinator::own_process;
-use crate::definition::spec::{TaskSpec, Work};
-use crate::delegation::calls::{Call, Reply};
-use crate::revision::{Cause, Content, Digest, ModuleSnapshot, Origin, Package, Packed};
-use crate::roster::{ModuleCopies, ModuleCopy, Providers, Roster, ToRead, plain_variables};
-use crate::terraform::revision::{Installation, PackageDigests, Program, Sources};
-use crate::terraform::{self, fingerprint};
 
 /// A run takes an edited module when its files have not changed for so long, or after so many waits.
 const QUIET_PERIOD: Duration = Duration::from_secs(1);
@@ -43,7 +42,7 @@ pub trait ConfigOnDisk: std::fmt::Debug + Send + Sync {
 
 /// Hashes and packs the local modules of tasks. Methods that take a task block on the disk.
 #[derive(Debug)]
-pub(crate) struct Copies {
+pub struct Copies {
     pub(crate) sources: Arc<Sources>,
     config: Option<Arc<dyn ConfigOnDisk>>,
     providers: Providers,
@@ -62,16 +61,21 @@ struct Seen {
 }
 
 /// What these settings say about providers.
-pub(crate) fn providers(settings: &terraform::Settings) -> Providers {
+pub fn providers(settings: &quorate_terraform::Settings) -> Providers {
     let required = settings.required_providers.iter();
     Providers {
         required: required.map(|(name, it)| (name.clone(), (it.source.clone(), it.version.clone()))).collect(),
-        blocks: settings.providers.iter().map(terraform::Provider::id).collect(),
+        blocks: settings.providers.iter().map(quorate_terraform::Provider::id).collect(),
     }
 }
 
 impl Copies {
-    pub(crate) fn new(sources: Sources, config: Option<Arc<dyn ConfigOnDisk>>, settings: &terraform::Settings) -> Self {
+    /// Creates the set of this agent's module copies.
+    pub fn new(
+        sources: Sources,
+        config: Option<Arc<dyn ConfigOnDisk>>,
+        settings: &quorate_terraform::Settings,
+    ) -> Self {
         Self {
             sources: sources.into(),
             config,
@@ -82,7 +86,7 @@ impl Copies {
     }
 
     /// Reads local modules on another thread. `packs`: also the files of those that may make a revision.
-    pub(crate) async fn read(self: &Arc<Self>, mut wanted: Vec<ToRead>, packs: bool) -> ModuleCopies {
+    pub async fn read(self: &Arc<Self>, mut wanted: Vec<ToRead>, packs: bool) -> ModuleCopies {
         if wanted.is_empty() {
             return ModuleCopies::new();
         }
@@ -102,7 +106,7 @@ impl Copies {
 
     /// Reads the module for a run. An edit that was made a moment ago may be the first file of a commit that is still being
     /// copied, so it is read again after [`QUIET_PERIOD`].
-    pub(crate) async fn read_for_run(self: &Arc<Self>, wanted: ToRead, packs: bool) -> Option<ModuleCopy> {
+    pub async fn read_for_run(self: &Arc<Self>, wanted: ToRead, packs: bool) -> Option<ModuleCopy> {
         let mut last = wanted.last.digests.clone();
         let mut waits = 0;
         loop {
@@ -251,7 +255,7 @@ impl Copies {
     }
 
     /// The tasks of this agent and their revisions are these now.
-    pub(crate) fn note(&self, roster: Roster) {
+    pub fn note(&self, roster: Roster) {
         *self.known.lock().unwrap_or_else(PoisonError::into_inner) = Some(roster);
     }
 

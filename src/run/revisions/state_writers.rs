@@ -2,20 +2,20 @@
 
 use std::collections::BTreeMap;
 
-use crate::peer::replica::Replica;
-use crate::state::{Document, INDEX_PREFIX, parts, slot_key};
-use crate::terraform::version::Version;
+use quorate_core::state::{Document, INDEX_PREFIX, parts, slot_key};
+use quorate_peer::replica::Replica;
+use quorate_terraform::version::Version;
 
 /// Terraform writes its version into the first lines of a state.
 const HEAD_SIZE: usize = 4096;
 
 /// By task: the hash of its state, and the version in it. A state is read only when it has changed.
 #[derive(Debug, Default)]
-pub(crate) struct StateWriters(BTreeMap<String, ([u8; 32], Option<Version>)>);
+pub struct StateWriters(BTreeMap<String, ([u8; 32], Option<Version>)>);
 
 impl StateWriters {
     /// The tasks whose state, in this agent's registers, has a newer version of Terraform than `own`.
-    pub(crate) async fn newer_than(&mut self, own: &Version, replica: &Replica) -> Vec<String> {
+    pub async fn newer_than(&mut self, own: &Version, replica: &Replica) -> Vec<String> {
         let mut known = std::mem::take(&mut self.0);
         for (key, index) in replica.list(INDEX_PREFIX).await.unwrap_or_default() {
             let (task, index) = (&key[INDEX_PREFIX.len()..], Document::decode(Some(&index)).unwrap_or_default());

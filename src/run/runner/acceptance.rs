@@ -5,19 +5,20 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_core::definition::TaskSpec;
+use quorate_core::task::Start;
+use quorate_source::vault::{self, Access};
+use quorate_terraform::template::{self, COMPUTED_PATH, Lookup};
+
 use super::Runner;
 use super::machine::{self, MachineCheck};
-use crate::definition::TaskSpec;
-use crate::source::vault::{self, Access};
-use crate::task::Start;
-use crate::terraform::template::{self, COMPUTED_PATH, Lookup};
 
 /// The time for the check. It is shorter than the leader's wait for the answer.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Runner {
     /// Refuses a run for which this agent lacks something, if the leader has another member for it.
-    pub(crate) async fn accept(self: &Arc<Self>, start: &Start) -> Result<(), String> {
+    pub async fn accept(self: &Arc<Self>, start: &Start) -> Result<(), String> {
         if !start.leeway.may_refuse {
             return Ok(());
         }
@@ -36,7 +37,7 @@ impl Runner {
     }
 
     /// The secrets in Vault whose paths are known before a run. `None`: the task does not use Vault.
-    pub(crate) fn vault_secrets(&self, spec: &TaskSpec) -> Option<BTreeSet<(String, Access)>> {
+    pub fn vault_secrets(&self, spec: &TaskSpec) -> Option<BTreeSet<(String, Access)>> {
         // A template with a mistake fails on every agent.
         let lookups = template::lookups(&self.texts(spec), true).ok()?;
         let uses_vault = lookups.keys().any(Lookup::is_of_vault);

@@ -7,6 +7,13 @@
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use quorate_base::clock;
+use quorate_core::attempt;
+use quorate_core::coordinator::{Plan, TrialResult};
+use quorate_core::definition::Fingerprint;
+use quorate_core::definition::spec::Work;
+use quorate_core::task::{Outcome, RunKind, Start};
+use quorate_guardian::Spawn;
 use tracing::{debug, info};
 
 use super::command::CommandRun;
@@ -17,12 +24,6 @@ use super::run_context::RunContext;
 use super::stopped::Stopped;
 use super::working_dir::WorkingDir;
 use super::{RunOutcome, Runner, speculative};
-use crate::coordinator::{Plan, TrialResult};
-use crate::definition::Fingerprint;
-use crate::definition::spec::Work;
-use crate::guardian::Spawn;
-use crate::task::{Outcome, RunKind, Start};
-use crate::{attempt, clock};
 
 /// One attempt of a run, as this agent carries it out.
 pub(super) struct Attempt<'a> {

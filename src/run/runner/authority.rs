@@ -3,22 +3,23 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_base::clock;
+use quorate_cluster::Lease;
+use quorate_core::task::{RunId, Start};
 use quorate_proto::Epoch;
 use tokio::sync::watch;
 
 use super::stopped::Stopped;
-use crate::clock;
-use crate::cluster::Lease;
-use crate::run::delegation::DelegatedLeases;
-use crate::task::{RunId, Start};
+use crate::delegation::DelegatedLeases;
 
 /// The leases under which this agent may start the processes of runs.
-pub(crate) struct Authority {
-    pub(crate) own: watch::Receiver<Option<Lease>>,
+pub struct Authority {
+    /// This agent's lease while it is the leader.
+    pub own: watch::Receiver<Option<Lease>>,
     /// The authority that leaders have lent to this agent.
-    pub(crate) delegated: Arc<DelegatedLeases>,
+    pub delegated: Arc<DelegatedLeases>,
     /// A process starts only if its lease lasts this much longer.
-    pub(crate) start_margin: Duration,
+    pub start_margin: Duration,
 }
 
 impl Authority {

@@ -2,13 +2,14 @@
 
 use std::path::{Path, PathBuf};
 
+use quorate_core::rules::Rules;
+use quorate_core::task::Start;
+use quorate_guardian::{Cause, Exit, Spawn};
+use quorate_terraform::directory::Directory;
+
 use super::run_context::RunContext;
 use super::secrets::Environment;
 use super::stopped::{Stopped, blocking};
-use crate::guardian::{Cause, Exit, Spawn};
-use crate::rules::Rules;
-use crate::task::Start;
-use crate::terraform::directory::Directory;
 
 /// The file with the input, in the directory of the task.
 const INPUT: &str = "input.json";

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use quorate_core::revision::RevisionId;
+use quorate_core::task::TaskName;
+use quorate_terraform::revision::{installed_modules_ask_server, stored_modules_ask_server};
 use tokio::task::spawn_blocking;
 
 use super::run_context::RunContext;
-use crate::revision::RevisionId;
-use crate::task::TaskName;
-use crate::terraform::revision::{installed_modules_ask_server, stored_modules_ask_server};
 
 /// For each task, the last revision that was read, and what its stored files say.
 type Found = BTreeMap<TaskName, (RevisionId, Option<bool>)>;

@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
+use quorate_terraform::directory::real_path;
 use tokio::sync::{Mutex, OwnedMutexGuard};
-
-use crate::terraform::directory::real_path;
 
 /// A lock for each directory that is in use.
 #[derive(Debug, Default)]

@@ -8,18 +8,18 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use quorate_core::attempt::fingerprint::{of_command, with_watched};
+use quorate_core::definition::Fingerprint;
+use quorate_core::definition::spec::{TerraformWork, Work};
+use quorate_terraform::directory::open_regular;
+use quorate_terraform::fingerprint::{fingerprint, of_first_release, with_module};
+use quorate_terraform::{Inputs, workspace};
 use tracing::debug;
 
 use super::run_context::RunContext;
 use super::secrets::Environment;
 use super::state_access::StateAccess;
 use super::terraform_tools::TerraformTools;
-use crate::attempt::fingerprint::{of_command, with_watched};
-use crate::definition::Fingerprint;
-use crate::definition::spec::{TerraformWork, Work};
-use crate::terraform::directory::open_regular;
-use crate::terraform::fingerprint::{fingerprint, of_first_release, with_module};
-use crate::terraform::{Inputs, workspace};
 
 /// Programs up to this size are hashed. With a larger program the fingerprint is unknown.
 const PROGRAM_MAX: u64 = 64 << 20;
@@ -94,7 +94,7 @@ impl InputHasher<'_> {
 }
 
 /// The data of a run in the form for modules.
-pub(super) fn for_module(inputs: &crate::task::Inputs) -> Inputs {
+pub(super) fn for_module(inputs: &quorate_core::task::Inputs) -> Inputs {
     let members = inputs.members.as_ref().and_then(|members| members.as_object()).cloned();
     Inputs { members: members.unwrap_or_default(), data: inputs.data.clone(), outputs: inputs.outputs.clone() }
 }

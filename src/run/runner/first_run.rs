@@ -7,18 +7,18 @@
 use std::collections::BTreeSet;
 use std::sync::OnceLock;
 
+use quorate_core::plan::first_run::{deleted, moved};
+use quorate_core::records::{LAST_APPLY, LastApply};
+use quorate_core::task::Inputs;
+use quorate_guardian::Exit;
+use quorate_terraform::revision::Placement;
+use quorate_terraform::{StepKind, steps, workspace};
 use tracing::{debug, warn};
 
 use super::fingerprint::for_module;
 use super::review::read_plan;
 use super::stopped::{Stopped, blocking};
 use super::working_dir::WorkingDir;
-use crate::guardian::Exit;
-use crate::plan::first_run::{deleted, moved};
-use crate::records::{LAST_APPLY, LastApply};
-use crate::task::Inputs;
-use crate::terraform::revision::Placement;
-use crate::terraform::{StepKind, steps, workspace};
 
 /// The most resources that a message names. The plan has all.
 const NAMED_MAX: usize = 3;

@@ -8,16 +8,16 @@ use std::future::Future;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use quorate_base::clock;
+use quorate_core::definition::duration;
+use quorate_core::task::RunId;
 use tokio_util::sync::CancellationToken;
 
 use super::stopped::Stopped;
-use crate::clock;
-use crate::definition::duration;
-use crate::task::RunId;
 
 /// The interruptions of all current runs.
 #[derive(Debug, Default)]
-pub(crate) struct Interruptions(Mutex<BTreeMap<RunId, Interruption>>);
+pub struct Interruptions(Mutex<BTreeMap<RunId, Interruption>>);
 
 /// The interruption of one attempt. Cheap to clone.
 #[derive(Debug, Clone, Default)]
@@ -42,7 +42,7 @@ impl Interruptions {
     }
 
     /// Removes the interruption of an attempt that is over.
-    pub(crate) fn forget(&self, run: RunId) {
+    pub fn forget(&self, run: RunId) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(&run);
     }
 }

@@ -11,18 +11,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use quorate_base::clock;
+use quorate_core::definition::{TaskSpec, duration};
+use quorate_guardian::{Cause, Exit, Guardian, GuardianError, GuardianEvent, RunKey, Spawn, Stream};
+use quorate_source::inventory::settings::TOKEN_VARIABLE;
+use quorate_source::inventory::{self, BYTES_MAX, Failure, Host, Lister, PollEnvironment, Printed, Settings};
 use tokio::sync::{Mutex, mpsc};
 
 use super::output_tail::OutputTail;
 use super::secrets::{Environment, RunSecrets};
-use crate::clock;
-use crate::definition::{TaskSpec, duration};
-use crate::guardian::{Cause, Exit, Guardian, GuardianError, GuardianEvent, RunKey, Spawn, Stream};
-use crate::source::inventory::settings::TOKEN_VARIABLE;
-use crate::source::inventory::{self, BYTES_MAX, Failure, Host, Lister, PollEnvironment, Printed, Settings};
 
 /// What fetches the instances of an inventory with these settings. `exe`: the agent's own program.
-pub(crate) fn lister(settings: &Settings, environment: Environment, exe: PathBuf) -> Arc<dyn Lister> {
+pub fn lister(settings: &Settings, environment: Environment, exe: PathBuf) -> Arc<dyn Lister> {
     let launcher = Arc::new(Launcher { timeout: settings.timeout, exe, guardian: Mutex::default() });
     inventory::lister(settings, Arc::new(InventoryHost { task: settings.as_task(), environment, launcher }))
 }

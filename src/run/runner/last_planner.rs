@@ -3,12 +3,13 @@
 //! A plan may refer to files that its data sources have written, such as an archive. Any other plan overwrites them, even
 //! that of an inspection.
 
+use quorate_core::definition::review::Approval;
+use quorate_core::task::RunId;
+use quorate_terraform::directory::Directory;
+
 use super::run_context::RunContext;
 use super::stopped::{Stopped, blocking};
 use super::working_dir::WorkingDir;
-use crate::definition::review::Approval;
-use crate::task::RunId;
-use crate::terraform::directory::Directory;
 
 const FILE: &str = ".last-plan";
 

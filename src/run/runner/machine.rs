@@ -5,22 +5,21 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use quorate_core::definition::spec::{TaskSpec, Work};
+use quorate_terraform::directory::DirectoryError;
+use quorate_terraform::template;
 use rustix::fs::Access;
 
 use super::Runner;
 use super::run_user::RunUser;
-use crate::definition::spec::{TaskSpec, Work};
-use crate::store;
-use crate::terraform::directory::DirectoryError;
-use crate::terraform::template;
 
 /// The search path of a process without the variable `PATH`.
-pub(crate) const DEFAULT_PATH: &str = "/bin:/usr/bin";
+pub const DEFAULT_PATH: &str = "/bin:/usr/bin";
 /// The first argument of these programs is a script, unless it is an option.
 const INTERPRETERS: [&str; 7] = ["sh", "bash", "dash", "python", "python3", "perl", "ruby"];
 
 /// One pass over some tasks. It looks each user and program up only once, and blocks on the disk.
-pub(crate) struct MachineCheck<'a> {
+pub struct MachineCheck<'a> {
     runner: &'a Runner,
     env: BTreeMap<String, String>,
     users: BTreeMap<String, Result<(), String>>,
@@ -29,14 +28,15 @@ pub(crate) struct MachineCheck<'a> {
 }
 
 impl<'a> MachineCheck<'a> {
-    pub(crate) fn new(runner: &'a Runner) -> Self {
+    /// Creates the checks for this runner's machine.
+    pub fn new(runner: &'a Runner) -> Self {
         let env = runner.environment.own.iter();
         let env = env.filter_map(|(name, value)| Some((name.to_str()?.to_owned(), value.to_str()?.to_owned())));
         Self { runner, env: env.collect(), users: BTreeMap::new(), programs: BTreeMap::new() }
     }
 
     /// Checks the user and the programs of a task, and the files and variables that its templates read.
-    pub(crate) fn task(&mut self, spec: &TaskSpec) -> Result<(), String> {
+    pub fn task(&mut self, spec: &TaskSpec) -> Result<(), String> {
         if let Some(run_as) = &spec.run.run_as {
             self.users.entry(run_as.to_string()).or_insert_with(|| RunUser::find(run_as).map(drop)).clone()?;
         }
@@ -54,7 +54,7 @@ impl<'a> MachineCheck<'a> {
 }
 
 /// Checks that a run could create this directory and write into it.
-pub(crate) fn directory(dir: &Path) -> Result<(), String> {
+pub fn directory(dir: &Path) -> Result<(), String> {
     if dir.is_symlink() {
         return Err(DirectoryError::NotOurs(dir.to_owned()).to_string());
     }
@@ -62,12 +62,13 @@ pub(crate) fn directory(dir: &Path) -> Result<(), String> {
 }
 
 /// Checks that a directory can be created or written, and that its disk has room.
-pub(crate) fn writable(dir: &Path) -> Result<(), String> {
-    store::check_directory(dir).map_err(|error| format!("the directory {} cannot be used: {error}", dir.display()))?;
+pub fn writable(dir: &Path) -> Result<(), String> {
+    quorate_store::check_directory(dir)
+        .map_err(|error| format!("the directory {} cannot be used: {error}", dir.display()))?;
     let Some(disk) = dir.ancestors().find_map(|dir| rustix::fs::statvfs(dir).ok()) else { return Ok(()) };
     let free = disk.f_bavail.saturating_mul(disk.f_frsize);
     // A small volume may be enough for its tasks. One without a limit reports a size of zero.
-    let needed = store::RESERVE.min(disk.f_blocks.saturating_mul(disk.f_frsize) / 8);
+    let needed = quorate_store::RESERVE.min(disk.f_blocks.saturating_mul(disk.f_frsize) / 8);
     if free < needed {
         return Err(format!("the disk of {} is full: less than {} KiB are free", dir.display(), needed >> 10));
     }
@@ -88,7 +89,7 @@ fn script(argv: &[String]) -> Result<(), String> {
 }
 
 /// Checks that this program exists, with the search rules of `execvp`.
-pub(crate) fn program(name: &str, path: &str) -> Result<(), String> {
+pub fn program(name: &str, path: &str) -> Result<(), String> {
     let can_run = |file: &Path| file.is_file() && rustix::fs::access(file, Access::EXEC_OK).is_ok();
     if name.contains('/') {
         let file = Path::new(name);

@@ -1,17 +1,18 @@
 //! The steps of a manual run: one of Terraform's own commands, or the destruction of a task's resources.
 
+use quorate_core::plan::{Strictness, TerraformPlan};
+use quorate_core::revision::Digest;
+use quorate_core::task::manual::{DestroyPlan, ManualResult, ManualRun, Printed, TerraformCommand};
+use quorate_core::task::{Outcome, RunKind};
+use quorate_guardian::Exit;
+use quorate_terraform::{Action, StepKind};
+
 use super::review::read_plan;
 use super::state_migration::Migration;
 use super::state_move::StateMove;
 use super::steps::Steps;
 use super::stopped::Stopped;
 use super::working_dir::exit_of;
-use crate::guardian::Exit;
-use crate::plan::{Strictness, TerraformPlan};
-use crate::revision::Digest;
-use crate::task::manual::{DestroyPlan, ManualResult, ManualRun, Printed, TerraformCommand};
-use crate::task::{Outcome, RunKind};
-use crate::terraform::{self, Action, StepKind};
 
 /// Limit of standard output in bytes. With the escapes of JSON, it must fit into an answer between agents.
 const STDOUT_MAX: usize = 6 << 20;
@@ -50,7 +51,7 @@ impl Manual<'_> {
         let (words, shown) = (command.words().collect::<Vec<_>>(), command.shown());
         let mut ended = workspace.command(&words, &shown, None).await?;
         let was_initialised = self.migration.init_needed || !workspace.is_initialised;
-        if !was_initialised && ended.0.exit != Exit::Code(0) && terraform::run::wants_init(&ended.0.said()) {
+        if !was_initialised && ended.0.exit != Exit::Code(0) && quorate_terraform::run::wants_init(&ended.0.said()) {
             self.prepare(Migration { init_needed: true, ..self.migration }).await?;
             ended = workspace.command(&words, &shown, None).await?;
         }
@@ -68,12 +69,12 @@ impl Manual<'_> {
         let json = command.prints_json().then(|| mask.hide_documents(&stdout)).flatten();
         let mut printed =
             Printed { stdout: json.unwrap_or_else(|| shown(&stdout)), stderr: shown(&ended.stderr), exit_code };
-        if command.name() == "state pull" && printed.stdout.contains(crate::definition::spec::HIDDEN) {
+        if command.name() == "state pull" && printed.stdout.contains(quorate_core::definition::spec::HIDDEN) {
             printed.stderr += "Warning: secrets are hidden in this state, so it is no backup. Do not push it.\n";
         }
         if command.name() == "force-unlock" && workspace.state.backend.kind == "pg" {
             let task = &workspace.run.start.task;
-            let advice = terraform::state_lock::advice_for_pg(task, &workspace.state.backend, &workspace.env);
+            let advice = quorate_terraform::state_lock::advice_for_pg(task, &workspace.state.backend, &workspace.env);
             printed.stderr += &mask.hide_text(&format!("Warning: {}: {}\n", advice.text, advice.command));
         }
         let outcome = if command.succeeds_with(exit_code) {
@@ -85,7 +86,7 @@ impl Manual<'_> {
     }
 
     /// Plans the destruction and asks the policy. The returned run stands before its apply.
-    async fn plan(&self) -> Result<(terraform::Run, TerraformPlan), Stopped> {
+    async fn plan(&self) -> Result<(quorate_terraform::Run, TerraformPlan), Stopped> {
         let Steps { workspace, review, .. } = self.steps;
         self.prepare(self.migration).await?;
         let mut steps = workspace.steps(false, self.migration.is_copy).reviewed();
@@ -103,7 +104,7 @@ impl Manual<'_> {
     }
 
     /// The plan of a destruction for its caller, with the id that confirms it.
-    fn describe(&self, steps: &terraform::Run, plan: &TerraformPlan) -> ManualResult {
+    fn describe(&self, steps: &quorate_terraform::Run, plan: &TerraformPlan) -> ManualResult {
         ManualResult::Plan(DestroyPlan {
             id: plan.digest(self.strictness()).into(),
             text: steps.plan().map(|plan| plan.text.clone()).unwrap_or_default(),
@@ -135,7 +136,7 @@ impl Manual<'_> {
     }
 
     /// Runs steps until the run is over, or until its plan is to be reviewed. Returns that plan as JSON.
-    async fn advance(&self, steps: &mut terraform::Run) -> Result<Option<Vec<u8>>, Stopped> {
+    async fn advance(&self, steps: &mut quorate_terraform::Run) -> Result<Option<Vec<u8>>, Stopped> {
         let workspace = self.steps.workspace;
         let mut json = Vec::new();
         loop {

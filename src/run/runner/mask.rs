@@ -7,9 +7,8 @@ use std::fmt;
 use std::sync::Arc;
 
 use aho_corasick::{AhoCorasick, AhoCorasickKind, Input, MatchKind};
+use quorate_core::definition::spec::HIDDEN;
 use serde_json::Value;
-
-use crate::definition::spec::HIDDEN;
 
 /// Shorter values are not hidden, because they appear in too many words by chance.
 pub(super) const LENGTH_MIN: usize = 4;
@@ -151,7 +150,7 @@ impl Mask {
     }
 }
 
-impl crate::terraform::run::Hide for Mask {
+impl quorate_terraform::run::Hide for Mask {
     fn hidden(&self, text: &str) -> String {
         self.hide_text(text)
     }
@@ -185,7 +184,7 @@ fn forms(secret: &str) -> Vec<String> {
     let json = unquoted(&json).to_owned();
     found.push(json.replace('<', "\\u003c").replace('>', "\\u003e").replace('&', "\\u0026"));
     found.push(json);
-    let hcl = crate::terraform::hcl::quoted(secret);
+    let hcl = quorate_terraform::hcl::quoted(secret);
     found.push(unquoted(&hcl).to_owned());
     found.retain(|form| form.len() >= LENGTH_MIN);
     found

@@ -1,5 +1,11 @@
 //! Runs a Terraform module: writes the workspace, finds the state, runs the steps, and secures the state.
 
+use quorate_core::coordinator::TrialResult;
+use quorate_core::definition::spec::TerraformWork;
+use quorate_core::task::{Outcome, RunKind};
+use quorate_terraform::revision::Program;
+use quorate_terraform::{Chosen, initialised, workspace};
+
 use super::fingerprint::{InputHasher, for_module};
 use super::first_run::{self, FirstRun};
 use super::manual::Manual;
@@ -15,11 +21,6 @@ use super::stopped::{Stopped, blocking};
 use super::terraform_tools::TerraformTools;
 use super::unsaved_state::StateGuard;
 use super::working_dir::WorkingDir;
-use crate::coordinator::TrialResult;
-use crate::definition::spec::TerraformWork;
-use crate::task::{Outcome, RunKind};
-use crate::terraform::revision::Program;
-use crate::terraform::{self, Chosen, initialised, workspace};
 
 /// One attempt of a task with a module.
 #[derive(Clone, Copy)]
@@ -60,7 +61,7 @@ impl<'a> ModuleRun<'a> {
         }
         let own = environment.own.iter().filter_map(|(k, v)| Some((k.to_str()?.to_owned(), v.to_str()?.to_owned())));
         let handlers =
-            terraform::handler::for_task(&secrets.settings, work, &own.collect()).map_err(Stopped::Failed)?;
+            quorate_terraform::handler::for_task(&secrets.settings, work, &own.collect()).map_err(Stopped::Failed)?;
         Ok(WorkingDir {
             run,
             terraform,
@@ -81,7 +82,7 @@ impl<'a> ModuleRun<'a> {
     /// fetched first.
     async fn write_files(
         &self,
-        binary: &terraform::Binary,
+        binary: &quorate_terraform::Binary,
         program: &Program,
         state: &Chosen,
     ) -> Result<Option<(bool, Vec<String>)>, Stopped> {
@@ -151,7 +152,7 @@ impl<'a> ModuleRun<'a> {
             let (outcome, result) = Box::pin(Manual { steps, migration }.run(wanted)).await?;
             return Ok((outcome, Some(TrialResult::Manual(result))));
         }
-        let is_reviewed = crate::attempt::is_reviewed(start, deploying) || steps.first_run.is_some();
+        let is_reviewed = quorate_core::attempt::is_reviewed(start, deploying) || steps.first_run.is_some();
         let outcome = if is_reviewed {
             Box::pin(steps.run_reviewed(migration, saved)).await
         } else {

@@ -1,11 +1,12 @@
 //! The part of a run that exports the outputs of its module and gives them to the leader.
 
+use quorate_guardian::Exit;
+use quorate_terraform::directory::Directory;
+use quorate_terraform::{StepKind, outputs, steps};
+
 use super::run_context::RunContext;
 use super::stopped::{Stopped, blocking};
 use super::working_dir::WorkingDir;
-use crate::guardian::Exit;
-use crate::terraform::directory::Directory;
-use crate::terraform::{StepKind, outputs, steps};
 
 /// Switches the export on or off in the directory of the task.
 pub(super) async fn switch(run: &RunContext<'_>) -> Result<(), Stopped> {

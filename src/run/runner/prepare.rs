@@ -1,13 +1,13 @@
 //! Writes the directories of disabled tasks when this agent becomes leader, as CTS does at its start, so that operators
 //! see what would run. It runs nothing and needs no data from Consul.
 
+use quorate_core::definition::spec::{TaskSpec, Work};
+use quorate_terraform::{location, workspace};
 use tracing::{debug, warn};
 
 use super::secrets::{Environment, unfilled};
 use super::state_access::StateAccess;
 use super::terraform_tools::TerraformTools;
-use crate::definition::spec::{TaskSpec, Work};
-use crate::terraform::{location, workspace};
 
 /// Writes the directories, one after the other. Errors are only logged. The task can still be enabled, and its run then
 /// fails.

@@ -5,18 +5,18 @@ use std::ffi::OsString;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use quorate_cluster::{Lease, Now, Success};
+use quorate_core::definition::spec::Limits;
+use quorate_core::task::RunId;
+use quorate_guardian::{Cause, Exit, Guardian, GuardianError, GuardianEvent, Refusal, RunKey, Spawn, Stream};
 use tokio::sync::{mpsc, watch};
 
 use super::interruption::{Interruption, Interruptions};
 use super::mask::Mask;
 use super::output_tail::OutputTail;
 use super::stopped::Stopped;
-use crate::cluster::{Lease, Now, Success};
-use crate::definition::spec::Limits;
-use crate::guardian::{Cause, Exit, Guardian, GuardianError, GuardianEvent, Refusal, RunKey, Spawn, Stream};
-use crate::run::delegation::ExitReports;
-use crate::run::traces::Span;
-use crate::task::RunId;
+use crate::delegation::ExitReports;
+use crate::traces::Span;
 
 /// The part of a failed program's output that its event contains, in bytes.
 const ERROR_TAIL: usize = 2 * 1024;
@@ -87,20 +87,24 @@ impl ProcessResult {
 }
 
 /// Starts the processes of runs, interrupts them, and receives their exits.
-pub(crate) struct Processes {
-    pub(crate) guardian: Guardian,
-    pub(crate) interruptions: Interruptions,
-    pub(crate) exits: Arc<ExitReports>,
+pub struct Processes {
+    /// The guardian, which is the parent of every process.
+    pub guardian: Guardian,
+    /// Requests to interrupt runs.
+    pub interruptions: Interruptions,
+    /// The exits that the leader is told about.
+    pub exits: Arc<ExitReports>,
     /// The scheduled commands here whose end is not stored. The guardian may have to tell that they have succeeded.
-    pub(crate) unstored: watch::Sender<Vec<Success>>,
+    pub unstored: watch::Sender<Vec<Success>>,
     /// The runs of `unstored` for which the guardian has instructions.
-    pub(crate) prepared: watch::Sender<BTreeSet<RunId>>,
+    pub prepared: watch::Sender<BTreeSet<RunId>>,
     /// The receivers of the guardian's notices.
     waiting: Mutex<BTreeMap<RunKey, mpsc::UnboundedSender<GuardianEvent>>>,
 }
 
 impl Processes {
-    pub(crate) fn new(guardian: Guardian) -> Self {
+    /// Creates an empty process table that uses this guardian.
+    pub fn new(guardian: Guardian) -> Self {
         Self {
             guardian,
             interruptions: Interruptions::default(),
@@ -126,14 +130,14 @@ impl Processes {
     }
 
     /// Passes a notice of the guardian to the run that waits for it.
-    pub(crate) fn handle(&self, run: &RunKey, notice: GuardianEvent) {
+    pub fn handle(&self, run: &RunKey, notice: GuardianEvent) {
         if let Some(waiting) = self.waiting().get(run) {
             drop(waiting.send(notice));
         }
     }
 
     /// The guardian is gone, so no run gets another notice.
-    pub(crate) fn handle_guardian_lost(&self) {
+    pub fn handle_guardian_lost(&self) {
         self.waiting().clear();
     }
 

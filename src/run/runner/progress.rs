@@ -5,28 +5,28 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use quorate_base::clock;
+use quorate_core::definition::address::hide_credentials;
+use quorate_core::task::TaskName;
+use quorate_core::task::report::Progress;
+use quorate_guardian::Stream;
+use quorate_terraform::StepKind;
+use quorate_terraform::events::{self, Changes, Lines};
 use tracing::info;
 
 use super::mask::Mask;
 use super::resource_changes::ChangedResources;
-use crate::clock;
-use crate::definition::address::hide_credentials;
-use crate::guardian::Stream;
-use crate::task::TaskName;
-use crate::task::report::Progress;
-use crate::terraform::StepKind;
-use crate::terraform::events::{self, Changes, Lines};
 
 /// The progress of the current runs, by task.
 #[derive(Debug, Default)]
-pub(crate) struct ProgressTable {
+pub struct ProgressTable {
     tasks: Mutex<BTreeMap<TaskName, Progress>>,
     moves: AtomicU64,
 }
 
 impl ProgressTable {
     /// A number that grows with every progress.
-    pub(crate) fn moves(&self) -> u64 {
+    pub fn moves(&self) -> u64 {
         self.moves.load(Ordering::Relaxed)
     }
 
@@ -36,12 +36,12 @@ impl ProgressTable {
     }
 
     /// The progress of all tasks that have any.
-    pub(crate) fn all(&self) -> BTreeMap<TaskName, Progress> {
+    pub fn all(&self) -> BTreeMap<TaskName, Progress> {
         self.tasks.lock().map(|tasks| tasks.clone()).unwrap_or_default()
     }
 
     /// The progress that an executor reports.
-    pub(crate) fn show(&self, task: &str, told: Option<&(String, u64, u64)>) {
+    pub fn show(&self, task: &str, told: Option<&(String, u64, u64)>) {
         let step = |word: &str| StepKind::ALL.into_iter().map(StepKind::as_str).find(|step| *step == word);
         let shown =
             told.and_then(|(word, done, total)| Some(Progress { step: step(word)?, done: *done, total: *total }));

@@ -3,12 +3,13 @@
 
 use std::sync::Arc;
 
+use quorate_core::definition::address::hide_credentials;
+use quorate_guardian::Stream;
+use quorate_terraform::events;
+
 use super::mask::Mask;
 use super::processes::OutputKind;
-use crate::definition::address::hide_credentials;
-use crate::guardian::Stream;
-use crate::run::logs::Live;
-use crate::terraform::events;
+use crate::logs::Live;
 
 /// Limit of a line with an event. Longer lines contain the output of a provisioner, and are written as they are.
 const LINE_MAX: usize = 256 * 1024;
@@ -124,8 +125,9 @@ fn text(bytes: &mut Vec<u8>) -> String {
 
 #[cfg(test)]
 mod tests {
+    use quorate_core::task::RunId;
+
     use super::*;
-    use crate::task::RunId;
 
     fn recorded(prints: OutputKind, pieces: &[(Stream, &[u8])]) -> String {
         let live = Arc::new(Live::new("web".into(), RunId::from_u128(0), 1 << 20));

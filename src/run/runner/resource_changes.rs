@@ -2,10 +2,11 @@
 
 use std::sync::{Mutex, PoisonError};
 
+use quorate_core::task::resource_changes::{ResourceChange, ResourceChanges};
+use quorate_core::task::{Outcome, RunKind};
+use quorate_terraform::resource_changes::Collector;
+
 use super::mask::Mask;
-use crate::task::resource_changes::{ResourceChange, ResourceChanges};
-use crate::task::{Outcome, RunKind};
-use crate::terraform::resource_changes::Collector;
 
 /// The resources that one attempt has changed so far. It is empty until Terraform says something about resources.
 #[derive(Debug, Default)]

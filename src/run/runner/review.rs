@@ -3,6 +3,16 @@
 use std::os::unix::ffi::OsStringExt as _;
 use std::path::Path;
 
+use quorate_base::clock;
+use quorate_core::attempt::{self, Outdated, Review, SAVED_BYTES_MAX, SavedPlan, Verdict};
+use quorate_core::hold::{Hold, Reason};
+use quorate_core::plan::TerraformPlan;
+use quorate_core::state::holds::mebibytes;
+use quorate_core::state::parts::{Manifest, PLAIN_MAX};
+use quorate_core::state::{CONTENT_MAX, StateAnswer, WHOLE_MAX};
+use quorate_guardian::Exit;
+use quorate_terraform::PLAN_FILE;
+use quorate_terraform::directory::Directory;
 use tracing::{info, warn};
 
 use super::fingerprint::InputHasher;
@@ -10,18 +20,8 @@ use super::run_context::RunContext;
 use super::stopped::{Stopped, blocking};
 use super::unsaved_state::StateGuard;
 use super::working_dir::{JSON_FILE, os_env};
-use crate::attempt::{self, Outdated, Review, SAVED_BYTES_MAX, SavedPlan, Verdict};
-use crate::clock;
-use crate::guardian::Exit;
-use crate::hold::{Hold, Reason};
-use crate::plan::TerraformPlan;
-use crate::run::plans::Record;
-use crate::run::state::service::ClusterState;
-use crate::state::holds::mebibytes;
-use crate::state::parts::{Manifest, PLAIN_MAX};
-use crate::state::{CONTENT_MAX, StateAnswer, WHOLE_MAX};
-use crate::terraform::directory::Directory;
-use crate::terraform::{self, PLAN_FILE};
+use crate::plans::Record;
+use crate::state::service::ClusterState;
 
 /// The stored part of its text, in bytes.
 const CHANGES_MAX: usize = 4 << 20;
@@ -90,7 +90,7 @@ impl PlanReview<'_> {
     }
 
     /// Keeps the plan in the task's directory for the run of its deployment. Without it that run plans again.
-    pub(super) async fn save_plan(&self, plan: &terraform::Plan) -> Result<(), Stopped> {
+    pub(super) async fn save_plan(&self, plan: &quorate_terraform::Plan) -> Result<(), Stopped> {
         let (run, dir) = (self.run, self.run.dir().to_owned());
         let (task, fingerprint) = (run.start.task.clone(), run.wait_for(self.hasher.fingerprint()).await?);
         let module = run.revision.as_ref().and_then(|revision| revision.id());
@@ -167,7 +167,7 @@ impl PlanReview<'_> {
     /// needs approval, whatever the task says.
     pub(super) async fn decide(
         &self,
-        plan: Option<&terraform::Plan>,
+        plan: Option<&quorate_terraform::Plan>,
         json: Vec<u8>,
         reviewed: Option<Review<'_>>,
         doubt: Option<String>,

@@ -3,28 +3,28 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use quorate_core::definition::spec::TaskSpec;
+use quorate_core::delegation::calls::{Call, Reply};
+use quorate_core::records::REVISION_CONTENT;
+use quorate_core::revision::{Content, Definition, Deploying, Digest, ModuleSnapshot, Order, RevisionId};
+use quorate_core::roster::plain_variables;
+use quorate_core::task::{RunId, Start};
+use quorate_peer::replica::Replica;
 use quorate_proto::codec;
+use quorate_terraform::RequiredProvider;
+use quorate_terraform::revision::{
+    CodeInPlace, Guarded, InstallError, Installation, Placement, Program, Providers, Writing,
+};
 use tracing::{debug, warn};
 
 use super::data_sources::DataSources;
 use super::standby::{Prepared, PreparedTasks};
 use super::stopped::{Stopped, blocking};
-use crate::definition::spec::TaskSpec;
-use crate::delegation::calls::{Call, Reply};
-use crate::peer::replica::Replica;
-use crate::records::REVISION_CONTENT;
-use crate::revision::{Content, Definition, Deploying, Digest, ModuleSnapshot, Order, RevisionId};
-use crate::roster::plain_variables;
-use crate::run::delegation::DelegatedLeases;
-use crate::run::revisions::Copies;
-use crate::task::{RunId, Start};
-use crate::terraform::revision::{
-    CodeInPlace, Guarded, InstallError, Installation, Placement, Program, Providers, Writing,
-};
-use crate::terraform::{self, RequiredProvider};
+use crate::delegation::DelegatedLeases;
+use crate::revisions::Copies;
 
 /// Gives runs their revisions.
-pub(crate) struct RunRevisions {
+pub struct RunRevisions {
     copies: Arc<Copies>,
     leader: Arc<DelegatedLeases>,
     pub(super) replica: Replica,
@@ -80,7 +80,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl RunRevisions {
-    pub(crate) fn new(copies: Arc<Copies>, leader: Arc<DelegatedLeases>, replica: Replica) -> Self {
+    /// Creates a revision installer that reads from this agent's files, the leader and the replicated store.
+    pub fn new(copies: Arc<Copies>, leader: Arc<DelegatedLeases>, replica: Replica) -> Self {
         Self { copies, leader, replica, prepared: PreparedTasks::default(), data_sources: DataSources::default() }
     }
 
@@ -90,7 +91,8 @@ impl RunRevisions {
         if start.spec.module().is_none() {
             return Ok(None);
         }
-        let (order, content) = answer(self.leader.ask_revision(start.run, crate::attempt::takes_edits(start)).await)?;
+        let (order, content) =
+            answer(self.leader.ask_revision(start.run, quorate_core::attempt::takes_edits(start)).await)?;
         let Some(order) = order else { return Ok(None) };
         let order: Order = serde_json::from_slice(&order).map_err(|_| unreadable())?;
         let revision = order.module().ok_or_else(unreadable)?;
@@ -98,7 +100,7 @@ impl RunRevisions {
         if content.is_none() && Digest::of(&plain_variables(&start.spec)) != revision.variables {
             content = Some(fetch(&self.leader, start.run, revision.id()).await?);
         }
-        let (spec, pinned) = crate::roster::pin(&start.spec, revision, content.as_ref());
+        let (spec, pinned) = quorate_core::roster::pin(&start.spec, revision, content.as_ref());
         let spec = Arc::new(spec);
         let prepared = self.prepared.get(&start.task).filter(|it| it.revision.providers == revision.providers);
         let prepared = Prepared::if_intact(prepared).await;
@@ -119,7 +121,7 @@ impl RunRevisions {
 
 impl RunRevision {
     /// Gives the providers the version constraints of the revision.
-    pub(super) fn constrain(&self, settings: &mut terraform::Settings) {
+    pub(super) fn constrain(&self, settings: &mut quorate_terraform::Settings) {
         constrain(&self.definition, settings);
     }
 
@@ -369,7 +371,7 @@ impl RunRevision {
 }
 
 /// Gives the providers the version constraints of a definition.
-pub(super) fn constrain(definition: &Definition, settings: &mut terraform::Settings) {
+pub(super) fn constrain(definition: &Definition, settings: &mut quorate_terraform::Settings) {
     for (name, (source, version)) in definition.providers.clone() {
         if source.is_some() || version.is_some() {
             settings.required_providers.insert(name, RequiredProvider { source, version });

@@ -7,6 +7,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use quorate_base::clock;
+use quorate_core::state::Token;
+use quorate_core::task::{RunKind, Start};
+use quorate_guardian::{Cause, Exit, RunKey, Spawn};
 use quorate_proto::MemberId;
 use tracing::{debug, warn};
 
@@ -19,12 +23,8 @@ use super::resource_changes::ChangedResources;
 use super::revision::RunRevision;
 use super::secrets::RunSecrets;
 use super::stopped::{Stopped, blocking};
-use crate::clock;
-use crate::guardian::{Cause, Exit, RunKey, Spawn};
-use crate::run::logs::{Live, Logs};
-use crate::run::traces::{Span, Traces};
-use crate::state::Token;
-use crate::task::{RunKind, Start};
+use crate::logs::{Live, Logs};
+use crate::traces::{Span, Traces};
 
 /// One attempt, from the moment at which its revision and its secrets are known.
 pub(super) struct RunContext<'a> {
@@ -49,7 +49,7 @@ pub(super) struct RunContext<'a> {
 
 impl RunContext<'_> {
     /// The part of the run in a deployment.
-    pub(super) fn deploying(&self) -> Option<crate::revision::Deploying> {
+    pub(super) fn deploying(&self) -> Option<quorate_core::revision::Deploying> {
         self.revision.as_ref()?.deploying()
     }
 

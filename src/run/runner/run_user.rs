@@ -10,10 +10,9 @@ use std::os::fd::AsFd;
 use std::path::Path;
 
 use nix::unistd::{self, Gid, Group, Uid};
+use quorate_core::definition::spec::RunAs;
+use quorate_guardian::User;
 use rustix::fs::{Mode, OFlags};
-
-use crate::definition::spec::RunAs;
-use crate::guardian::User;
 
 /// Limit of entries in a task's directory and below it. A directory with more entries does not belong to a task.
 const ENTRIES_MAX: usize = 1_000_000;
@@ -22,7 +21,7 @@ const DEPTH_MAX: usize = 64;
 
 /// A user of this machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct RunUser {
+pub struct RunUser {
     /// The ids, for the guardian.
     pub(super) user: User,
     /// The name of the user, or the number if there is no name.
@@ -33,7 +32,7 @@ pub(crate) struct RunUser {
 
 impl RunUser {
     /// Finds the user in the system. The error is for people.
-    pub(crate) fn find(run_as: &RunAs) -> Result<Self, String> {
+    pub fn find(run_as: &RunAs) -> Result<Self, String> {
         let failed = |why: String| format!("run_as {run_as:?}: {why}", run_as = run_as.to_string());
         if !rustix::process::geteuid().is_root() {
             return Err(failed("only an agent that runs as root can start runs as another user".to_owned()));

@@ -8,25 +8,26 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::sync::Arc;
 
+use quorate_base::secret::{credentials_of, is_secret_name};
+use quorate_core::definition::spec::{Inherit, Limits, RunEnv, TaskSpec, TerraformWork, Work};
+use quorate_core::task::Start;
+use quorate_guardian::{Bounds, Launch, run_env};
+use quorate_source::vault::Lease;
+use quorate_terraform::literal;
+use quorate_terraform::template::RunTexts;
+
 use super::interruption::Interruption;
 use super::mask::Mask;
 use super::revision::RunRevision;
 use super::run_user::RunUser;
 use super::stopped::Stopped;
-use crate::definition::spec::{Inherit, Limits, RunEnv, TaskSpec, TerraformWork, Work};
-use crate::guardian::{Bounds, Launch, run_env};
-use crate::run::{RunLeases, RunValues, Secrets};
-use crate::secret::{credentials_of, is_secret_name};
-use crate::source::vault::Lease;
-use crate::task::Start;
-use crate::terraform::template::RunTexts;
-use crate::terraform::{self, literal};
+use crate::{RunLeases, RunValues, Secrets};
 
 /// The secrets of one run.
 #[derive(Debug)]
 pub(super) struct RunSecrets {
     /// The driver's settings, with all values of the task's providers and of the backend.
-    pub(super) settings: terraform::Settings,
+    pub(super) settings: quorate_terraform::Settings,
     /// The task, with the values of all its variables.
     pub(super) spec: TaskSpec,
     /// The environment variables to set.
@@ -102,15 +103,15 @@ impl RunSecrets {
 
 /// The environment and the secrets of this agent, from which runs get theirs.
 #[derive(Clone)]
-pub(crate) struct Environment {
+pub struct Environment {
     /// The variables of the agent. Runs inherit them as far as they may.
-    pub(crate) own: Vec<(OsString, OsString)>,
+    pub own: Vec<(OsString, OsString)>,
     /// Names of variables with the agent's own secrets. A run gets them only if its configuration names them.
-    pub(crate) own_secrets: BTreeSet<String>,
+    pub own_secrets: BTreeSet<String>,
     /// The variables that the operator sets for all runs.
-    pub(crate) run_env: RunEnv,
+    pub run_env: RunEnv,
     /// Fills in the secrets of runs from files, the environment and Vault.
-    pub(crate) fill_in: Arc<dyn Secrets>,
+    pub fill_in: Arc<dyn Secrets>,
 }
 
 impl Environment {
@@ -149,11 +150,11 @@ impl Environment {
         // are left out.
         let base = self.of_run(&secrets.spec, secrets).into_iter();
         let base = base.filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?)));
-        let mut env = terraform::env::env_for(&secrets.settings, work, &secrets.spec.working_dir, state, base);
+        let mut env = quorate_terraform::env::env_for(&secrets.settings, work, &secrets.spec.working_dir, state, base);
         // Variables that the operator sets for runs are never left out, and replace others of the same name.
         env.retain(|(name, _)| !secrets.set.contains_key(name));
         env.extend(secrets.set.clone());
-        terraform::location::name_task_in_env(&mut env, &secrets.spec.name);
+        quorate_terraform::location::name_task_in_env(&mut env, &secrets.spec.name);
         env
     }
 
@@ -161,19 +162,20 @@ impl Environment {
     pub(super) async fn read_for_init(
         &self,
         spec: &TaskSpec,
-        settings: &terraform::Settings,
+        settings: &quorate_terraform::Settings,
     ) -> Result<Arc<RunSecrets>, Stopped> {
         let RunTexts { task, settings, set, .. } = self.texts(spec, settings);
         let is_needed = |(name, text): &(String, String)| {
             ["TF_TOKEN_", "TF_CLI_", "GIT_", "SSH_", "SSL_"].iter().any(|start| name.starts_with(start))
                 || name.to_ascii_uppercase().ends_with("_PROXY")
-                || !terraform::template::is_template_variable(text)
+                || !quorate_terraform::template::is_template_variable(text)
         };
         let set = settings.providers.into_iter().flat_map(|it| it.task_env).chain(set).filter(is_needed).collect();
         let values = self.fill_in.fill(&RunTexts { task, set, ..RunTexts::default() }).await;
         let RunValues { filled, leases, .. } = values.map_err(Stopped::Failed)?;
         let required_providers = settings.required_providers;
-        let (spec, settings) = unfilled(spec, &terraform::Settings { required_providers, ..Default::default() });
+        let (spec, settings) =
+            unfilled(spec, &quorate_terraform::Settings { required_providers, ..Default::default() });
         let (set, mut secrets) = (filled.texts.set, filled.secrets);
         secrets.extend(named_secrets(&settings, &set));
         let (mask, account) = (Mask::of(&secrets).map_err(Stopped::failed)?, account_of(&spec).await?);
@@ -184,7 +186,7 @@ impl Environment {
     pub(super) async fn read_secrets(
         &self,
         start: &Start,
-        settings: &terraform::Settings,
+        settings: &quorate_terraform::Settings,
         revision: Option<&RunRevision>,
         interruption: &Interruption,
     ) -> Result<Arc<RunSecrets>, Stopped> {
@@ -226,7 +228,7 @@ impl Environment {
     ) -> Result<(RunSecrets, impl Send + Sync + use<>), Stopped> {
         let run_as = spec.run.run_as.clone();
         let account = super::stopped::blocking(move || run_as.as_ref().map(RunUser::find).transpose()).await?;
-        let texts = self.texts(spec, &terraform::Settings::default());
+        let texts = self.texts(spec, &quorate_terraform::Settings::default());
         let values = self
             .fill_in
             .fill(&texts)
@@ -239,14 +241,14 @@ impl Environment {
     }
 
     /// All texts of a run that may be templates.
-    pub(super) fn texts(&self, spec: &TaskSpec, settings: &terraform::Settings) -> RunTexts {
+    pub(super) fn texts(&self, spec: &TaskSpec, settings: &quorate_terraform::Settings) -> RunTexts {
         let (settings, variables) = match &spec.work {
-            Work::Command { .. } => (terraform::Settings::default(), BTreeMap::new()),
+            Work::Command { .. } => (quorate_terraform::Settings::default(), BTreeMap::new()),
             Work::Terraform(work) => {
                 let mut settings = settings.clone();
                 settings.providers.retain(|provider| work.providers.contains(&provider.id()));
                 if let Some(backend) = &mut settings.backend {
-                    terraform::location::name_task_in_backend(backend, &spec.name);
+                    quorate_terraform::location::name_task_in_backend(backend, &spec.name);
                 }
                 (settings, work.variables.clone())
             }
@@ -265,7 +267,10 @@ async fn account_of(spec: &TaskSpec) -> Result<Option<RunUser>, Stopped> {
 }
 
 /// The task and the settings as far as they are known without reading secrets. The values of templates are missing.
-pub(super) fn unfilled(spec: &TaskSpec, settings: &terraform::Settings) -> (TaskSpec, terraform::Settings) {
+pub(super) fn unfilled(
+    spec: &TaskSpec,
+    settings: &quorate_terraform::Settings,
+) -> (TaskSpec, quorate_terraform::Settings) {
     let mut spec = spec.clone();
     let mut texts = RunTexts { settings: settings.clone(), ..RunTexts::default() };
     if let Work::Terraform(work) = &mut spec.work {
@@ -295,7 +300,7 @@ async fn leaves(texts: Vec<String>) -> Result<Vec<String>, Stopped> {
 
 /// The values that are written in the configuration under a name such as `password` or `AWS_SECRET_ACCESS_KEY`, and
 /// the credentials in its addresses.
-fn named_secrets(settings: &terraform::Settings, set: &BTreeMap<String, String>) -> Vec<String> {
+fn named_secrets(settings: &quorate_terraform::Settings, set: &BTreeMap<String, String>) -> Vec<String> {
     let variables = settings.providers.iter().flat_map(|provider| &provider.task_env).chain(set);
     let secrets = |name: &str, text: &String| {
         let in_address =

@@ -6,13 +6,13 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use quorate_core::task::Start;
+use quorate_terraform::directory::real_path;
+use quorate_terraform::revision::scratch;
 use tracing::warn;
 
 use super::machine;
 use super::stopped::{Stopped, blocking};
-use crate::task::Start;
-use crate::terraform::directory::real_path;
-use crate::terraform::revision::scratch;
 
 /// Copies the task directory, and returns the run with the copy as its directory. `working_dir` is the agent's.
 pub(super) async fn enter(start: &Start, working_dir: &Path) -> Result<Box<Start>, Stopped> {

@@ -11,21 +11,21 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use quorate_core::coordinator::BlockedTasks;
+use quorate_core::definition::address::hide_credentials;
+use quorate_core::definition::spec::{Executor, TaskSpec};
+use quorate_core::revision::{Definition, ModuleSnapshot};
+use quorate_core::roster::{self, TaskRevision};
+use quorate_core::task::TaskName;
+use quorate_report::health::{Findings, StandbyReport};
+use quorate_terraform::revision::{ProviderStore, Providers, remove_all};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::{debug, info, warn};
 
 use self::preparation::{Preparation, PrepareError};
 use super::Runner;
-use crate::coordinator::BlockedTasks;
-use crate::definition::address::hide_credentials;
-use crate::definition::spec::{Executor, TaskSpec};
-use crate::report::health::{Findings, StandbyReport};
-use crate::revision::{Definition, ModuleSnapshot};
-use crate::roster::{self, TaskRevision};
-use crate::run::revisions::Contents;
-use crate::task::TaskName;
-use crate::terraform::revision::{ProviderStore, Providers, remove_all};
+use crate::revisions::Contents;
 
 /// The interval at which new revisions are looked for.
 const POLL_PERIOD: Duration = Duration::from_secs(1);
@@ -66,13 +66,15 @@ impl PreparedTasks {
 }
 
 /// Keeps the modules and providers of all tasks ready, and repairs them.
-pub(crate) struct Standby {
-    pub(crate) runner: Arc<Runner>,
-    pub(crate) contents: Arc<Contents>,
+pub struct Standby {
+    /// Runs the preparation steps.
+    pub runner: Arc<Runner>,
+    /// Provides the module files of revisions.
+    pub contents: Arc<Contents>,
     /// It has a directory for each task, and the providers.
-    pub(crate) dir: PathBuf,
+    pub dir: PathBuf,
     /// This agent as one of the members that execute runs. `None`: the leader executes all.
-    pub(crate) executor: Option<Executor>,
+    pub executor: Option<Executor>,
 }
 
 /// A revision as this agent would run it.
@@ -96,7 +98,7 @@ struct Entry {
 
 impl Standby {
     /// Works until the agent ends, and reports to `findings`.
-    pub(crate) async fn run(self, findings: watch::Sender<Findings>) {
+    pub async fn run(self, findings: watch::Sender<Findings>) {
         let mut tasks = BTreeMap::new();
         let mut has_leftovers = false;
         while !findings.is_closed() {

@@ -4,32 +4,34 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use quorate_core::journal;
+use quorate_core::state::{self, Token};
 use quorate_proto::codec;
+use quorate_terraform::{Backend, Chosen, ConsulAccess, DefaultBackend, backend, backend_http};
 use tokio::sync::watch;
 
 use super::run_context::RunContext;
 use super::stopped::Stopped;
-use crate::journal;
-use crate::run::Secrets;
-use crate::run::state::RunCredentials;
-use crate::run::state::service::ClusterState;
-use crate::state::{self, Token};
-use crate::terraform::{Backend, Chosen, ConsulAccess, DefaultBackend, backend, backend_http};
+use crate::Secrets;
+use crate::state::RunCredentials;
+use crate::state::service::ClusterState;
 
 /// Access to Terraform's state for runs.
-pub(crate) struct StateAccess {
+pub struct StateAccess {
     /// Whether the cluster keeps the state of tasks that configure no backend.
-    pub(crate) kept: bool,
+    pub kept: bool,
     /// Whether there are other agents.
-    pub(crate) clustered: bool,
-    pub(crate) credentials: RunCredentials,
+    pub clustered: bool,
+    /// The credentials with which runs authenticate to the state backend.
+    pub credentials: RunCredentials,
     /// The address of the listener for runs, when it is ready.
-    pub(crate) address: watch::Receiver<Option<SocketAddr>>,
-    pub(crate) service: Arc<ClusterState>,
+    pub address: watch::Receiver<Option<SocketAddr>>,
+    /// The Terraform state that the cluster stores.
+    pub service: Arc<ClusterState>,
     /// The settings for the backend `consul`.
-    pub(crate) consul: Option<ConsulAccess>,
+    pub consul: Option<ConsulAccess>,
     /// Has the present credentials for Consul.
-    pub(crate) secrets: Arc<dyn Secrets>,
+    pub secrets: Arc<dyn Secrets>,
 }
 
 /// The access of one run to its state in the cluster. It ends when this is dropped.

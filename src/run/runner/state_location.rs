@@ -2,12 +2,12 @@
 
 use std::sync::PoisonError;
 
+use quorate_core::state::StateFile;
+use quorate_terraform::StepKind;
 use tracing::debug;
 
 use super::state_migration::{Migration, StateMigration};
 use super::stopped::Stopped;
-use crate::state::StateFile;
-use crate::terraform::StepKind;
 
 /// Keeps the cluster's record current during the steps of a run.
 #[derive(Clone, Copy)]

@@ -1,16 +1,16 @@
 //! Surrounds each process that may lock a state in a configured backend. It releases the lock of a lost run, which
-//! [`crate::workspace::usage`] recognises, and names the holder of any other.
+//! [`quorate_core::workspace::usage`] recognises, and names the holder of any other.
 
 use nix::unistd::{Uid, User};
+use quorate_base::clock;
+use quorate_core::workspace::usage::{LockAdvice, Usage};
+use quorate_guardian::Exit;
+use quorate_terraform::state_lock::{Lock, LockError, advice_for_pg};
 use tracing::{debug, info};
 
 use super::processes::ProcessResult;
 use super::stopped::Stopped;
 use super::working_dir::WorkingDir;
-use crate::clock;
-use crate::guardian::Exit;
-use crate::terraform::state_lock::{Lock, LockError, advice_for_pg};
-use crate::workspace::usage::{LockAdvice, Usage};
 
 /// The lock of the state, for one step or command.
 pub(super) struct StateLock<'a> {

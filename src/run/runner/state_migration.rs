@@ -1,14 +1,21 @@
 //! Copies the state of a task to its backend before a run, from the place that `state_search` has found.
 //!
 //! The found state is stored in the backend of the task, by Terraform if that is not the cluster
-//! ([`crate::terraform::last_backend`]). When a run has taken a state out of the cluster, it deletes the current
+//! ([`quorate_terraform::last_backend`]). When a run has taken a state out of the cluster, it deletes the current
 //! version there, so that no agent uses the old state later. The older versions stay. A run that changes nothing moves
 //! nothing: it works with a copy in a file.
 //!
 //! `state pull` prints and `state push` reads plain text, but the cluster stores what a run sends. So OpenTofu encrypts a
 //! state before it moves in, and decrypts it before it moves out, each time by way of a file.
 
+use quorate_core::state::{Caller, Content, Request, StateAnswer, StateCall, StateFile, StateService as _, Summary};
+use quorate_core::task::Start;
+use quorate_core::workspace::search::Place;
+use quorate_core::workspace::{Access, Location};
+use quorate_guardian::Exit;
 use quorate_proto::hex;
+use quorate_terraform::binary::Kind;
+use quorate_terraform::{Backend, StepKind, last_backend, location, steps};
 use tracing::{info, warn};
 
 use super::run_context::RunContext;
@@ -16,13 +23,6 @@ use super::state_access::StateAccess;
 use super::state_search::StateSearch;
 use super::stopped::{Stopped, blocking};
 use super::working_dir::WorkingDir;
-use crate::guardian::Exit;
-use crate::state::{Caller, Content, Request, StateAnswer, StateCall, StateFile, StateService as _, Summary};
-use crate::task::Start;
-use crate::terraform::binary::Kind;
-use crate::terraform::{Backend, StepKind, last_backend, location, steps};
-use crate::workspace::search::Place;
-use crate::workspace::{Access, Location};
 
 /// A state, and where it was found.
 pub(super) type Found = (Vec<u8>, Place);
@@ -31,7 +31,7 @@ pub(super) type Found = (Vec<u8>, Place);
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Migration {
     pub(super) origin: Option<Place>,
-    /// Terraform stores it after `init`, with [`crate::terraform::Run::with_earlier_state`].
+    /// Terraform stores it after `init`, with [`quorate_terraform::Run::with_earlier_state`].
     pub(super) is_pushed: bool,
     /// The steps use a copy of the state in a file, not the backend of the task.
     pub(super) is_copy: bool,

@@ -3,15 +3,16 @@
 
 use std::path::PathBuf;
 
+use quorate_core::state::{StateFile, rename};
+use quorate_core::task::Outcome;
+use quorate_core::task::manual::{ManualResult, ManualRun};
+use quorate_guardian::Exit;
+use quorate_terraform::directory::Directory;
+use quorate_terraform::last_backend;
+use quorate_terraform::steps::EARLIER_FILE;
+
 use super::stopped::{Stopped, blocking};
 use super::working_dir::WorkingDir;
-use crate::guardian::Exit;
-use crate::state::{StateFile, rename};
-use crate::task::Outcome;
-use crate::task::manual::{ManualResult, ManualRun};
-use crate::terraform::directory::Directory;
-use crate::terraform::last_backend;
-use crate::terraform::steps::EARLIER_FILE;
 
 /// The file of a workspace of the backend `local`, and its name after the move.
 const LOCAL_FILE: (&str, &str) = ("terraform.tfstate", "terraform.tfstate.moved");

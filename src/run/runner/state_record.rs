@@ -1,13 +1,14 @@
-//! The cluster's record of a state ([`crate::workspace`]) during one run.
+//! The cluster's record of a state ([`quorate_core::workspace`]) during one run.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use quorate_core::task::Start;
+use quorate_core::workspace::Workspace;
+use quorate_core::workspace::usage::{Claim, Usage};
+
 use super::run_context::RunContext;
 use super::stopped::Stopped;
-use crate::task::Start;
-use crate::workspace::Workspace;
-use crate::workspace::usage::{Claim, Usage};
 
 /// The longest wait for a change of the usage. It is also stored after a cancellation, which ends no wait any more.
 const USAGE_TIMEOUT: Duration = Duration::from_secs(5);

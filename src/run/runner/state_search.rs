@@ -2,21 +2,23 @@
 
 use std::collections::BTreeMap;
 
+use quorate_core::definition::address::hide_credentials;
+use quorate_core::hold::{Hold, Reason};
+use quorate_core::state::{StateFile, Summary, rename};
+use quorate_core::task::RunKind;
+use quorate_core::workspace::Workspace;
+use quorate_core::workspace::search::{
+    self, Decision, Difference, Doubt, Failure, Found, InCluster, LastInit, Place, Places,
+};
+use quorate_core::workspace::usage::Claim;
+use quorate_terraform::location::TASK_PLACEHOLDER;
+use quorate_terraform::{Backend, Chosen, DefaultBackend, StepKind, backend, backend_http, last_backend, location};
 use tracing::warn;
 
 use super::run_context::RunContext;
 use super::state_migration::{Migration, StateMigration, run_name};
 use super::stopped::{Stopped, blocking};
 use super::unsaved_state::StateGuard;
-use crate::definition::address::hide_credentials;
-use crate::hold::{Hold, Reason};
-use crate::state::{StateFile, Summary, rename};
-use crate::task::RunKind;
-use crate::terraform::location::TASK_PLACEHOLDER;
-use crate::terraform::{Backend, Chosen, DefaultBackend, StepKind, backend, backend_http, last_backend, location};
-use crate::workspace::Workspace;
-use crate::workspace::search::{self, Decision, Difference, Doubt, Failure, Found, InCluster, LastInit, Place, Places};
-use crate::workspace::usage::Claim;
 
 /// The search of one run.
 pub(super) struct StateSearch<'a> {

@@ -1,5 +1,11 @@
-//! Carries out the steps that [`terraform::Run`] decides on, from `init` to the handlers.
+//! Carries out the steps that [`quorate_terraform::Run`] decides on, from `init` to the handlers.
 
+use quorate_core::attempt::{self, Review, SavedPlan};
+use quorate_core::coordinator::{Plan, TrialResult};
+use quorate_core::revision::Deploying;
+use quorate_core::task::{Outcome, RunKind};
+use quorate_terraform::drift::PlanInputs;
+use quorate_terraform::{Action, StepKind, initialised};
 use tracing::{debug, warn};
 
 use super::fingerprint::InputHasher;
@@ -10,12 +16,6 @@ use super::state_location::StateLocation;
 use super::state_migration::{Migration, StateMigration};
 use super::stopped::Stopped;
 use super::working_dir::{WorkingDir, exit_of};
-use crate::attempt::{self, Review, SavedPlan};
-use crate::coordinator::{Plan, TrialResult};
-use crate::revision::Deploying;
-use crate::task::{Outcome, RunKind};
-use crate::terraform::drift::PlanInputs;
-use crate::terraform::{self, Action, StepKind, initialised};
 
 /// It stands at the end of a plan, where a person decides.
 const CUT_WARNING: &str =
@@ -139,9 +139,9 @@ impl Steps<'_> {
         if start.spec.run.review.policy.is_empty() {
             return Ok(());
         }
-        let step = terraform::steps::step(&workspace.binary, &start.task, StepKind::ShowPlan);
+        let step = quorate_terraform::steps::step(&workspace.binary, &start.task, StepKind::ShowPlan);
         let ended = workspace.step(step, &workspace.env, &mut json).await?;
-        if exit_of(&ended) != terraform::Exit::Code(0) {
+        if exit_of(&ended) != quorate_terraform::Exit::Code(0) {
             let said = String::from_utf8_lossy(&ended.stderr);
             return Err(Stopped::Failed(format!("the plan cannot be read for the policy: {}\n\n{said}", ended.exit)));
         }
@@ -151,7 +151,7 @@ impl Steps<'_> {
     /// Tells `steps` what becomes of their plan. Returns the description of a plan that waits.
     async fn decide(
         &self,
-        steps: &mut terraform::Run,
+        steps: &mut quorate_terraform::Run,
         json: Vec<u8>,
         reviewed: Option<Review<'_>>,
     ) -> Result<Option<String>, Stopped> {
@@ -184,7 +184,7 @@ impl Steps<'_> {
         migration: Migration,
         kind: RunKind,
         reviewed: Option<Review<'_>>,
-    ) -> Result<terraform::Run, Stopped> {
+    ) -> Result<quorate_terraform::Run, Stopped> {
         let (workspace, run) = (self.workspace, self.workspace.run);
         let init_needed = migration.init_needed || !workspace.skips_init().await?;
         let mut steps = workspace.steps(init_needed, migration.is_copy);
@@ -210,7 +210,12 @@ impl Steps<'_> {
     }
 
     /// Runs one step, and tells `steps` its result.
-    async fn exec(&self, steps: &mut terraform::Run, step: terraform::Step, json: &mut Vec<u8>) -> Result<(), Stopped> {
+    async fn exec(
+        &self,
+        steps: &mut quorate_terraform::Run,
+        step: quorate_terraform::Step,
+        json: &mut Vec<u8>,
+    ) -> Result<(), Stopped> {
         let prints_json = step.kind == StepKind::ShowPlan;
         let prints_plan = matches!(step.kind, StepKind::Plan | StepKind::SavePlan) && !step.events;
         let mut ended = self.workspace.step(step, &self.workspace.env, json).await?;
@@ -219,7 +224,7 @@ impl Steps<'_> {
         }
         let was_stale = steps.stale().is_some();
         let exit = exit_of(&ended);
-        let stdout = if prints_json && exit == terraform::Exit::Code(0) { &*json } else { &ended.stdout };
+        let stdout = if prints_json && exit == quorate_terraform::Exit::Code(0) { &*json } else { &ended.stdout };
         steps.handle_exit(exit, stdout, &ended.stderr);
         if let Some(why) = steps.stale().filter(|_| !was_stale) {
             self.review.note_outdated(why.lines().next().unwrap_or_default());

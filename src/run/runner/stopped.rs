@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use crate::task::Outcome;
+use quorate_core::task::Outcome;
 
 /// Why a process did not end by itself.
 #[derive(Debug, Clone)]

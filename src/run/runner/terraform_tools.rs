@@ -3,23 +3,23 @@
 use std::ffi::OsString;
 use std::path::PathBuf;
 
+use quorate_core::attempt::SavedPlans;
+use quorate_terraform::binary::{self, BinaryError};
 use tokio::sync::{Mutex, OnceCell};
 use tracing::{info, warn};
 
 use super::directory_locks::{DirectoryLocks, KeyedLocks};
 use super::revision::RunRevisions;
-use crate::attempt::SavedPlans;
-use crate::terraform;
-use crate::terraform::binary::{self, BinaryError};
 
 /// The program, settings and locks that all runs of modules share.
-pub(crate) struct TerraformTools {
-    pub(crate) settings: terraform::Settings,
+pub struct TerraformTools {
+    /// The Terraform driver's settings.
+    pub settings: quorate_terraform::Settings,
     /// The program, once a run has needed it.
-    binary: OnceCell<terraform::Binary>,
+    binary: OnceCell<quorate_terraform::Binary>,
     /// The caches of providers. Tasks with the same cache initialise one after the other.
-    pub(super) caches: terraform::Caches,
-    pub(super) called: terraform::handler::Called,
+    pub(super) caches: quorate_terraform::Caches,
+    pub(super) called: quorate_terraform::handler::Called,
     /// Whoever uses the directory of a module holds its lock.
     pub(super) directories: DirectoryLocks,
     /// Runs with one URL of the backend `http` take turns, if the cluster does not know its owner.
@@ -30,12 +30,12 @@ pub(crate) struct TerraformTools {
 
 impl TerraformTools {
     /// Before the first run.
-    pub(crate) fn new(settings: terraform::Settings, revisions: RunRevisions) -> Self {
+    pub fn new(settings: quorate_terraform::Settings, revisions: RunRevisions) -> Self {
         Self {
             settings,
             binary: OnceCell::new(),
-            caches: terraform::Caches::default(),
-            called: terraform::handler::Called::default(),
+            caches: quorate_terraform::Caches::default(),
+            called: quorate_terraform::handler::Called::default(),
             directories: DirectoryLocks::default(),
             state_urls: KeyedLocks::default(),
             revisions,
@@ -44,22 +44,21 @@ impl TerraformTools {
     }
 
     /// The program, if this agent has looked for it.
-    pub(crate) fn found(&self) -> Option<terraform::Binary> {
+    pub fn found(&self) -> Option<quorate_terraform::Binary> {
         self.binary.get().cloned()
     }
 
     /// Checks that the program of the next run works, and returns its path. The error is for people.
-    pub(crate) async fn check(
-        &self,
-        environment: &[(OsString, OsString)],
-        may_download: bool,
-    ) -> Result<PathBuf, String> {
+    pub async fn check(&self, environment: &[(OsString, OsString)], may_download: bool) -> Result<PathBuf, String> {
         let failed = |error: BinaryError| error.to_string();
         if let Some(known) = self.binary.get() {
             if may_download {
                 binary::restore(known, environment, &self.settings).await.map_err(failed)?;
             }
-            let settings = terraform::Settings { path: Some(known.path.clone()), ..terraform::Settings::default() };
+            let settings = quorate_terraform::Settings {
+                path: Some(known.path.clone()),
+                ..quorate_terraform::Settings::default()
+            };
             return binary::find(&settings, "").await.map(|found| found.path).map_err(failed);
         }
         if !may_download {
@@ -70,7 +69,10 @@ impl TerraformTools {
     }
 
     /// The program. The first call finds or installs it, with this environment of the agent.
-    pub(super) async fn binary(&self, environment: &[(OsString, OsString)]) -> Result<terraform::Binary, BinaryError> {
+    pub(super) async fn binary(
+        &self,
+        environment: &[(OsString, OsString)],
+    ) -> Result<quorate_terraform::Binary, BinaryError> {
         let find = || async {
             let found = binary::find_or_install_in(environment, &self.settings).await?;
             info!(program = %found.path.display(), version = %found.version, "found {}", found.kind);

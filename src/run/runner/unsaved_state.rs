@@ -6,23 +6,23 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
 
+use quorate_core::definition::spec::{TaskSpec, Work};
+use quorate_core::hold::{Hold, Reason, dismiss_command};
+use quorate_core::journal;
+use quorate_core::state::{Caller, Request, StateAnswer, StateCall, StateService, quoted};
+use quorate_core::task::ObstacleKind;
+use quorate_guardian::Exit;
 use quorate_proto::{MemberId, hex};
+use quorate_terraform::backend_http::{self, ERRORED};
+use quorate_terraform::directory::Directory;
+use quorate_terraform::{StepKind, steps};
 use tokio::task::spawn_blocking;
 
 use super::run_context::RunContext;
 use super::stopped::Stopped;
 use super::working_dir::WorkingDir;
-use crate::definition::spec::{TaskSpec, Work};
-use crate::guardian::Exit;
-use crate::hold::{Hold, Reason, dismiss_command};
-use crate::journal;
-use crate::run::state::service::ClusterState;
-use crate::run::state::unsaved::{Delivery, RETRY_PAUSE, UnsavedState};
-use crate::state::{Caller, Request, StateAnswer, StateCall, StateService, quoted};
-use crate::task::ObstacleKind;
-use crate::terraform::backend_http::{self, ERRORED};
-use crate::terraform::directory::Directory;
-use crate::terraform::{StepKind, steps};
+use crate::state::service::ClusterState;
+use crate::state::unsaved::{Delivery, RETRY_PAUSE, UnsavedState};
 
 /// The pauses before the attempts to push a state to a configured backend, which has just failed.
 const PUSH_PAUSES: [Duration; 3] = [Duration::ZERO, Duration::from_secs(3), Duration::from_secs(10)];

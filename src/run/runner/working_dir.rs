@@ -6,6 +6,14 @@ use std::io::{self, Write as _};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use quorate_core::state::CONTENT_MAX;
+use quorate_core::state::holds::mebibytes;
+use quorate_core::task::RunKind;
+use quorate_core::task::plan_filter::PlanFilter;
+use quorate_guardian::{Exit, Spawn, Stream};
+use quorate_terraform::directory::Directory;
+use quorate_terraform::revision::{CodeInPlace, Program, Providers};
+use quorate_terraform::{Chosen, StepKind, initialised, last_backend};
 use tracing::debug;
 
 use super::processes::{OutputKind, ProcessResult, end_span, join_trace};
@@ -16,14 +24,6 @@ use super::state_lock::{Next, StateLock};
 use super::state_record::RunRecord;
 use super::stopped::{Stopped, blocking};
 use super::terraform_tools::TerraformTools;
-use crate::guardian::{Exit, Spawn, Stream};
-use crate::state::CONTENT_MAX;
-use crate::state::holds::mebibytes;
-use crate::task::RunKind;
-use crate::task::plan_filter::PlanFilter;
-use crate::terraform::directory::Directory;
-use crate::terraform::revision::{CodeInPlace, Program, Providers};
-use crate::terraform::{self, Chosen, StepKind, initialised, last_backend};
 
 /// The JSON of a plan is kept whole up to this size, which the guardian can pass to a policy.
 const JSON_MAX: usize = 7 << 20;
@@ -38,10 +38,10 @@ pub(super) struct WorkingDir<'a> {
     pub(super) state: Chosen,
     /// `None`: another backend than the cluster has the state.
     pub(super) in_cluster: Option<OpenState<'a>>,
-    pub(super) binary: terraform::Binary,
+    pub(super) binary: quorate_terraform::Binary,
     pub(super) program: Program,
     pub(super) env: Vec<(String, String)>,
-    pub(super) handlers: Vec<terraform::handler::Handler>,
+    pub(super) handlers: Vec<quorate_terraform::handler::Handler>,
     pub(super) is_initialised: bool,
     /// An apply was killed, so the state may lack what it has made.
     pub(super) has_lost_apply: AtomicBool,
@@ -55,8 +55,8 @@ impl WorkingDir<'_> {
     }
 
     /// What decides the next step. `is_copy`: the steps use a copy of the state in a file.
-    pub(super) fn steps(&self, init_needed: bool, is_copy: bool) -> terraform::Run {
-        let steps = terraform::Run::new(self.binary.clone(), &self.run.start.task, init_needed);
+    pub(super) fn steps(&self, init_needed: bool, is_copy: bool) -> quorate_terraform::Run {
+        let steps = quorate_terraform::Run::new(self.binary.clone(), &self.run.start.task, init_needed);
         let steps = steps.hiding(Arc::new(self.run.mask().clone()));
         if !self.state.has_workspaces() || is_copy { steps.without_workspaces() } else { steps }
     }
@@ -65,7 +65,7 @@ impl WorkingDir<'_> {
     /// step that has read another module interrupts the run. `printed` gets the output of a step that prints data.
     pub(super) async fn step(
         &self,
-        step: terraform::Step,
+        step: quorate_terraform::Step,
         env: &[(String, String)],
         printed: &mut Vec<u8>,
     ) -> Result<ProcessResult, Stopped> {
@@ -110,7 +110,7 @@ impl WorkingDir<'_> {
     /// Runs a step, and repeats it after releasing a stale lock of the state or an outdated version of a provider.
     async fn step_with_repairs(
         &self,
-        mut step: terraform::Step,
+        mut step: quorate_terraform::Step,
         env: &[(String, String)],
         printed: &mut Vec<u8>,
     ) -> Result<ProcessResult, Stopped> {
@@ -141,7 +141,7 @@ impl WorkingDir<'_> {
     /// Runs a step, and repeats an `init` that an outdated provider version has stopped.
     async fn step_with_provider_repair(
         &self,
-        step: terraform::Step,
+        step: quorate_terraform::Step,
         env: &[(String, String)],
         printed: &mut Vec<u8>,
     ) -> Result<ProcessResult, Stopped> {
@@ -165,7 +165,7 @@ impl WorkingDir<'_> {
             let (dir, said) = (self.run.dir().to_owned(), String::from_utf8_lossy(&ended.stderr).into_owned());
             let secrets = self.run.secrets.clone();
             let unlock = move || {
-                let unlocked = terraform::revision::unlock_outdated(&dir, &said).ok()?;
+                let unlocked = quorate_terraform::revision::unlock_outdated(&dir, &said).ok()?;
                 secrets.chown_directory().ok().filter(|()| !unlocked.is_empty()).map(|()| unlocked.join(", "))
             };
             let Ok(Some(unlocked)) = tokio::task::spawn_blocking(unlock).await else { return Ok(ended) };
@@ -177,7 +177,7 @@ impl WorkingDir<'_> {
     /// directory is ready for that.
     async fn init_offline(
         &self,
-        mut step: terraform::Step,
+        mut step: quorate_terraform::Step,
         env: &[(String, String)],
     ) -> Result<Option<ProcessResult>, Stopped> {
         let providers = self.run.revision.as_ref().and_then(|revision| revision.providers());
@@ -281,7 +281,7 @@ impl WorkingDir<'_> {
 
     async fn process(
         &self,
-        step: terraform::Step,
+        step: quorate_terraform::Step,
         env: &[(String, String)],
         printed: &mut Vec<u8>,
     ) -> Result<ProcessResult, Stopped> {
@@ -385,10 +385,10 @@ pub(super) fn os_env(env: &[(String, String)]) -> Vec<(OsString, OsString)> {
     env.iter().map(|(name, value)| (name.into(), value.into())).collect()
 }
 
-/// The end of a process in the form for [`terraform::Run`].
-pub(super) fn exit_of(ended: &ProcessResult) -> terraform::Exit {
+/// The end of a process in the form for [`quorate_terraform::Run`].
+pub(super) fn exit_of(ended: &ProcessResult) -> quorate_terraform::Exit {
     match ended.exit {
-        Exit::Code(code) => terraform::Exit::Code(code),
-        Exit::Signal(signal) => terraform::Exit::Signal(signal),
+        Exit::Code(code) => quorate_terraform::Exit::Code(code),
+        Exit::Signal(signal) => quorate_terraform::Exit::Signal(signal),
     }
 }

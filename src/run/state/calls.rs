@@ -7,11 +7,10 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, select_ok};
+use quorate_core::state::{StateAnswer, StateCall};
+use quorate_peer::api_request::{ApiRequest, ApiResponse};
+use quorate_peer::control::{Contact, Control};
 use quorate_proto::{MemberId, codec};
-
-use crate::peer::api_request::{ApiRequest, ApiResponse};
-use crate::peer::control::{Contact, Control};
-use crate::state::{StateAnswer, StateCall};
 
 /// Path on which an agent asks the leader. Only over the control connection.
 pub const PATH: &str = "/internal/state";
@@ -125,8 +124,9 @@ impl Routes<'_> {
 
 #[cfg(test)]
 mod tests {
+    use quorate_core::state::{Caller, Request};
+
     use super::*;
-    use crate::state::{Caller, Request};
 
     /// Port 1 leads, but its link is silent. Port 2 reaches it, and port 3 does not.
     struct CutLink;

@@ -4,20 +4,20 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use quorate_base::clock;
+use quorate_core::records::STAGED;
+use quorate_core::state::holds::mebibytes;
+use quorate_core::state::parts::{Assembly, Manifest, PART_SIZE, PLAIN_MAX, PartError, PartSet, compress};
+use quorate_core::state::{
+    Answering, CONTENT_MAX, Caller, ContentError, Request, StateAnswer, StateCall, StateService, WHOLE_MAX,
+};
+use quorate_core::task::TaskName;
 use quorate_proto::Epoch;
 use quorate_proto::message::Entry;
 use tokio::sync::{RwLock, RwLockReadGuard};
 use tokio::task::spawn_blocking;
 
 use super::{Registers, not_written};
-use crate::clock;
-use crate::records::STAGED;
-use crate::state::holds::mebibytes;
-use crate::state::parts::{Assembly, Manifest, PART_SIZE, PLAIN_MAX, PartError, PartSet, compress};
-use crate::state::{
-    Answering, CONTENT_MAX, Caller, ContentError, Request, StateAnswer, StateCall, StateService, WHOLE_MAX,
-};
-use crate::task::TaskName;
 
 /// Parts that have been staged for this long belong to a transfer that was given up.
 const STAGED_TIMEOUT: Duration = Duration::from_mins(10);

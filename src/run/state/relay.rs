@@ -9,13 +9,13 @@ use std::fmt;
 use std::io::Write as _;
 use std::net::SocketAddr;
 
+use quorate_core::state::{Answering, CONTENT_MAX, Credentials, Request, StateAnswer, StateCall, StateService};
+use quorate_peer::control::Contact;
 use quorate_proto::MemberId;
 use quorate_proto::bincode_derive::{Decode, Encode};
 
 use super::calls::Routes;
 use super::parts;
-use crate::peer::control::Contact;
-use crate::state::{Answering, CONTENT_MAX, Credentials, Request, StateAnswer, StateCall, StateService};
 
 /// The data that the guardian gives to the relay.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]

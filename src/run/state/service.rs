@@ -3,6 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_base::clock;
+use quorate_cluster::member::MemberState;
+use quorate_cluster::{Feature, Lease, View};
+use quorate_core::state::parts::Manifest;
+use quorate_core::state::{Answering, CONTENT_MAX, Leadership, StateAnswer, StateCall, StateService, WHOLE_MAX};
+use quorate_peer::api_request::ApiResponse;
+use quorate_peer::control::Control;
+use quorate_peer::replica::Replica;
 use quorate_proto::codec;
 use tokio::sync::watch;
 
@@ -10,14 +18,6 @@ use super::calls::Routes;
 pub use super::calls::{PASS_ON, PATH};
 use super::relay::RelaySettings;
 use super::{ChangeHolds, LocalRegisters, ReplaceState, RunCredentials, StateHandler, parts};
-use crate::clock;
-use crate::cluster::member::MemberState;
-use crate::cluster::{Feature, Lease, View};
-use crate::peer::api_request::ApiResponse;
-use crate::peer::control::Control;
-use crate::peer::replica::Replica;
-use crate::state::parts::Manifest;
-use crate::state::{Answering, CONTENT_MAX, Leadership, StateAnswer, StateCall, StateService, WHOLE_MAX};
 
 /// Answers requests about the state on one agent, for all its callers.
 #[derive(Debug)]

@@ -5,15 +5,17 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_core::state::{
+    CONTENT_MAX, Caller, Content, Request, SetAside, StateAnswer, StateCall, StateService, Token,
+};
+use quorate_core::task::{RunId, TaskName};
 use quorate_proto::{Epoch, MemberId, hex};
+use quorate_terraform::backend_http::{self, Errored};
 use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 
 use super::now_ms;
-use crate::run::delegation::PendingDelivery;
-use crate::state::{CONTENT_MAX, Caller, Content, Request, SetAside, StateAnswer, StateCall, StateService, Token};
-use crate::task::{RunId, TaskName};
-use crate::terraform::backend_http::{self, Errored};
+use crate::delegation::PendingDelivery;
 
 /// The pause between two attempts. It is short, because the next run should find the state.
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(500);

@@ -7,13 +7,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_base::clock;
+use quorate_report::metrics::{Metrics, Spans};
+use quorate_report::telemetry::{Exporter, SendError, SpanRecord};
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
-
-use crate::clock;
-use crate::report::metrics::{Metrics, Spans};
-use crate::report::telemetry::{Exporter, SendError, SpanRecord};
 
 /// Limit of waiting spans: those of some 1,000 runs, at most 2 MiB.
 const QUEUE: usize = 4096;

@@ -1,8 +1,9 @@
 //! Tests the spans of runs without a collector.
 
+use quorate_core::definition::spec::{TaskSpec, Work};
+use quorate_core::task::{Inputs, TriggerTimes};
+
 use super::*;
-use crate::definition::spec::{TaskSpec, Work};
-use crate::task::{Inputs, TriggerTimes};
 
 /// Traces whose spans stay in the queue.
 fn kept(room: usize) -> (Traces, tokio::sync::mpsc::Receiver<SpanRecord>) {
@@ -19,7 +20,7 @@ fn start(trigger: Trigger, attempt: u32, asked: Option<TriggerTimes>) -> Start {
         run: RunId::from_u128(7),
         epoch: Epoch(3),
         trigger,
-        kind: crate::task::RunKind::of(trigger),
+        kind: quorate_core::task::RunKind::of(trigger),
         manual: None,
         tick: None,
         workspace: None,
@@ -27,7 +28,7 @@ fn start(trigger: Trigger, attempt: u32, asked: Option<TriggerTimes>) -> Start {
         spec: Arc::new(TaskSpec::new("edge", Work::Command { argv: vec!["true".to_owned()] })),
         inputs: Inputs::default(),
         skip_if_fingerprint: None,
-        leeway: crate::task::Leeway::default(),
+        leeway: quorate_core::task::Leeway::default(),
         asked,
         tickets: Vec::new(),
     }
@@ -104,7 +105,7 @@ fn spans_that_do_not_fit_are_counted_without_blocking() {
     traces.span(start.run, "command").end(None);
     assert_eq!(all(&mut spans).len(), 1);
     let Some(inner) = &traces.0 else { panic!("on") };
-    let text = crate::report::metrics::text::MetricsText::text(&*inner.queue.metrics);
+    let text = quorate_report::metrics::text::MetricsText::text(&*inner.queue.metrics);
     assert!(text.contains("quorate_trace_spans_total{outcome=\"dropped\"} 1"), "{text}");
 }
 

@@ -6,12 +6,12 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 
 use base64::Engine as _;
+use quorate_core::definition::Instance;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use super::node_dump::NodeDump;
 use super::request::Endpoint;
-use crate::definition::Instance;
 
 /// The data of one answer.
 #[derive(Debug, Clone, PartialEq, Eq)]

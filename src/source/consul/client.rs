@@ -7,6 +7,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
+use quorate_base::secret::without_credentials;
+use quorate_base::tls::TlsProblem;
 use reqwest::{Method, StatusCode, Url};
 use serde_json::Value;
 use tokio::time::Instant;
@@ -16,9 +18,7 @@ use super::answer::{Content, parse};
 use super::error::ConsulError;
 use super::request::{Blocking, Endpoint};
 use super::settings::{Credentials, Leased};
-use crate::secret::without_credentials;
-use crate::source::http::{self, Http, HttpError, ServerAddress, causes, socket_of};
-use crate::tls::TlsProblem;
+use crate::http::{self, Http, HttpError, ServerAddress, causes, socket_of};
 
 /// Largest answer that is read: a prefix of KV may be large, 5,000 instances of 500 services are about 10 MiB.
 const ANSWER_MAX: usize = 128 * 1024 * 1024;
@@ -266,7 +266,7 @@ impl Client {
     }
 
     fn unreachable(&self, error: &reqwest::Error) -> ConsulError {
-        self.unreachable_for(error, crate::tls::tls_problem(error, !self.http.lacks_client_certificate()))
+        self.unreachable_for(error, quorate_base::tls::tls_problem(error, !self.http.lacks_client_certificate()))
     }
 
     fn unreachable_for(&self, error: &reqwest::Error, reason: Option<TlsProblem>) -> ConsulError {

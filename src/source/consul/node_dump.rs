@@ -86,7 +86,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::source::consul::answer::differing;
+    use crate::consul::answer::differing;
 
     /// The dump of two nodes, with one value replaced.
     fn parse(pointer: &str, value: Value) -> Result<NodeDump, String> {

@@ -9,13 +9,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use quorate_core::definition::Data;
+use quorate_core::definition::consul_query::{CatalogQuery, ConsulQuery, RegexpQuery};
 use regex::Regex;
 
 use super::answer::Content;
 use super::error::ConsulError;
 use super::request::{Endpoint, Scope};
-use crate::definition::Data;
-use crate::definition::consul_query::{CatalogQuery, ConsulQuery, RegexpQuery};
 
 /// Up to this many services are cheaper to read than the node dump.
 const DUMP_ABOVE: usize = 32;
@@ -46,8 +46,8 @@ impl Compiled {
             }
             ConsulQuery::Service(_) | ConsulQuery::Kv(_) => return Ok(Self { regexp: None }),
         };
-        let compiled = crate::source::regexp::compile(text)
-            .map_err(|why| ConsulError::Query(format!("regexp {text:?}: {why}")))?;
+        let compiled =
+            crate::regexp::compile(text).map_err(|why| ConsulError::Query(format!("regexp {text:?}: {why}")))?;
         Ok(Self { regexp: Some(compiled) })
     }
 

@@ -4,6 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
+use quorate_core::definition::Query;
+use quorate_core::definition::consul_query::ConsulQuery;
+use quorate_core::task::Seen;
 use reqwest::Method;
 use tokio::time::{Instant, timeout};
 
@@ -12,9 +15,6 @@ use super::client::Client;
 use super::error::ConsulError;
 use super::request::{Endpoint, Scope};
 use super::{plan, rights};
-use crate::definition::Query;
-use crate::definition::consul_query::ConsulQuery;
-use crate::task::Seen;
 
 /// The time for an answer.
 const TIMEOUT: Duration = Duration::from_secs(5);

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use base64::Engine as _;
+use quorate_core::definition::consul_query::KvQuery;
 use reqwest::{Method, StatusCode};
 use serde::Deserialize;
 
 use super::client::Client;
 use super::error::ConsulError;
 use super::request::Endpoint;
-use crate::definition::consul_query::KvQuery;
 
 /// The state of a key.
 #[derive(Debug, Clone, PartialEq, Eq)]

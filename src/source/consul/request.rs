@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::definition::consul_query::{KvQuery, RegexpQuery, ServiceQuery};
+use quorate_core::definition::consul_query::{KvQuery, RegexpQuery, ServiceQuery};
 
 /// A blocking query: Consul answers when something has changed after `index`, or after `wait`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -12,16 +12,17 @@
 
 use std::sync::Arc;
 
+use quorate_core::definition::consul_query::{CatalogQuery, ConsulQuery, RegexpQuery};
+use quorate_core::definition::{Data, Query};
+use quorate_core::task::Seen;
+
 use super::acl::{self, Right};
 use super::answer::Content;
 use super::client::Client;
 use super::error::ConsulError;
 use super::plan::{self, Compiled};
 use super::request::Endpoint;
-use crate::definition::consul_query::{CatalogQuery, ConsulQuery, RegexpQuery};
-use crate::definition::{Data, Query};
-use crate::source::Resources;
-use crate::task::Seen;
+use crate::Resources;
 
 /// What an answer is compared with.
 #[derive(Debug, Clone, Default)]
@@ -214,8 +215,9 @@ async fn sees_nodes(client: &Client, query: &ConsulQuery) -> Result<bool, Consul
 
 #[cfg(test)]
 mod tests {
+    use quorate_core::definition::Instance;
+
     use super::*;
-    use crate::definition::Instance;
 
     #[test]
     fn only_rights_that_the_new_answer_does_not_prove_are_asked_for() {

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use crate::secret::{SecretString, without_credentials};
+use quorate_base::secret::{SecretString, without_credentials};
 
 /// `consul { .. }`.
 #[derive(Clone, PartialEq, Eq)]

@@ -4,15 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
+use quorate_base::secret::without_credentials;
+use quorate_core::definition::consul_query::ConsulQuery;
+use quorate_core::definition::{Fault, Query};
+use quorate_core::task::Seen;
 use tokio::sync::{Mutex, mpsc};
 
 use super::probe::Probe;
 use super::{Client, ConsulError, Settings, Watcher};
-use crate::definition::consul_query::ConsulQuery;
-use crate::definition::{Fault, Query};
-use crate::secret::without_credentials;
-use crate::source::{Health, ProbeFailure, Resources, Source, Update};
-use crate::task::Seen;
+use crate::{Health, ProbeFailure, Resources, Source, Update};
 
 /// The Consul of an agent.
 #[derive(Debug)]

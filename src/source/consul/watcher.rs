@@ -4,6 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use quorate_core::definition::Data;
+use quorate_core::definition::consul_query::{ConsulQuery, KvQuery};
+use quorate_core::task::Seen;
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::Instant;
@@ -17,10 +20,7 @@ use super::request::Endpoint;
 use super::rights::{self, Clearance};
 use super::socket_budget::SocketBudget;
 use super::watches::{Output, Watches};
-use crate::definition::Data;
-use crate::definition::consul_query::{ConsulQuery, KvQuery};
-use crate::source::Resources;
-use crate::task::Seen;
+use crate::Resources;
 
 /// The time for the answer to a ping. A connection attempt from the time of an outage may hang for much longer.
 const PING_TIMEOUT: Duration = Duration::from_secs(2);

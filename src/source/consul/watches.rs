@@ -23,6 +23,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_core::definition::Data;
+use quorate_core::definition::consul_query::ConsulQuery;
+use quorate_core::task::Seen;
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
@@ -39,10 +42,7 @@ use super::plan::{self, Compiled, Kind};
 use super::query_schedule::{Class, Failures, QuerySchedule, Slot};
 use super::request::{Blocking, Endpoint, Scope};
 use super::rights::{Before, Inquiry};
-use crate::definition::Data;
-use crate::definition::consul_query::ConsulQuery;
-use crate::source::UNSTABLE_WINDOW;
-use crate::task::Seen;
+use crate::UNSTABLE_WINDOW;
 
 /// The shortest time between two requests to one endpoint. Up to a fifth is added at random.
 const INTERVAL_MIN: Duration = Duration::from_millis(100);

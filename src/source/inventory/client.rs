@@ -5,6 +5,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_base::http_client::{self, Alias};
+use quorate_base::secret::without_credentials;
+use quorate_base::tls::{self, Authorities};
 use reqwest::header::{ACCEPT, HeaderMap, HeaderValue};
 use reqwest::{Response, Url};
 use serde::de::DeserializeOwned;
@@ -13,10 +16,7 @@ use serde::{Deserialize, Deserializer};
 use super::lister::{BYTES_MAX, Failure, PollEnvironment, blocking};
 use super::output;
 use super::settings::Tls;
-use crate::http_client::{self, Alias};
-use crate::secret::without_credentials;
-use crate::source::http::socket_of;
-use crate::tls::{self, Authorities};
+use crate::http::socket_of;
 
 /// A longer wait would delay the first poll after an outage.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -138,7 +138,9 @@ impl Client {
     fn hide(&self, text: &str) -> String {
         let credentials = self.headers.values().filter(|value| value.is_sensitive());
         let tokens = credentials.filter_map(|value| value.to_str().ok()?.split_whitespace().last());
-        tokens.fold(self.environment.hide(text), |text, token| text.replace(token, crate::definition::spec::HIDDEN))
+        tokens.fold(self.environment.hide(text), |text, token| {
+            text.replace(token, quorate_core::definition::spec::HIDDEN)
+        })
     }
 }
 

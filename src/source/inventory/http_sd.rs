@@ -7,6 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use quorate_base::secret::without_credentials;
+use quorate_core::definition::Instance;
 use serde::Deserialize;
 use serde_json::Value;
 use tokio_util::sync::DropGuard;
@@ -15,8 +17,6 @@ use super::client::{Client, Connection, nullable};
 use super::lister::{Answer, Failure, Host, LeftOut, Listed, Lister, PASSING, blocking, within};
 use super::output::scalar;
 use super::settings::{self, TOKEN_VARIABLE};
-use crate::definition::Instance;
-use crate::secret::without_credentials;
 
 /// The list at one URL.
 pub(super) struct HttpSd {

@@ -16,6 +16,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, SelectAll};
 use futures_util::{StreamExt as _, TryStreamExt as _};
+use quorate_base::secret::without_credentials;
 use serde::de::IgnoredAny;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::DropGuard;
@@ -27,7 +28,6 @@ use self::objects::{Change, Objects, SERVICE_LABEL};
 use super::client::Client;
 use super::lister::{Answer, Failure, Host, Listed, Lister, blocking, within};
 use super::settings;
-use crate::secret::without_credentials;
 
 /// One namespace.
 pub(super) struct Kubernetes {

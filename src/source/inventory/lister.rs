@@ -6,9 +6,8 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
+use quorate_core::definition::{Fault, Instance, PodEndpoints, duration};
 use tokio_util::sync::DropGuard;
-
-use crate::definition::{Fault, Instance, PodEndpoints, duration};
 
 /// How many bytes a failure quotes of a program or a server.
 pub(super) const QUOTE_MAX: usize = 512;

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use quorate_base::secret::without_credentials;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::DropGuard;
 
@@ -18,7 +19,6 @@ use self::api::{Api, Catalog, REQUESTS_MAX};
 use self::health::{ByNode, Health};
 use super::lister::{Answer, Failure, Host, Listed, Lister, within};
 use super::settings;
-use crate::secret::without_credentials;
 
 /// A client that needs longer for the checks of one allocation is silent.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(2);

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
+use quorate_base::text_file::{self, ReadError};
+use quorate_core::definition::{Instance, PodEndpoint};
 use serde::de::{Deserialize, Deserializer, Error as _, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
 
 use super::lister::{Answer, CRITICAL, INSTANCES_MAX, PASSING};
-use crate::definition::{Instance, PodEndpoint};
-use crate::text_file::{self, ReadError};
 
 const STATUSES: [&str; 4] = [PASSING, "warning", CRITICAL, "maintenance"];
 

@@ -9,10 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_core::definition::{Data, Fault, Instance, InventoryQuery, Selector, duration};
+
 use super::lister::{Answer, Failure, PASSING};
 use super::settings::{Kind, Settings};
-use crate::definition::{Data, Fault, Instance, InventoryQuery, Selector, duration};
-use crate::source::{SETTLE, SETTLE_UNSTABLE, UNSTABLE_WINDOW, regexp};
+use crate::{SETTLE, SETTLE_UNSTABLE, UNSTABLE_WINDOW, regexp};
 
 /// The longest wait after a failure.
 const RETRY_MAX: Duration = Duration::from_secs(30);

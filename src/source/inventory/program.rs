@@ -9,7 +9,7 @@ use tokio_util::sync::DropGuard;
 
 use super::lister::{Answer, Failure, Host, Listed, Lister, PollEnvironment, Printed, blocking};
 use super::output;
-use crate::source::limit::Limit;
+use crate::limit::Limit;
 
 /// These take a carriage return for a part of the last word of its line.
 const SHELLS: [&str; 5] = ["sh", "bash", "dash", "ksh", "zsh"];

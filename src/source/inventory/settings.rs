@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::definition::spec::{RunOptions, TaskSpec, Work};
-use crate::secret::SecretString;
+use quorate_base::secret::SecretString;
+use quorate_core::definition::spec::{RunOptions, TaskSpec, Work};
 
 /// The variable of [`Settings::run`] that holds `token` or `authorization`. So that value is read for each poll and
 /// hidden in messages, as the secrets of a program are.

@@ -4,6 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_base::secret::{SecretString, without_credentials};
+use quorate_base::text_file::{self, ReadError};
+use quorate_base::tls::TlsProblem;
 use reqwest::{Method, StatusCode, Url};
 use serde_json::{Value, json};
 use tokio::sync::{Mutex, watch};
@@ -12,10 +15,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::{Lease, Settings, generated, renewal};
-use crate::secret::{SecretString, without_credentials};
-use crate::source::http::{self, Http, HttpError, ServerAddress, causes, socket_of};
-use crate::text_file::{self, ReadError};
-use crate::tls::TlsProblem;
+use crate::http::{self, Http, HttpError, ServerAddress, causes, socket_of};
 
 /// Largest answer that is read.
 const ANSWER_MAX: usize = 1024 * 1024;

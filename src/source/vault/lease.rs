@@ -74,7 +74,7 @@ enum Subject {
     /// A secret, by the id of its lease.
     Secret(String),
     /// A token of Vault.
-    Token(crate::secret::SecretString),
+    Token(quorate_base::secret::SecretString),
 }
 
 impl Subject {

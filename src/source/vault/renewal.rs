@@ -110,7 +110,7 @@ impl ExpiryWarning {
         self.warned_at.take_if(|then| reason.is_none() || left * 2 <= *then || left > *then);
         if let (Some(reason), None) = (reason, self.warned_at) {
             self.warned_at = Some(left);
-            let time = crate::definition::duration::show(left);
+            let time = quorate_core::definition::duration::show(left);
             warn!(
                 ?left,
                 "the token of Vault expires in {time}, because {reason}; use a periodic token, or Vault Agent with `vault_agent_token_file`"

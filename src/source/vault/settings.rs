@@ -2,8 +2,9 @@
 
 use std::path::PathBuf;
 
-use crate::secret::{SecretString, without_credentials};
-use crate::source::consul::settings::{Tls, Transport};
+use quorate_base::secret::{SecretString, without_credentials};
+
+use crate::consul::settings::{Tls, Transport};
 
 /// `vault { .. }`, when it is enabled.
 #[derive(Clone, PartialEq, Eq)]

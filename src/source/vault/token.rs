@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::text_file::{self, ReadError};
+use quorate_base::text_file::{self, ReadError};
 
 /// The token from the first source that has one; may be empty. Only a configured agent token file must be readable.
 ///

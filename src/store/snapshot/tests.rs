@@ -2,7 +2,7 @@ use quorate_proto::message::Value;
 use quorate_proto::{BlobHash, Epoch, Instance, MemberId, Seq, Stamp};
 
 use super::*;
-use crate::store::Store;
+use crate::Store;
 
 const LARGE: &[u8] = &[7; 3000];
 

@@ -7,15 +7,17 @@ use std::path::PathBuf;
 
 use bytes::Bytes;
 use chrono::{DateTime, SecondsFormat, Utc};
+use quorate_base::clock;
+use quorate_cluster::leadership::registers::{Registers, VERSION_KEY};
+use quorate_cluster::leadership::restore::complete;
+use quorate_core::records;
+use quorate_core::restore;
 use quorate_proto::at_rest::{self, KeyId};
 use quorate_proto::message::Value;
 use quorate_proto::{BlobHash, ClusterId, Epoch, MemberId};
 
 use super::{CHECKSUM, FORMAT, Header, LENGTHS, MAGIC, Source};
-use crate::cluster::leadership::registers::{Registers, VERSION_KEY};
-use crate::cluster::leadership::restore::complete;
-use crate::store::{Blobs, FILE};
-use crate::{clock, records, restore};
+use crate::{Blobs, FILE};
 
 /// Limit of the missing registers that a header names.
 const MISSING_MAX: usize = 1000;

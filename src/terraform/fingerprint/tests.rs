@@ -1,14 +1,14 @@
 use std::collections::BTreeMap;
 use std::fs;
 
+use quorate_core::definition::spec::{ModuleInput, Work};
+use quorate_core::task::MemberInput;
 use serde_json::json;
 
 use super::super::Provider;
 use super::super::binary::Kind;
 use super::super::version::Version;
 use super::*;
-use crate::definition::spec::{ModuleInput, Work};
-use crate::task::MemberInput;
 
 #[test]
 fn the_fingerprint_is_stable_and_ignores_files_of_terraform() {

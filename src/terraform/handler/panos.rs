@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use quorate_base::http_client;
+use quorate_base::tls;
 use regex::Regex;
 use serde_json::{Map, Value};
-
-use crate::{http_client, tls};
 
 /// Comment of the commit, as CTS writes it: operators filter their logs by it.
 const COMMENT: &str = "Consul-Terraform-Sync Commit";

@@ -10,11 +10,10 @@ mod text;
 
 use std::ops::Range;
 
+pub use number::exact as exact_number;
 use serde_json::{Map, Value};
 
 use super::DEPTH_MAX;
-
-pub use number::exact as exact_number;
 
 /// Why a text is not HCL.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -107,7 +107,7 @@ fn check_quoted(value: &str, expected: &str) {
 /// The value of the attribute `v`, as hcl-edit parses it.
 fn parsed(text: &str) -> Value {
     let body: hcl_edit::structure::Body = text.parse().unwrap_or_else(|error| panic!("{error}\n{text}"));
-    crate::terraform::testing::literal(&body.get_attribute("v").unwrap().value)
+    crate::testing::literal(&body.get_attribute("v").unwrap().value)
 }
 
 /// Text made of what means something to HCL.

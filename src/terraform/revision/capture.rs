@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use quorate_core::revision::{Content, ModuleSnapshot, Package};
+
 use super::files::{Files, PackError};
 use super::install::{InstallError, Installation};
 use super::installed::{Installed, NOTE_MAX};
@@ -11,8 +13,7 @@ use super::manifest::{Manifest, Module};
 use super::path_uses::Access;
 use super::sources::{not_stored, store};
 use super::tree::Tree;
-use crate::revision::{Content, ModuleSnapshot, Package};
-use crate::terraform::directory::Directory;
+use crate::directory::Directory;
 
 /// One reading of a task's directory.
 pub(super) struct Capture<'a> {

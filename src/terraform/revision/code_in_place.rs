@@ -16,9 +16,9 @@ use super::path_uses::Access;
 use super::selection::{Role, split};
 use super::tree::Tree;
 use super::{InstallError, Installation};
-use crate::terraform::directory::{Directory, DirectoryError};
-use crate::terraform::hcl::quoted;
-use crate::terraform::initialised::is_configuration;
+use crate::directory::{Directory, DirectoryError};
+use crate::hcl::quoted;
+use crate::initialised::is_configuration;
 
 /// The file in the task's directory that makes `terraform apply` fail if the module has changed.
 pub const CHECK_FILE: &str = "quorate.check.tf";

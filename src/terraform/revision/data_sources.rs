@@ -5,16 +5,16 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use quorate_core::revision::Content;
 use serde_json::Value;
 
 use super::installed::Installed;
 use super::manifest::Manifest;
 use super::pack::Pack;
 use super::tree::Kind;
-use crate::revision::Content;
-use crate::terraform::directory::Directory;
-use crate::terraform::hcl::reader;
-use crate::terraform::initialised::{configuration, is_configuration};
+use crate::directory::Directory;
+use crate::hcl::reader;
+use crate::initialised::{configuration, is_configuration};
 
 /// The common data sources that only compute a result from their arguments or from local files.
 const LOCAL: [&str; 11] = [

@@ -4,13 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read as _};
 use std::path::Path;
 
+use quorate_core::revision::{Digest, FILES_SIZE_MAX, Listing};
+
 use super::pack::{self, Item, Pack, Packer, UNPACKED_MAX};
 use super::path_uses::{Access, PathUse};
 use super::selection::{self, Role, Uses, is_program, split, was_left_out};
 use super::tree::{Entry, Inode, Kind, Tree};
 use super::{Guarded, unused};
-use crate::revision::{Digest, FILES_SIZE_MAX, Listing};
-use crate::terraform::initialised::is_configuration;
+use crate::initialised::is_configuration;
 
 /// The most entries and levels of a stored package.
 const ENTRIES_MAX: usize = 200_000;

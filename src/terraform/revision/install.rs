@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use quorate_core::revision::{Content, Definition, Digest, ModuleSnapshot, Package};
+
 use super::capture::Capture;
 use super::files::{Files, Modes};
 use super::installed::{Installed, Marks};
@@ -12,10 +14,9 @@ use super::pack::Pack;
 use super::path_uses::PathUse;
 use super::placement::{self, Placement};
 use super::{Guarded, Sources, lock};
-use crate::revision::{Content, Definition, Digest, ModuleSnapshot, Package};
-use crate::terraform::binary::Kind;
-use crate::terraform::directory::{Directory, DirectoryError};
-use crate::terraform::initialised::is_configuration;
+use crate::binary::Kind;
+use crate::directory::{Directory, DirectoryError};
+use crate::initialised::is_configuration;
 
 /// Why a revision is not in the directory of its task. The next attempt begins again.
 #[derive(Debug, thiserror::Error)]

@@ -7,15 +7,15 @@ use std::os::fd::AsFd as _;
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
+use quorate_core::revision::{Digest, Package};
 use serde::{Deserialize, Serialize};
 
 use super::files::{Files, former_digest};
 use super::manifest::{self, Manifest};
 use super::pack::Pack;
 use super::tree::{self, Kind, Tree};
-use crate::revision::{Digest, Package};
-use crate::terraform::directory::{Directory, DirectoryError};
-use crate::terraform::initialised::is_configuration;
+use crate::directory::{Directory, DirectoryError};
+use crate::initialised::is_configuration;
 
 const MARKS_FILE: &str = ".quorate-revision";
 /// The file with the id of the last run that has applied these packages.

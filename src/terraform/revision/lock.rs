@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
-use crate::terraform::binary::Kind;
-use crate::terraform::directory::Directory;
+use crate::binary::Kind;
+use crate::directory::Directory;
 
 /// The name of the file.
 pub(super) const FILE: &str = ".terraform.lock.hcl";

@@ -14,7 +14,7 @@ use super::files::{Files, Version};
 use super::path_uses::Access;
 use super::selection::{Role, Uses, is_program};
 use super::tree::Stamp;
-use crate::terraform::initialised::is_configuration;
+use crate::initialised::is_configuration;
 
 /// What runs have written into one package. It is kept in a file, so that a restart makes no edit of it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -6,12 +6,13 @@
 
 use std::path::{Component, Path, PathBuf};
 
+use quorate_core::revision::Content;
+
 use super::installed::Installed;
 use super::manifest::{Manifest, Module};
 use super::path_uses::{self, Access, PathUse};
-use crate::revision::Content;
-use crate::terraform::directory::{Directory, DirectoryError};
-use crate::terraform::initialised::configuration;
+use crate::directory::{Directory, DirectoryError};
+use crate::initialised::configuration;
 
 /// The modules in the directory of a task. Every method blocks on the disk.
 pub struct Placement {

@@ -19,7 +19,7 @@ use super::files::Files;
 use super::install::Program;
 use super::lock;
 use super::tree::{self, Entry, Kind, Tree};
-use crate::terraform::directory::Directory;
+use crate::directory::Directory;
 
 /// The name of the directory with the stores of all users.
 const STORES: &str = ".quorate-providers";
@@ -76,7 +76,7 @@ impl ProviderStore {
             Tree::local(&dir.join(&path), Vec::new())?
         };
         let files = Files::installed(&source)?;
-        let name = crate::revision::Digest::of(&(&package, files.digest()));
+        let name = quorate_core::revision::Digest::of(&(&package, files.digest()));
         let (kept, draft) = (self.dir.join(String::from(name)), self.dir.with_extension("new"));
         if !has_files(&kept.join(&package), &files) {
             create_public(&self.dir)?;

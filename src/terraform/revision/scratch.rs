@@ -8,14 +8,14 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::Duration;
 
+use quorate_core::task::speculative;
 use rustix::fs::{AtFlags, FileType, Mode, OFlags};
 use serde::de::IgnoredAny;
 
 use super::installed::Installed;
 use super::tree;
-use crate::task::speculative;
-use crate::terraform::directory::Directory;
-use crate::terraform::{env, initialised, steps};
+use crate::directory::Directory;
+use crate::{env, initialised, steps};
 
 const DEPTH_MAX: usize = 40;
 /// How often an incomplete state file is read again, and the pause in between.
@@ -92,7 +92,7 @@ fn copy_file(from: &Directory, to: &Directory, name: &str) -> io::Result<()> {
 fn copy_state(from: &Directory, to: &Directory, name: &str) -> io::Result<()> {
     for _ in 0..STATE_RETRIES {
         copy_file(from, to, name)?;
-        if serde_json::from_slice::<IgnoredAny>(&to.read(name, crate::state::CONTENT_MAX as u64)?).is_ok() {
+        if serde_json::from_slice::<IgnoredAny>(&to.read(name, quorate_core::state::CONTENT_MAX as u64)?).is_ok() {
             break;
         }
         std::thread::sleep(STATE_PAUSE);

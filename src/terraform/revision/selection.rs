@@ -5,7 +5,7 @@ use std::path::Path;
 
 use super::path_uses::{self, Access, PathUse};
 use super::tree::{Entry, Inode, Kind, Tree};
-use crate::terraform::initialised::is_configuration;
+use crate::initialised::is_configuration;
 
 /// What an entry is to its package.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -7,6 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Component, Path, PathBuf};
 
+use quorate_base::text_file;
+use quorate_core::revision::{Digest, FILES_SIZE_MAX};
 use serde_json::Value;
 
 use super::files::{Files, PackError};
@@ -14,11 +16,9 @@ use super::ignore;
 use super::pack::{self, Pack};
 use super::sources::inodes;
 use super::tree::{Entry, Kind, Tree};
-use crate::revision::{Digest, FILES_SIZE_MAX};
-use crate::terraform::directory::Directory;
-use crate::terraform::hcl::reader::{self, Content, Item};
-use crate::terraform::initialised::{configuration, is_configuration};
-use crate::text_file;
+use crate::directory::Directory;
+use crate::hcl::reader::{self, Content, Item};
+use crate::initialised::{configuration, is_configuration};
 
 /// The search for called modules ends after so many, because links can make their paths endless.
 const MODULES_MAX: usize = 1000;

@@ -7,14 +7,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use chrono::DateTime;
+use quorate_base::clock;
+use quorate_core::revision::{Content, Digest, Listing, Package};
 use tracing::{info, warn};
 
 use super::files::{self, Files, PackError, PackageDigests};
 use super::outputs::Outputs;
 use super::tree::{Inode, Tree};
-use crate::clock;
-use crate::revision::{Content, Digest, Listing, Package};
-use crate::terraform::directory::{Directory, read_regular};
+use crate::directory::{Directory, read_regular};
 
 /// Hashes are remembered only for files that are so many seconds old. Two writes in a short time may have the same stamp.
 const SETTLED: i64 = 2;

@@ -3,10 +3,10 @@ use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use quorate_core::revision::{Content, Definition, Digest, FILES_SIZE_MAX, ModuleSnapshot};
 use rand::{Rng as _, SeedableRng as _};
 
 use super::*;
-use crate::revision::{Content, Definition, Digest, FILES_SIZE_MAX, ModuleSnapshot};
 
 const LOCK: &str = "# A comment.\n\nprovider \"r.io/a/one\" {\n  version     = \"1.0.0\"\n  constraints = \"1.0.0\"\n}\n\n\
                     provider \"r.io/a/two\" {\n  version = \"2.0.0\"\n  hashes = [\n    \"h1:x\",\n  ]\n}\n";
@@ -365,7 +365,7 @@ fn a_provider_keeps_its_version_with_the_other_program() {
     fs::write(site.dir.join(lock::FILE), &text).unwrap();
     let (revision, content, _) = site.captured();
     site.installation().mark(&revision).unwrap();
-    site.program.kind = crate::terraform::binary::Kind::OpenTofu;
+    site.program.kind = crate::binary::Kind::OpenTofu;
     site.installation().install(&revision, Some(&content)).unwrap();
     let locked = lock::versions(&fs::read_to_string(site.dir.join(lock::FILE)).unwrap());
     assert_eq!(locked["registry.opentofu.org/a/two"], "2.0.0");

@@ -11,12 +11,12 @@ use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
+use quorate_base::text_file;
 use rustix::fs::{AtFlags, FileType, Mode, OFlags};
 use rustix::io::Errno;
 
 use super::ignore::{self, IgnoreRules};
-use crate::terraform::initialised::is_configuration;
-use crate::text_file;
+use crate::initialised::is_configuration;
 
 /// The most entries and levels that are listed. Beyond the first limit only configuration files are.
 const ENTRIES_MAX: usize = 1_000_000;

@@ -9,7 +9,7 @@ use regex::Regex;
 use super::pack::{self, Item, Pack};
 use super::selection::{Role, Uses, split};
 use super::tree::Kind;
-use crate::terraform::initialised::is_configuration;
+use crate::initialised::is_configuration;
 
 /// Returns the unused files among the `paths` of a package. `text` reads a file.
 ///

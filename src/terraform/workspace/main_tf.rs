@@ -1,5 +1,8 @@
 //! `main.tf`: the terraform block, the providers, the module.
 
+use quorate_core::definition::run_data::Subject;
+use quorate_core::definition::spec::{TaskSpec, TerraformWork};
+use quorate_core::rollout::OutputsByTask;
 use serde_json::{Map, Value};
 
 use super::super::arguments::{backend_body, blocks, by_name};
@@ -8,9 +11,6 @@ use super::super::inputs::extra;
 use super::super::{Backend, Provider, Settings};
 use super::names::CheckedTask;
 use super::taken_outputs;
-use crate::definition::run_data::Subject;
-use crate::definition::spec::{TaskSpec, TerraformWork};
-use crate::rollout::OutputsByTask;
 
 /// The argument of a provider that is only for the agent.
 const NOT_FOR_THE_PROVIDER: &str = "auto_commit";

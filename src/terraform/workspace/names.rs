@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use quorate_core::definition::spec::{TaskSpec, TerraformWork};
 use serde_json::{Map, Value};
 
 use super::super::arguments::{blocks, is_backend_block};
@@ -10,7 +11,6 @@ use super::super::inputs::agents_own;
 use super::super::literal::Constant;
 use super::super::{Backend, Provider, Settings, directory, literal};
 use super::WorkspaceError;
-use crate::definition::spec::{TaskSpec, TerraformWork};
 
 /// Arguments that a module block has of its own: no variable can be passed under such a name.
 const MODULE_ARGUMENTS: [&str; 8] =
@@ -113,7 +113,7 @@ fn arguments(
 }
 
 /// How many lists and objects are nested in a value.
-pub(in crate::terraform) fn depth(value: &Value) -> usize {
+pub(crate) fn depth(value: &Value) -> usize {
     let inner = match value {
         Value::Array(items) => items.iter().map(depth).max(),
         Value::Object(items) => items.values().map(depth).max(),

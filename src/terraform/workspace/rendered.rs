@@ -5,12 +5,13 @@
 
 use std::collections::BTreeMap;
 
+use quorate_core::definition::run_data::{Subject, parts};
+use quorate_core::definition::spec::{Services, TaskSpec};
+use quorate_core::definition::{Attribute, Data, Instance, Query};
+
 use super::super::hcl::{Body, Expr};
 use super::super::inputs::Inputs;
 use super::WorkspaceError;
-use crate::definition::run_data::{Subject, parts};
-use crate::definition::spec::{Services, TaskSpec};
-use crate::definition::{Attribute, Data, Instance, Query};
 
 /// All rendered parts, a blank line between them. `services` is always there, and last when no part renders it.
 pub(super) fn body(task: &TaskSpec, inputs: &Inputs) -> Result<Body, WorkspaceError> {

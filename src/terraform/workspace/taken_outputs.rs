@@ -6,12 +6,12 @@
 
 use std::collections::BTreeMap;
 
+use quorate_core::rollout::OutputsByTask;
 use serde_json::json;
 
 use super::super::Binary;
 use super::super::hcl::{Body, Expr, Type};
 use super::{ENV_MAX, WorkspaceError};
-use crate::rollout::OutputsByTask;
 
 /// The variable with the sensitive outputs, as JSON.
 const SECRETS: &str = "quorate_sensitive_outputs";

@@ -2,10 +2,11 @@
 //!
 //! Operators can read the queries to Consul there. No program reads this file.
 
+use quorate_core::definition::consul_query::{CatalogQuery, KvQuery};
+use quorate_core::definition::run_data::{Part, Subject, parts};
+use quorate_core::definition::spec::{Services, TaskSpec};
+
 use super::rendered::by_name;
-use crate::definition::consul_query::{CatalogQuery, KvQuery};
-use crate::definition::run_data::{Part, Subject, parts};
-use crate::definition::spec::{Services, TaskSpec};
 
 /// The parts of `terraform.tfvars`, each with its query in place of its data.
 pub(super) fn text(task: &TaskSpec) -> String {
@@ -112,10 +113,11 @@ fn quoted(word: &str) -> String {
 mod tests {
     use std::collections::BTreeMap;
 
+    use quorate_core::definition::consul_query::ServiceQuery;
+    use quorate_core::definition::run_data::Part;
+    use quorate_core::definition::spec::NamedService;
+
     use super::*;
-    use crate::definition::consul_query::ServiceQuery;
-    use crate::definition::run_data::Part;
-    use crate::definition::spec::NamedService;
 
     #[test]
     fn services_have_a_call_each_with_the_options_that_are_set() {

@@ -2,14 +2,15 @@
 
 use std::collections::BTreeSet;
 
+use quorate_core::definition::run_data::Subject;
+use quorate_core::definition::spec::TaskSpec;
+use quorate_core::rollout::OutputsByTask;
+
 use super::super::Binary;
 use super::super::hcl::{Body, Expr, Type};
 use super::super::inputs::{extra, members_type, services_type};
 use super::names::CheckedTask;
 use super::tfvars::provider_value;
-use crate::definition::run_data::Subject;
-use crate::definition::spec::TaskSpec;
-use crate::rollout::OutputsByTask;
 
 /// Declares the variables that the agent fills in, then those for the providers' values.
 pub(super) fn rendered(task: &TaskSpec, parts: &CheckedTask<'_>, outputs: &OutputsByTask, binary: &Binary) -> Body {

@@ -6,18 +6,18 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_core::coordinator::BlockedTasks;
+use quorate_core::records::SEEN;
+use quorate_core::task::seen;
+use quorate_peer::replica::Replica;
+use quorate_report::health::Dependency;
+use quorate_run::runner::Runner;
+use quorate_source::{ProbeFailure, Registry, vault};
 use tokio::time::{Instant, timeout};
 
 use super::needs::Needs;
 use super::{Checked, PERIOD, Probe};
-use crate::agent::driver::sources::by_source;
-use crate::coordinator::BlockedTasks;
-use crate::peer::replica::Replica;
-use crate::records::SEEN;
-use crate::report::health::Dependency;
-use crate::run::runner::Runner;
-use crate::source::{ProbeFailure, Registry, vault};
-use crate::task::seen;
+use crate::driver::sources::by_source;
 
 /// The interval of attempts to download Terraform.
 const DOWNLOAD_PERIOD: Duration = Duration::from_mins(5);

@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use quorate_core::task::TaskName;
+use quorate_report::health::{Dependency, Findings};
+use quorate_run::runner::Runner;
+use quorate_run::runner::machine::{self, MachineCheck};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tracing::{info, warn};
 
 use super::needs::Needs;
 use super::{Checked, PERIOD, Probe};
-use crate::report::health::{Dependency, Findings};
-use crate::run::runner::Runner;
-use crate::run::runner::machine::{self, MachineCheck};
-use crate::task::TaskName;
 
 /// What this agent lacks for single tasks, for people.
 type Lacks = BTreeMap<TaskName, String>;

@@ -3,19 +3,19 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use quorate_core::definition::consul_query::KvQuery;
+use quorate_core::definition::spec::Executor;
+use quorate_core::definition::{Query, TaskSpec};
+use quorate_core::roster::Roster;
+use quorate_core::task::TaskName;
+use quorate_peer::replica::Replica;
+use quorate_report::health::{Dependency, Finding, Findings};
+use quorate_run::runner::Runner;
+use quorate_source::vault::Access;
+use quorate_terraform::template::{self, COMPUTED_PATH, Lookup};
 use tokio::sync::watch;
 
-use crate::agent::driver::files::stored_tasks;
-use crate::definition::consul_query::KvQuery;
-use crate::definition::spec::Executor;
-use crate::definition::{Query, TaskSpec};
-use crate::peer::replica::Replica;
-use crate::report::health::{Dependency, Finding, Findings};
-use crate::roster::Roster;
-use crate::run::runner::Runner;
-use crate::source::vault::Access;
-use crate::task::TaskName;
-use crate::terraform::template::{self, COMPUTED_PATH, Lookup};
+use crate::driver::files::stored_tasks;
 
 /// What all enabled tasks need.
 #[derive(Debug, Default)]

@@ -7,15 +7,15 @@ use std::path::Path;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
+use quorate_core::coordinator::NewQueries;
+use quorate_core::definition::Query;
+use quorate_core::task::TaskName;
+use quorate_run::runner::Runner;
+use quorate_source::Resources;
+use quorate_source::consul::{self, ConsulError};
+use quorate_terraform::{backend, last_backend};
 
-use crate::agent::driver::states_read;
-use crate::coordinator::NewQueries;
-use crate::definition::Query;
-use crate::run::runner::Runner;
-use crate::source::Resources;
-use crate::source::consul::{self, ConsulError};
-use crate::task::TaskName;
-use crate::terraform::{backend, last_backend};
+use crate::driver::states_read;
 
 pub(super) struct EarlierStates {
     pub(super) new: NewQueries,
@@ -70,7 +70,7 @@ impl EarlierStates {
         let path = own_path.map_or_else(|| backend::state_path(&access.kv_path), ToOwned::to_owned);
         // Terraform has the same token, so it cannot use a state that is forbidden here.
         let state = consul::watcher::kv_get(client, &format!("{path}-env:{task}")).await;
-        crate::terraform::template::is_template(&path)
+        quorate_terraform::template::is_template(&path)
             || !matches!(state, Ok(None) | Err(ConsulError::Response { status: 403, .. }))
     }
 }

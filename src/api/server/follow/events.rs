@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_agent::handle::ApiResponse;
 
 use super::{Source, StreamOutput, event};
-use crate::agent::handle::ApiResponse;
-use crate::api::bodies::{EventBody, EventsBody, Failure};
-use crate::api::handlers::query::form_pairs;
-use crate::api::handlers::time::rfc3339;
-use crate::api::limits;
+use crate::bodies::{EventBody, EventsBody, Failure};
+use crate::handlers::query::form_pairs;
+use crate::handlers::time::rfc3339;
+use crate::limits;
 
 /// A stream of events.
 #[derive(Debug)]
@@ -81,7 +81,7 @@ impl Source for Events {
         out.back_off();
         if !std::mem::replace(&mut self.is_lost, true) {
             let error: Option<Failure> = serde_json::from_slice(&response.body).ok();
-            let at = rfc3339(crate::clock::utc());
+            let at = rfc3339(quorate_base::clock::utc());
             let (kind, what) = ("leadership".to_owned(), "lost".to_owned());
             let lost = EventBody { kind, what, at, why: error.map(|it| it.error.message), ..EventBody::default() };
             out.chunks.push_back(event(&lost.kind, None, &lost));

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_agent::handle::ApiResponse;
 use serde_json::json;
 
 use super::{Source, StreamOutput, event};
-use crate::agent::handle::ApiResponse;
-use crate::api::bodies::{LogNotice, LogPiece};
-use crate::api::handlers::query::form_pairs;
-use crate::api::limits;
+use crate::bodies::{LogNotice, LogPiece};
+use crate::handlers::query::form_pairs;
+use crate::limits;
 
 /// So many bytes tell two logs apart.
 const TAIL_MAX: usize = 256;

@@ -5,7 +5,7 @@ use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
-use crate::text_file;
+use quorate_base::text_file;
 
 /// The folder that stays with the operator. Every other folder belongs to a machine.
 pub(super) const ADMIN: &str = "admin";

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::state::quoted;
+use quorate_core::state::quoted;
 
 const ADDRESS: &str = "export QUORATE_HTTP_ADDR=";
 const ALL_ADDRESSES: &str = "export QUORATE_HTTP_ADDRS=";

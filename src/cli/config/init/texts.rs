@@ -2,11 +2,12 @@
 
 use std::path::Path;
 
+use quorate_config::{GOSSIP_PORT, HTTP_PORT};
+use quorate_core::state::quoted;
+
 use super::Changes;
 use super::directory::{ADMIN, API_CERTIFICATE, API_KEY, AT_REST_KEY, CLUSTER_CONFIG, ENV, GOSSIP_KEY};
 use super::machine::Machine;
-use crate::config::{GOSSIP_PORT, HTTP_PORT};
-use crate::state::quoted;
 
 /// The directories of the package and of its systemd unit.
 const CONFIG_DIR: &str = "/etc/quorate";

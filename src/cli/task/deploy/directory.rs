@@ -6,15 +6,18 @@ use std::cell::LazyCell;
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use quorate_api::bodies::{
+    BatchBody, ChangeOutcome, ClusterTaskBody, ClusterTasksBody, DeployRequest, States, TaskDirectoryBody,
+};
+use quorate_api::endpoints::{GET_CLUSTER_TASKS, GET_STATES};
+use quorate_config::task_directory;
+use quorate_core::rollout::chain::{ChainError, Chains};
+use quorate_core::task::TaskName;
 use serde_json::json;
 
 use super::git;
 use super::missing::{self, MissingTask, Successor};
 use super::sent::SentTask;
-use crate::api::bodies::{
-    BatchBody, ChangeOutcome, ClusterTaskBody, ClusterTasksBody, DeployRequest, States, TaskDirectoryBody,
-};
-use crate::api::endpoints::{GET_CLUSTER_TASKS, GET_STATES};
 use crate::cli::client::Client;
 use crate::cli::color::clean;
 use crate::cli::env::Environment;
@@ -23,9 +26,6 @@ use crate::cli::output::{Failure, pretty, print_stderr, print_stdout};
 use crate::cli::task::create::print_warnings;
 use crate::cli::task::current;
 use crate::cli::task::dialogue::{Change, Dialogue, Flags, Report};
-use crate::config::task_directory;
-use crate::rollout::chain::{ChainError, Chains};
-use crate::task::TaskName;
 
 pub(super) fn deploy(flags: &Flags, dir: &Path) -> Result<(), Failure> {
     let client = Client::without_timeout(&flags.address)?;

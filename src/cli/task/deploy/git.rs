@@ -5,7 +5,8 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use crate::api::bodies::TaskDirectoryBody;
+use quorate_api::bodies::TaskDirectoryBody;
+
 use crate::cli::output::print_stderr;
 
 const UNREADABLE: &str = "==> Warning: `git` cannot read this checkout, so renamed or deleted tasks may not be listed\n    \

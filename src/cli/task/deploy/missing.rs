@@ -1,8 +1,8 @@
 //! Lists the tasks that were deployed from a task directory and are no longer defined in it.
 
+use quorate_api::bodies::{ClusterTaskBody, TaskDirectoryBody};
 use serde::Serialize;
 
-use crate::api::bodies::{ClusterTaskBody, TaskDirectoryBody};
 use crate::cli::color::clean;
 
 /// A task whose file was deleted, or that was renamed, with the commands that an operator can choose from.

@@ -5,17 +5,17 @@ use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use quorate_api::bodies::{DeployRequest, SentModule, TaskObject};
+use quorate_config::TaskFile;
+use quorate_core::definition::TaskSpec;
+use quorate_core::roster::module_directory;
+use quorate_terraform::revision::ModuleToSend;
 
 use super::git;
-use crate::api::bodies::{DeployRequest, SentModule, TaskObject};
 use crate::cli::color::clean;
 use crate::cli::exit::Exit;
 use crate::cli::output::{Failure, print_stderr};
 use crate::cli::task::dialogue::Flags;
-use crate::config::TaskFile;
-use crate::definition::TaskSpec;
-use crate::roster::module_directory;
-use crate::terraform::revision::ModuleToSend;
 
 /// The most files that are listed for one task.
 const LISTED_MAX: usize = 200;

@@ -5,19 +5,19 @@
 
 use std::time::Duration;
 
+use quorate_api::bodies::{
+    ChangeOutcome, ClusterTaskBody, ClusterTasksBody, ErrorCode, ListedRevision, ObstacleBody, RunBody, TaskHistory,
+};
+use quorate_api::endpoints::{GET_CLUSTER_TASKS, GET_TASK_HISTORY};
+use quorate_base::clock;
+use quorate_core::task::ObstacleKind;
 use serde_json::json;
 
 use super::{Change, Dialogue, Report};
-use crate::api::bodies::{
-    ChangeOutcome, ClusterTaskBody, ClusterTasksBody, ErrorCode, ListedRevision, ObstacleBody, RunBody, TaskHistory,
-};
-use crate::api::endpoints::{GET_CLUSTER_TASKS, GET_TASK_HISTORY};
 use crate::cli::client_error::ClientError;
 use crate::cli::color::clean;
 use crate::cli::output::print_stderr;
 use crate::cli::task::follow::{OUTAGE_MAX, is_over, is_own, runs};
-use crate::clock;
-use crate::task::ObstacleKind;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How many polls must find no progress before that is the result. A new leader needs a moment to resume the work.

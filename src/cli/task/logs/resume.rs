@@ -3,13 +3,14 @@
 use std::io;
 use std::time::Duration;
 
+use quorate_api::Endpoint;
+use quorate_api::bodies::{ErrorCode, LogNotice};
+use quorate_base::clock;
+
 use super::transcript::Transcript;
-use crate::api::Endpoint;
-use crate::api::bodies::{ErrorCode, LogNotice};
 use crate::cli::client::Client;
 use crate::cli::client_error::ClientError;
 use crate::cli::task::follow::OUTAGE_MAX;
-use crate::clock;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 

@@ -3,9 +3,8 @@
 //! A new leader may have less of the log than was printed, followed by different text. So a resumed stream starts before
 //! the end of the printed text, and the overlap is compared.
 
+use quorate_api::bodies::LogNotice;
 use serde::Deserialize;
-
-use crate::api::bodies::LogNotice;
 
 /// The most bytes that a resumed stream reads again.
 const OVERLAP_MAX: usize = 256 * 1024;

@@ -1,13 +1,14 @@
 //! `nomad`, `kubernetes` and `http_sd` in an inventory.
 
-use crate::config::diagnostic::{Diagnostic, Problems};
-use crate::config::raw::inventory::{RawHttpSd, RawInventory, RawKubernetes, RawNomad, RawTls};
-use crate::config::read::Spanned;
-use crate::config::resolve::{ConfigContext, choice, given};
-use crate::definition::spec::{Inherit, RunEnv};
-use crate::secret::SecretString;
-use crate::source::inventory::parse_address;
-use crate::source::inventory::settings::{HttpSd, Kubernetes, Nomad, TOKEN_VARIABLE, Tls};
+use quorate_base::secret::SecretString;
+use quorate_core::definition::spec::{Inherit, RunEnv};
+use quorate_source::inventory::parse_address;
+use quorate_source::inventory::settings::{HttpSd, Kubernetes, Nomad, TOKEN_VARIABLE, Tls};
+
+use crate::diagnostic::{Diagnostic, Problems};
+use crate::raw::inventory::{RawHttpSd, RawInventory, RawKubernetes, RawNomad, RawTls};
+use crate::read::Spanned;
+use crate::resolve::{ConfigContext, choice, given};
 
 /// Completes the `run_env` of a built-in inventory: it sees the variables of the agent, and the token of its block.
 pub(super) fn environment(raw: &RawInventory, mut env: RunEnv) -> RunEnv {

@@ -6,19 +6,20 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Prepared, Standby, Target, background};
-use crate::definition::spec::{TaskSpec, Work};
-use crate::revision::ModuleSnapshot;
-use crate::run::runner::revision::constrain;
-use crate::run::runner::run_user::open_passage;
-use crate::run::runner::secrets::RunSecrets;
-use crate::terraform::binary::BinaryError;
-use crate::terraform::directory::{Directory, DirectoryError};
-use crate::terraform::revision::{
+use quorate_core::definition::spec::{TaskSpec, Work};
+use quorate_core::revision::ModuleSnapshot;
+use quorate_terraform::binary::BinaryError;
+use quorate_terraform::directory::{Directory, DirectoryError};
+use quorate_terraform::revision::{
     InstallError, Installation, MovedModule, Program, ProviderStore, Providers, remove_all,
 };
-use crate::terraform::workspace::{self, WorkspaceError};
-use crate::terraform::{Binary, Chosen};
+use quorate_terraform::workspace::{self, WorkspaceError};
+use quorate_terraform::{Binary, Chosen};
+
+use super::{Prepared, Standby, Target, background};
+use crate::runner::revision::constrain;
+use crate::runner::run_user::open_passage;
+use crate::runner::secrets::RunSecrets;
 
 /// The other tasks wait for an `init`, so it must end.
 const INIT_TIMEOUT: Duration = Duration::from_mins(10);

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_core::definition::consul_query::KvQuery;
 use reqwest::{Method, RequestBuilder, StatusCode};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -13,11 +14,10 @@ use serde_json::Value;
 
 use super::rules::Rules;
 use super::{Missing, Right, is_refusal};
-use crate::definition::consul_query::KvQuery;
-use crate::source::consul::client::{Client, READ_TIMEOUT};
-use crate::source::consul::error::ConsulError;
-use crate::source::consul::plan;
-use crate::source::consul::request::{Endpoint, Scope};
+use crate::consul::client::{Client, READ_TIMEOUT};
+use crate::consul::error::ConsulError;
+use crate::consul::plan;
+use crate::consul::request::{Endpoint, Scope};
 
 /// `global-management` and `builtin/global-read-only`.
 const READ_EVERYTHING: [&str; 2] = ["00000000-0000-0000-0000-000000000001", "00000000-0000-0000-0000-000000000002"];

@@ -1,8 +1,8 @@
+use quorate_core::definition::consul_query::KvQuery;
 use serde_json::{Value, json};
 
 use super::super::request::Scope;
 use super::*;
-use crate::definition::consul_query::KvQuery;
 
 fn service(entries: &Value) -> Vec<Instance> {
     instances(entries.to_string().as_bytes()).unwrap()

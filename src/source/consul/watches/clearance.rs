@@ -10,14 +10,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_core::definition::Data;
+use quorate_core::definition::consul_query::ConsulQuery;
+
 use super::{BACKOFF, ConfirmationPeriod, Output, Watches};
-use crate::definition::Data;
-use crate::definition::consul_query::ConsulQuery;
-use crate::source::SETTLE;
-use crate::source::consul::error::ConsulError;
-use crate::source::consul::plan;
-use crate::source::consul::request::Endpoint;
-use crate::source::consul::rights::{self, Clearance, Inquiry};
+use crate::SETTLE;
+use crate::consul::error::ConsulError;
+use crate::consul::plan;
+use crate::consul::request::Endpoint;
+use crate::consul::rights::{self, Clearance, Inquiry};
 
 /// Inquiries at a time. Each has its own connection.
 const INQUIRIES_MAX: usize = 2;
@@ -125,7 +126,7 @@ impl Watches {
     }
 
     /// Handles the result of an inquiry. That of a cancelled one is dropped.
-    pub(in crate::source::consul) fn handle_clearance(
+    pub(in crate::consul) fn handle_clearance(
         &mut self,
         ticket: u64,
         result: Result<Clearance, ConsulError>,

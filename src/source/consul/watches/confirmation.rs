@@ -9,16 +9,17 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use quorate_core::definition::Data;
+use quorate_core::definition::consul_query::ConsulQuery;
+
 use super::Watches;
-use crate::definition::Data;
-use crate::definition::consul_query::ConsulQuery;
-use crate::source::consul::acl::Right;
-use crate::source::consul::answer::Content;
-use crate::source::consul::client::Reply;
-use crate::source::consul::plan::{self, Kind};
-use crate::source::consul::request::Endpoint;
-use crate::source::consul::rights::Before;
-use crate::source::{SETTLE, SETTLE_UNSTABLE, UNSTABLE_WINDOW};
+use crate::consul::acl::Right;
+use crate::consul::answer::Content;
+use crate::consul::client::Reply;
+use crate::consul::plan::{self, Kind};
+use crate::consul::request::Endpoint;
+use crate::consul::rights::Before;
+use crate::{SETTLE, SETTLE_UNSTABLE, UNSTABLE_WINDOW};
 
 /// How long a shrunken regexp waits for its other services. Every watch asks again within this time.
 const GATHER: Duration = Duration::from_millis(150);

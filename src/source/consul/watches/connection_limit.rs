@@ -5,8 +5,8 @@
 use std::time::Duration;
 
 use super::{BACKOFF, READS_MAX, Watches};
-use crate::source::consul::plan::{self, Kind};
-use crate::source::consul::request::Endpoint;
+use crate::consul::plan::{self, Kind};
+use crate::consul::request::Endpoint;
 
 /// How long services are watched together. Each time is twice as long as the last one: if Consul refuses connections
 /// again, changes arrive about two seconds late, and other programs of this machine are refused too.

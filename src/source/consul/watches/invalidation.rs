@@ -12,12 +12,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::{INTERVAL_MIN, Watches};
-use crate::source::consul::answer::{Content, differing};
-use crate::source::consul::error::ConsulError;
-use crate::source::consul::node_dump::NodeDump;
-use crate::source::consul::plan::{self, Kind};
-use crate::source::consul::query_schedule::Class;
-use crate::source::consul::request::{Endpoint, Scope};
+use crate::consul::answer::{Content, differing};
+use crate::consul::error::ConsulError;
+use crate::consul::node_dump::NodeDump;
+use crate::consul::plan::{self, Kind};
+use crate::consul::query_schedule::Class;
+use crate::consul::request::{Endpoint, Scope};
 
 /// A service that only *may* have changed is read again after this time for each watched service in its scope, at least
 /// after `INTERVAL_MIN`. So the number of reads per second is limited, however many services there are.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::{Output, Watches};
-use crate::source::consul::request::Endpoint;
+use crate::consul::request::Endpoint;
 
 /// The pause before each ping.
 const PING_PAUSE: Duration = Duration::from_secs(1);
@@ -49,7 +49,7 @@ impl Watches {
     }
 
     /// Repeats the failed requests to a datacenter at once if it is back, and pings it again if it is not.
-    pub(in crate::source::consul) fn handle_ping(&mut self, datacenter: String, has_answered: bool, now: Duration) {
+    pub(in crate::consul) fn handle_ping(&mut self, datacenter: String, has_answered: bool, now: Duration) {
         let Some(outage) = self.outages.0.remove(&datacenter) else { return };
         let failing = self.slots.iter().filter(|(endpoint, slot)| {
             slot.failures.error.as_ref().is_some_and(|error| !error.is_lasting())

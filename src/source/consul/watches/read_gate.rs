@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::Watches;
-use crate::source::consul::request::{Endpoint, Scope};
+use crate::consul::request::{Endpoint, Scope};
 
 /// Decides which reads may begin: those of a scope whose sentinels have all answered. Checks each scope once.
 pub(super) struct ReadGate<'a> {

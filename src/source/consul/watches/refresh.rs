@@ -5,8 +5,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use quorate_core::definition::consul_query::ConsulQuery;
+
 use super::{ConfirmationPeriod, Output, Watches};
-use crate::definition::consul_query::ConsulQuery;
 
 /// One request.
 #[derive(Debug, Clone, Copy)]
@@ -20,12 +21,7 @@ pub(super) struct Refresh {
 
 impl Watches {
     /// Reads these queries again. A refresh that is under way goes on, so that later ones cannot starve it.
-    pub(in crate::source::consul) fn refresh(
-        &mut self,
-        queries: BTreeSet<ConsulQuery>,
-        asked: Duration,
-        now: Duration,
-    ) {
+    pub(in crate::consul) fn refresh(&mut self, queries: BTreeSet<ConsulQuery>, asked: Duration, now: Duration) {
         for query in queries {
             self.queries.refreshes.entry(query).or_insert(Refresh { asked, since: now, read: None });
         }

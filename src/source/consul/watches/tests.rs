@@ -1,7 +1,8 @@
+use quorate_core::definition::Instance;
+use quorate_core::definition::consul_query::{KvQuery, RegexpQuery, ServiceQuery};
+
 use super::*;
-use crate::definition::Instance;
-use crate::definition::consul_query::{KvQuery, RegexpQuery, ServiceQuery};
-use crate::source::consul::rights::Clearance;
+use crate::consul::rights::Clearance;
 
 mod clearance;
 mod confirmation;

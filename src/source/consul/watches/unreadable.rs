@@ -7,14 +7,15 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_core::definition::Data;
+use quorate_core::definition::consul_query::ConsulQuery;
+
 use super::{BACKOFF_MAX, Watches};
-use crate::definition::Data;
-use crate::definition::consul_query::ConsulQuery;
-use crate::source::consul::acl::Right;
-use crate::source::consul::answer::Content;
-use crate::source::consul::client::Reply;
-use crate::source::consul::error::ConsulError;
-use crate::source::consul::request::Endpoint;
+use crate::consul::acl::Right;
+use crate::consul::answer::Content;
+use crate::consul::client::Reply;
+use crate::consul::error::ConsulError;
+use crate::consul::request::Endpoint;
 
 impl Watches {
     /// Whether the error is due to the name of a service, and no query loses anything without that service.
@@ -48,7 +49,7 @@ impl Watches {
     }
 
     /// The names of the services that are left out.
-    pub(in crate::source::consul) fn left_out(&self) -> BTreeSet<String> {
+    pub(in crate::consul) fn left_out(&self) -> BTreeSet<String> {
         let names = self.slots.iter().filter_map(|(endpoint, slot)| match endpoint {
             Endpoint::Service { name, .. } if slot.failures.is_left_out => Some(name.clone()),
             _ => None,

@@ -2,13 +2,14 @@
 
 use std::path::{Path, PathBuf};
 
+use quorate_base::text_file;
+use quorate_base::tls::{self, Pem};
+
 use super::credential::Program;
 use super::kubeconfig;
-use crate::source::inventory::client::Connection;
-use crate::source::inventory::lister::{Failure, PollEnvironment};
-use crate::source::inventory::settings::{Kubernetes, TOKEN_VARIABLE, Tls};
-use crate::text_file;
-use crate::tls::{self, Pem};
+use crate::inventory::client::Connection;
+use crate::inventory::lister::{Failure, PollEnvironment};
+use crate::inventory::settings::{Kubernetes, TOKEN_VARIABLE, Tls};
 
 /// Where a pod has the files of its service account.
 const ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";

@@ -12,8 +12,8 @@ use serde_json::value::RawValue;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::objects::{Event, Object};
-use crate::source::inventory::client::{Client, nullable};
-use crate::source::inventory::lister::Failure;
+use crate::inventory::client::{Client, nullable};
+use crate::inventory::lister::Failure;
 
 /// The objects in one page.
 const PAGE: &str = "500";

@@ -4,12 +4,12 @@ use std::path::PathBuf;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use chrono::{DateTime, TimeDelta, Utc};
+use quorate_base::clock;
+use quorate_base::tls::Pem;
 use serde::Deserialize;
 
 use super::access::{Access, bearer};
-use crate::clock;
-use crate::source::inventory::lister::{Failure, PollEnvironment};
-use crate::tls::Pem;
+use crate::inventory::lister::{Failure, PollEnvironment};
 
 /// A credential is replaced this long before it expires, so that it lasts for a poll.
 const MARGIN: TimeDelta = TimeDelta::seconds(30);

@@ -5,16 +5,16 @@ use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use quorate_base::tls::{Inline, Pem};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 
 use super::access::{self, Access, bearer, read_pem};
 use super::credential::Program;
-use crate::source::inventory::client::{Connection, basic, nullable};
-use crate::source::inventory::lister::Failure;
-use crate::source::inventory::settings::Tls;
-use crate::tls::{Inline, Pem};
+use crate::inventory::client::{Connection, basic, nullable};
+use crate::inventory::lister::Failure;
+use crate::inventory::settings::Tls;
 
 /// The extension of a cluster that is meant for credential programs.
 const EXEC_EXTENSION: &str = "client.authentication.k8s.io/exec";

@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use quorate_core::definition::{Instance, PodEndpoint};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
-use crate::definition::{Instance, PodEndpoint};
-use crate::source::inventory::client::nullable;
-use crate::source::inventory::lister::{Answer, Failure, LeftOut, status};
-use crate::source::inventory::settings::Kubernetes;
+use crate::inventory::client::nullable;
+use crate::inventory::lister::{Answer, Failure, LeftOut, status};
+use crate::inventory::settings::Kubernetes;
 
 /// The label by which a slice names its service.
 pub(super) const SERVICE_LABEL: &str = "kubernetes.io/service-name";

@@ -10,9 +10,9 @@ use reqwest::Response;
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 
-use crate::source::inventory::client::{Client, Connection, basic, nullable};
-use crate::source::inventory::lister::{Failure, PollEnvironment};
-use crate::source::inventory::settings::{Nomad, TOKEN_VARIABLE, Tls};
+use crate::inventory::client::{Client, Connection, basic, nullable};
+use crate::inventory::lister::{Failure, PollEnvironment};
+use crate::inventory::settings::{Nomad, TOKEN_VARIABLE, Tls};
 
 /// Requests at the same time. By default Nomad accepts 100 connections from one address.
 pub(super) const REQUESTS_MAX: usize = 8;

@@ -8,9 +8,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use quorate_core::definition::Instance;
+
 use super::api::{Allocation, Catalog, Check, ClientStatus, Registration};
-use crate::definition::Instance;
-use crate::source::inventory::lister::{Answer, Failure, LeftOut, status};
+use crate::inventory::lister::{Answer, Failure, LeftOut, status};
 
 /// A client is not asked for this long after a timeout, because each such request keeps a connection of the server.
 const SILENT_PAUSE: Duration = Duration::from_secs(10);
@@ -242,9 +243,10 @@ impl Check {
 
 #[cfg(test)]
 mod tests {
+    use ClientStatus::{Ended, Pending, Running, Unknown};
+
     use super::super::api::DeploymentStatus;
     use super::*;
-    use ClientStatus::{Ended, Pending, Running, Unknown};
 
     const START: Duration = Duration::ZERO;
 

@@ -5,7 +5,7 @@ use tokio::net::TcpListener;
 
 use super::super::settings::Settings;
 use super::*;
-use crate::source::consul::settings::{Tls, Transport};
+use crate::consul::settings::{Tls, Transport};
 
 #[tokio::test]
 async fn a_secret_of_the_first_kv_version_is_read_with_token_and_namespace() {

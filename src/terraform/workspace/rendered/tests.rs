@@ -1,11 +1,11 @@
 use std::sync::Arc;
 
 use proptest::prelude::*;
+use quorate_core::definition::consul_query::{CatalogQuery, KvQuery, RegexpQuery, ServiceQuery};
+use quorate_core::definition::spec::{Condition, ModuleInput, NamedService, TerraformWork, Work};
 use serde_json::{Value, json};
 
 use super::*;
-use crate::definition::consul_query::{CatalogQuery, KvQuery, RegexpQuery, ServiceQuery};
-use crate::definition::spec::{Condition, ModuleInput, NamedService, TerraformWork, Work};
 
 #[test]
 fn services_are_rendered_as_cts_does() {
@@ -153,7 +153,7 @@ proptest! {
         prop_assert_eq!(parsed.attributes().count(), 3);
         prop_assert_eq!(parsed.blocks().count(), 0);
         let read = |name| -> Value {
-            crate::terraform::testing::literal(&parsed.get_attribute(name).unwrap().value)
+            crate::testing::literal(&parsed.get_attribute(name).unwrap().value)
         };
         let sorted = |tags: &[String]| { let mut tags = tags.to_vec(); tags.sort(); tags };
         prop_assert_eq!(read("consul_kv"), json!(map));

@@ -1,5 +1,5 @@
 use super::*;
-use crate::source::consul::watches::clearance::CACHE_TIME;
+use crate::consul::watches::clearance::CACHE_TIME;
 
 fn hidden() -> ConsulError {
     ConsulError::Hidden { missing: "node:read".into(), has_token: true }

@@ -1,5 +1,6 @@
+use quorate_core::definition::consul_query::CatalogQuery;
+
 use super::*;
-use crate::definition::consul_query::CatalogQuery;
 
 /// Nine services and these queries. All have an answer, and wait for changes.
 fn nine_and(more: &[ConsulQuery]) -> Bench {

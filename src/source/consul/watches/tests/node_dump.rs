@@ -1,7 +1,7 @@
 //! Many services are watched together, and the node dump selects those to read.
 
 use super::*;
-use crate::source::consul::node_dump::NodeDump;
+use crate::consul::node_dump::NodeDump;
 
 const SERVICES: usize = 40;
 

@@ -41,25 +41,22 @@ use std::net::SocketAddr;
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use quorate_proto::message::Value;
-use quorate_proto::{Generation, Instance, MemberId};
-use redb::backends::FileBackend;
-use redb::{Builder, Database, Durability, ReadableDatabase, ReadableTable, StorageBackend, TableDefinition};
-
-use crate::cluster::Durable;
-use crate::cluster::durable::Change;
-
 pub use blobs::{Blobs, Incoming, Whole};
-pub use error::{OpenError, StoreError};
-pub use free_space::RESERVE;
-pub use record::check_record;
-
 use commit_count::CommitCount;
 use error::Cause;
+pub use error::{OpenError, StoreError};
 use format::{FORMAT, FORMAT_FORGETS, FORMAT_OLDEST};
+pub use free_space::RESERVE;
 use lock::Lock;
 use overlay::Overlay;
+use quorate_cluster::Durable;
+use quorate_cluster::durable::Change;
+use quorate_proto::message::Value;
+use quorate_proto::{Generation, Instance, MemberId};
 use record::Record;
+pub use record::check_record;
+use redb::backends::FileBackend;
+use redb::{Builder, Database, Durability, ReadableDatabase, ReadableTable, StorageBackend, TableDefinition};
 
 /// The file inside the data directory.
 pub const FILE: &str = "quorate.redb";

@@ -17,11 +17,11 @@
 //!
 //! CORS: the API sends no such headers, so pages of other origins cannot read anything.
 
-pub(crate) mod attention;
+pub mod attention;
 pub mod bodies;
 mod fuzzing;
 mod handlers;
-pub(crate) mod heartbeat;
+pub mod heartbeat;
 mod limits;
 mod routes;
 mod server;
@@ -32,27 +32,27 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use actix_web::{App, web};
+use quorate_agent::handle::{ClusterSnapshot, Forwarded, Handle};
+pub use quorate_base::listener::Addr;
+use quorate_peer::address::listen_hint;
+use quorate_report::audit::Trail;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
 pub use self::fuzzing::request as fuzz_request;
 use self::handlers::rendered::Rendered;
 pub use self::limits::Limits;
-pub(crate) use self::routes::{Endpoint, endpoints};
+pub use self::routes::{Endpoint, endpoints};
 pub use self::server::backend::{RunListener, serve_runs, serve_runs_on};
 use self::server::forward::serve_forwarded;
 pub use self::server::leader::answer_state;
 use self::server::listen::Listener;
 use self::server::{guard, respond};
 pub use self::server::{listen, tls};
-use crate::agent::handle::{ClusterSnapshot, Forwarded, Handle};
-pub use crate::listener::Addr;
-use crate::peer::address::listen_hint;
-use crate::report::audit::Trail;
 
 /// With this request header, a caller on the admin socket has only the rights of its token. The response repeats the
 /// header, so that a client can recognize an older agent, which ignores it.
-pub(crate) const USE_TOKEN_HEADER: &str = "x-quorate-use-token";
+pub const USE_TOKEN_HEADER: &str = "x-quorate-use-token";
 
 /// How a follower handles requests that only the leader can answer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]

@@ -3,9 +3,8 @@
 use std::fmt;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
-
-use crate::definition::address::Credentials;
-use crate::definition::spec::HIDDEN;
+use quorate_core::definition::address::Credentials;
+use quorate_core::definition::spec::HIDDEN;
 
 /// A name with one of these parts has a secret as its value.
 const NAME_PARTS: [&str; 11] = [

@@ -3,8 +3,8 @@
 use std::path::Path;
 
 /// Panics when the page is not current. With `UPDATE_DOCS` in the environment it is written instead.
-pub(crate) fn check(page: &str, current: &str) {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(page);
+pub fn check(page: &str, current: &str) {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(page);
     if std::env::var_os("UPDATE_DOCS").is_some() {
         std::fs::write(&path, current).unwrap();
     }

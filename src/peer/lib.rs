@@ -12,7 +12,7 @@ pub mod gossip;
 pub mod keepalive;
 pub mod persist;
 pub mod replica;
-pub(crate) mod resolve;
+pub mod resolve;
 pub mod tiebreaker;
 pub mod traffic_keys;
 pub(crate) mod unknown_senders;

@@ -4,8 +4,7 @@ use std::ffi::OsStr;
 use std::path::Path;
 
 use chrono::{Datelike as _, Local, Offset as _, TimeZone as _, Utc};
-
-use crate::definition::cron::Zone;
+use quorate_core::definition::cron::Zone;
 
 const SYSTEM_ZONE: &str = "/etc/localtime";
 

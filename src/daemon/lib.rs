@@ -8,20 +8,20 @@
 mod auto_reload;
 mod credentials;
 mod descriptors;
-pub(crate) mod env;
+pub mod env;
 pub mod exit;
-pub(crate) mod inventories;
+pub mod inventories;
 mod objects;
-pub(crate) mod preflight;
+pub mod preflight;
 mod providers;
 mod registration;
 mod reload;
 mod service_manager;
 mod settings;
 mod signals;
-pub(crate) mod start_problem;
+pub mod start_problem;
 pub mod state_relay;
-pub(crate) mod stored_id;
+pub mod stored_id;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -29,9 +29,22 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_agent::Agent;
+use quorate_agent::driver::Seeds;
+use quorate_agent::settings::Mode;
+use quorate_cluster::settings::LeadershipMode;
+use quorate_core::definition::TaskSpec;
+use quorate_core::definition::spec::Work;
+use quorate_guardian::core_dumps;
 use quorate_proto::identity::AgentRole;
 use quorate_proto::seal::RingError;
 use quorate_proto::{BootNonce, Instance};
+use quorate_report::audit::sinks;
+use quorate_report::logging;
+use quorate_run::state::RunCredentials;
+use quorate_run::state::service::ClusterState;
+use quorate_source::consul;
+use quorate_terraform::binary::{self, BinaryError};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -44,22 +57,6 @@ use self::providers::TemplateClients;
 use self::reload::Files;
 use self::service_manager::ServiceManager;
 use self::start_problem::{StartProblem, chain};
-use crate::agent;
-use crate::agent::Agent;
-use crate::agent::driver::Seeds;
-use crate::agent::settings::Mode;
-use crate::api;
-use crate::cluster::settings::LeadershipMode;
-use crate::config;
-use crate::definition::TaskSpec;
-use crate::definition::spec::Work;
-use crate::guardian::core_dumps;
-use crate::report::audit::sinks;
-use crate::report::logging;
-use crate::run::state::RunCredentials;
-use crate::run::state::service::ClusterState;
-use crate::source::consul;
-use crate::terraform::binary::{self, BinaryError};
 
 /// Threads for everything but gossip, the disk and HTTP.
 const WORKER_THREADS: usize = 2;
@@ -72,7 +69,7 @@ const STACK_SIZE: usize = 1 << 20;
 #[derive(Debug)]
 pub enum Refused {
     /// The configuration has mistakes.
-    Configuration(config::Report),
+    Configuration(quorate_config::Report),
     /// The mode does not fit the configuration, for this reason.
     Mode(String),
 }
@@ -87,19 +84,19 @@ pub struct Flags {
 }
 
 /// Starts an agent with the configuration in `files`, and runs it to its end.
-pub fn run(files: &[PathBuf], overrides: config::Overrides, mode: Mode, flags: Flags) -> Result<Exit, Refused> {
+pub fn run(files: &[PathBuf], overrides: quorate_config::Overrides, mode: Mode, flags: Flags) -> Result<Exit, Refused> {
     let dumps = core_dumps::forbid(None);
     env::take_over();
     let auto_reload = flags.auto_reload.then(|| AutoReload::new(files.to_vec()));
     let world = Environment::read();
-    let mut settings =
-        config::load(files, &overrides, &world.env, &world.hostname, &world.cwd).map_err(Refused::Configuration)?;
+    let mut settings = quorate_config::load(files, &overrides, &world.env, &world.hostname, &world.cwd)
+        .map_err(Refused::Configuration)?;
     // This restarts the program, so it happens before other threads start and before anything is opened.
     let mut names: BTreeSet<String> =
         settings.metadata.env_names.own.union(&settings.metadata.env_names.of_runs).cloned().collect();
     names.extend(service_manager::VARIABLES.map(str::to_owned));
     let hidden = env::hide(&names);
-    agent::fail_stop::on_panic();
+    quorate_agent::fail_stop::on_panic();
     let guards = logging::start(&settings.reporting.log);
     if let Err(error) = hidden {
         tracing::warn!(%error, "secrets stay in the environment of this process, where other processes of its user can read them");
@@ -174,7 +171,7 @@ fn stopped_by(problems: &[StartProblem]) -> Option<Exit> {
 
 /// Runs a daemon until it ends.
 async fn serve(
-    settings: config::Settings,
+    settings: quorate_config::Settings,
     flags: Flags,
     objects: Objects,
     reload: Files,
@@ -214,11 +211,11 @@ async fn serve(
             return Exit::Config;
         }
     };
-    let http = api::Settings { limits: descriptors::make_room(http.limits), audit: audit.clone(), ..http };
+    let http = quorate_api::Settings { limits: descriptors::make_room(http.limits), audit: audit.clone(), ..http };
     // Signals must be caught before the API can report the agent as ready.
     let signals = tokio::spawn(signals::wait(agent.shutdown.clone(), agent.reload.clone(), audit, manager.clone()));
     let stop_http = CancellationToken::new();
-    let server = match api::serve(&http, agent.handle.clone(), agent.forwarded, stop_http.clone()) {
+    let server = match quorate_api::serve(&http, agent.handle.clone(), agent.forwarded, stop_http.clone()) {
         Ok(server) => server,
         Err(error) => {
             tracing::error!("{}", chain(&error));
@@ -292,8 +289,8 @@ fn serve_runs(
     stop: &CancellationToken,
 ) {
     let served = match socket {
-        Some(socket) => api::serve_runs_on(socket, state, credentials, stop.clone()),
-        None => api::serve_runs(0, state, credentials, stop.clone()),
+        Some(socket) => quorate_api::serve_runs_on(socket, state, credentials, stop.clone()),
+        None => quorate_api::serve_runs(0, state, credentials, stop.clone()),
     };
     match served {
         Ok(listener) => {
@@ -305,7 +302,7 @@ fn serve_runs(
 }
 
 /// Logs the most important settings.
-fn announce(settings: &config::Settings) {
+fn announce(settings: &quorate_config::Settings) {
     tracing::info!(version = env!("CARGO_PKG_VERSION"), id = %settings.id, tasks = settings.tasks.len(), "quorate");
     let Some(ha) = &settings.cluster else {
         tracing::info!("no gossip block: this single agent leads at once");
@@ -328,7 +325,7 @@ fn announce(settings: &config::Settings) {
              use it only for tasks that are safe to run twice or whose resource checks the epoch"
         );
     }
-    if !ha.at_rest.as_ref().is_some_and(config::AtRest::seals) {
+    if !ha.at_rest.as_ref().is_some_and(quorate_config::AtRest::seals) {
         tracing::info!(
             "stored data (tasks, events, Terraform state) is in plain text on the agents' disks; `at_rest` encrypts it"
         );
@@ -363,10 +360,10 @@ fn seed_of_retries() -> u64 {
 }
 
 /// Logs a finding of the configuration at the level of its severity.
-fn warn(finding: &config::Diagnostic) {
+fn warn(finding: &quorate_config::Diagnostic) {
     let help = finding.help.as_deref();
     let place = finding.place().map(|(file, line, column)| format!("{file}:{line}:{column}"));
-    if finding.severity == config::Severity::Note {
+    if finding.severity == quorate_config::Severity::Note {
         tracing::info!(place, help, "configuration: {}", finding.message);
     } else {
         tracing::warn!(place, help, "configuration: {}", finding.message);
@@ -374,7 +371,7 @@ fn warn(finding: &config::Diagnostic) {
 }
 
 /// Why `-once` or `-inspect` cannot run: they need a configuration without a cluster, and names of existing tasks.
-fn refused(mode: &Mode, settings: &config::Settings) -> Option<String> {
+fn refused(mode: &Mode, settings: &quorate_config::Settings) -> Option<String> {
     if *mode == Mode::Daemon {
         return None;
     }
@@ -391,7 +388,12 @@ fn refused(mode: &Mode, settings: &config::Settings) -> Option<String> {
 }
 
 /// Runs or inspects the tasks once, without the API and without a registration. Removes its temporary data at the end.
-async fn sequence(mut settings: config::Settings, objects: Objects, mode: Mode, mut asked: TemplateClients) -> Exit {
+async fn sequence(
+    mut settings: quorate_config::Settings,
+    objects: Objects,
+    mode: Mode,
+    mut asked: TemplateClients,
+) -> Exit {
     if let Some(consul) = &settings.sources.consul {
         let answers = match consul::Client::new(consul).await {
             Ok(client) => consul::watcher::wait_for_leader(&client).await,
@@ -417,7 +419,7 @@ async fn sequence(mut settings: config::Settings, objects: Objects, mode: Mode, 
     settings.data_dir.clone_from(&own);
     settings.api.addr = std::net::SocketAddr::from(([127, 0, 0, 1], 0)).into();
     let runtime = match settings::of_runtime(settings, objects, None, asked) {
-        Ok(runtime) => agent::Settings { mode, ..runtime },
+        Ok(runtime) => quorate_agent::Settings { mode, ..runtime },
         Err(error) => return no_ring(error),
     };
     let agent = match Agent::start(runtime, seeds()).await {
@@ -438,7 +440,7 @@ async fn sequence(mut settings: config::Settings, objects: Objects, mode: Mode, 
 }
 
 /// Finds or downloads Terraform if one of the chosen tasks needs it, so that the exit code shows that it is missing.
-async fn find_terraform(settings: &mut config::Settings, mode: &Mode) -> Result<(), BinaryError> {
+async fn find_terraform(settings: &mut quorate_config::Settings, mode: &Mode) -> Result<(), BinaryError> {
     let is_chosen = |task: &TaskSpec| match mode {
         Mode::Inspect(names) => task.enabled && (names.is_empty() || names.contains(&task.name)),
         Mode::Daemon | Mode::Once => true,

@@ -1,17 +1,17 @@
-//! Values of the core's types, for tests.
+//! Sample values for the tests of other crates.
 
 use std::net::SocketAddr;
 
 use quorate_proto::identity::AgentRole;
 use quorate_proto::{ClusterId, Epoch, Instance, MemberId};
 
-use crate::cluster::member::MemberState;
-use crate::cluster::settings::LeadershipMode;
-use crate::cluster::version::{ClusterVersion, NEWEST};
-use crate::cluster::view::{MemberView, View};
+use crate::member::MemberState;
+use crate::settings::LeadershipMode;
+use crate::version::{ClusterVersion, NEWEST};
+use crate::view::{MemberView, View};
 
 /// As the first of these members sees it, under this epoch: all of them vote, and nobody leads.
-pub(crate) fn view(epoch: u64, members: &[(&str, MemberState)]) -> View {
+pub fn view(epoch: u64, members: &[(&str, MemberState)]) -> View {
     let id = |name: &str| MemberId::new(name).expect("a name");
     let addr = |port| SocketAddr::from(([10, 0, 0, 1], port));
     let member = |(name, state): &(&str, MemberState)| MemberView {

@@ -16,10 +16,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use quorate_core::definition::{Data, Fault, PodEndpoints, Query, SourceId};
+use quorate_core::task::Seen;
 
 pub use self::registry::Registry;
-use crate::definition::{Data, Fault, PodEndpoints, Query, SourceId};
-use crate::task::Seen;
 
 /// How long a source holds an empty answer back before it asks again: normally, and if it has failed within
 /// `UNSTABLE_WINDOW`.

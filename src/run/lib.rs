@@ -1,18 +1,17 @@
 //! Carries out runs, here or on another member, and stores what they leave: Terraform state, logs, plans, events and traces.
 
-pub(crate) mod delegation;
+pub mod delegation;
 pub mod logs;
 pub mod plans;
 pub mod revisions;
-pub(crate) mod runner;
+pub mod runner;
 pub mod state;
-pub(crate) mod traces;
+pub mod traces;
 
 use futures_util::future::BoxFuture;
-
-use crate::source::consul::settings::Credentials;
-use crate::source::vault::{self, Lease};
-use crate::terraform::template::{Filled, RunTexts};
+use quorate_source::consul::settings::Credentials;
+use quorate_source::vault::{self, Lease};
+use quorate_terraform::template::{Filled, RunTexts};
 
 /// Fills in the secrets of a run from files, the environment and Vault. Implemented where all of these are known.
 pub trait Secrets: std::fmt::Debug + Send + Sync {

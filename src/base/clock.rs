@@ -6,10 +6,8 @@ mod zone;
 use std::time::Duration;
 
 use chrono::{DateTime, Local, Utc};
+use quorate_cluster::Now;
 use rustix::time::{ClockId, clock_gettime};
-
-use crate::cluster::Now;
-
 pub use zone::{LocalZone, local_zone};
 
 /// Reads both clocks of the core. The first one has the rate of the hardware: time daemons change that of the others by

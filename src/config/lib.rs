@@ -44,30 +44,28 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 pub use check::{BlocksSummary, Check, ClusterSummary, Finding, Program, RolloutSummary, Summary, TaskSummary};
+use diagnostic::Problems;
 pub use diagnostic::{Diagnostic, Report, Severity};
 pub use endpoints::Endpoints;
 pub use object_context::ObjectContext;
 pub use overrides::Overrides;
+pub use quorate_report::logging::{LogFormat, LogLevel, LogSettings};
+pub use quorate_report::syslog::Syslog;
+use raw::RawRoot;
+use read::Read;
+use resolve::ConfigContext;
 pub use settings::{
     ADMIN_SOCKET, ApiSettings, AtRest, CLUSTER_NAME, ClusterKey, DATA_DIR, EnvNames, FollowerRequests, GOSSIP_PORT,
     HTTP_ADDR, HTTP_PORT, HighAvailability, Metadata, Reporting, RunSettings, Settings, Sources,
 };
-pub use task_file::{TaskFile, task_directory, task_file};
-
-pub use crate::report::logging::{LogFormat, LogLevel, LogSettings};
-pub use crate::report::syslog::Syslog;
-
-use diagnostic::Problems;
-use raw::RawRoot;
-use read::Read;
-use resolve::ConfigContext;
 use span::{Format, SourceFile};
+pub use task_file::{TaskFile, task_directory, task_file};
 
 /// Width of diagnostics in columns.
 pub const REPORT_WIDTH: usize = 100;
 
 /// A configuration with every key, its default and its trade-offs.
-pub const DEFAULT: &str = include_str!("config/default.hcl");
+pub const DEFAULT: &str = include_str!("default.hcl");
 
 /// Reads files and directories in order, applies the command line, and checks the result.
 ///
@@ -115,7 +113,7 @@ pub fn load_tasks(
     env: &BTreeMap<String, String>,
     hostname: &str,
     cwd: &Path,
-) -> Option<Vec<crate::definition::TaskSpec>> {
+) -> Option<Vec<quorate_core::definition::TaskSpec>> {
     let world = ConfigContext { env, hostname, cwd };
     let mut ignored = Problems::default();
     let files = source::collect(sources, cwd, &mut ignored);

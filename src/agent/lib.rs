@@ -1,6 +1,6 @@
 //! A running agent: the loop that drives the core ([`driver`]), its services, and the [`Handle`] for the layers above.
 //!
-//! [`Agent::start`] starts everything: the threads and connections of [`crate::peer`], the guardian, and the loop.
+//! [`Agent::start`] starts everything: the threads and connections of [`quorate_peer`], the guardian, and the loop.
 
 pub mod access;
 pub mod backup;
@@ -17,7 +17,7 @@ mod notices;
 pub mod past_leader;
 pub mod request;
 pub mod settings;
-pub(crate) mod snapshot;
+pub mod snapshot;
 mod watchdog;
 
 pub use driver::{Agent, StartError};

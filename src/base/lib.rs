@@ -1,0 +1,10 @@
+//! Utilities shared by the crates that do I/O: clocks, secrets, text files, TLS and HTTP clients.
+
+pub mod build_commit;
+pub mod clock;
+pub mod http_client;
+pub mod listener;
+pub mod plain_text;
+pub mod secret;
+pub mod text_file;
+pub mod tls;

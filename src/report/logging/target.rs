@@ -1,0 +1,76 @@
+//! Keeps the `target` field of JSON log lines independent of the crate layout.
+//!
+//! Log pipelines match on values such as `quorate::agent::driver`, while `tracing` reports the module path
+//! `quorate_agent::driver`.
+
+use tracing::{Event, Subscriber};
+use tracing_subscriber::fmt::FmtContext;
+use tracing_subscriber::fmt::format::{FormatEvent, FormatFields, Writer};
+use tracing_subscriber::registry::LookupSpan;
+
+/// The public target of a module, if it differs from the module path.
+fn public_target(module_path: &str) -> Option<String> {
+    let path = module_path.strip_prefix("quorate_")?;
+    match path.split("::").next()? {
+        "proto" | "cluster" | "core" => None,
+        _ => Some(format!("quorate::{}", path.strip_prefix("base::").unwrap_or(path))),
+    }
+}
+
+/// Wraps the JSON format, and replaces the module path in each line with its public target.
+pub(super) struct PublicTargets<F>(pub(super) F);
+
+impl<S, N, F> FormatEvent<S, N> for PublicTargets<F>
+where
+    S: Subscriber + for<'a> LookupSpan<'a>,
+    N: for<'a> FormatFields<'a> + 'static,
+    F: FormatEvent<S, N>,
+{
+    fn format_event(
+        &self,
+        context: &FmtContext<'_, S, N>,
+        mut writer: Writer<'_>,
+        event: &Event<'_>,
+    ) -> std::fmt::Result {
+        let module_path = event.metadata().target();
+        let Some(public) = public_target(module_path) else { return self.0.format_event(context, writer, event) };
+        let mut line = String::new();
+        self.0.format_event(context, Writer::new(&mut line), event)?;
+        // Quotes inside values are escaped, so no value can match.
+        match line.rsplit_once(&format!(r#""target":"{module_path}""#)) {
+            Some((before, after)) => write!(writer, r#"{before}"target":"{public}"{after}"#),
+            None => writer.write_str(&line),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_kind_of_crate_has_its_released_target() {
+        for (module_path, expected) in [
+            ("quorate_daemon", Some("quorate::daemon")),
+            ("quorate_agent::driver::probes", Some("quorate::agent::driver::probes")),
+            ("quorate_base::tls::verify", Some("quorate::tls::verify")),
+            ("quorate_core::coordinator", None),
+            ("quorate_cluster", None),
+            ("quorate::cli", None),
+            ("actix_http::h1", None),
+        ] {
+            assert_eq!(public_target(module_path).as_deref(), expected, "{module_path}");
+        }
+    }
+
+    #[test]
+    fn only_the_target_field_is_replaced() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let format = tracing_subscriber::fmt().json().flatten_event(true).map_event_format(PublicTargets);
+        let text = format!(r#""target":"{}""#, module_path!());
+        tracing::subscriber::with_default(format.with_writer(file.reopen().unwrap()).finish(), || tracing::info!(text));
+        let line: serde_json::Value = serde_json::from_reader(file).unwrap();
+        assert_eq!(line["target"], "quorate::report::logging::target::tests");
+        assert_eq!(line["text"], text);
+    }
+}
