@@ -2,6 +2,7 @@
 //!
 //! [`TerraformPlan`] is the only reader of plans, and [`TerraformPlan::matches`] the only comparison.
 
+pub mod filter;
 pub mod first_run;
 mod sensitive;
 #[cfg(test)]

@@ -46,7 +46,6 @@ pub mod members;
 pub mod obstacle;
 mod outbox;
 pub mod output;
-pub mod plan_filter;
 pub mod report;
 pub mod resource_changes;
 mod run_kind;

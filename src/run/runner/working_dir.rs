@@ -6,10 +6,10 @@ use std::io::{self, Write as _};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use quorate_core::plan::filter::PlanFilter;
 use quorate_core::state::CONTENT_MAX;
 use quorate_core::state::holds::mebibytes;
 use quorate_core::task::RunKind;
-use quorate_core::task::plan_filter::PlanFilter;
 use quorate_guardian::{Exit, Spawn, Stream};
 use quorate_terraform::directory::Directory;
 use quorate_terraform::revision::{CodeInPlace, Program, Providers};
