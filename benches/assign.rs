@@ -13,7 +13,7 @@ use quorate::definition::TaskSpec;
 use quorate::definition::run_on::{Executor, RunOn};
 use quorate::definition::spec::{RunOptions, Work};
 use quorate::task::Moment;
-use quorate::task::{Assigner, Outcome, Output, RunId, Settings, Tasks};
+use quorate::task::{Assigner, Outcome, RunId, SchedulerSettings, TaskOutput, Tasks};
 use quorate_proto::{Epoch, MemberId};
 
 /// How many of what.
@@ -75,7 +75,7 @@ impl Site {
     fn new(count: usize, members: usize, capacity: usize, run_on: &RunOn, seed: usize) -> Self {
         let seed = [u8::try_from(seed % 256).unwrap_or_default(); 32];
         let specs = (0..count).map(|number| spec(number, run_on)).collect();
-        let mut tasks = Tasks::new(specs, Settings { max_parallel: 8, take_over_all: true }, seed);
+        let mut tasks = Tasks::new(specs, SchedulerSettings { max_parallel: 8, take_over_all: true }, seed);
         let executor = || Executor { labels: BTreeMap::new(), capacity };
         let mut assigner = Assigner::new(id(0), executor());
         assigner.handle_members((1..members).map(|member| (id(member), executor())).collect());
@@ -114,7 +114,7 @@ impl Site {
         self.tasks.settle(self.moment());
         let mut runs = Vec::new();
         while let Some(output) = self.tasks.poll_output() {
-            if let Output::Start(start) = output {
+            if let TaskOutput::Start(start) = output {
                 runs.push(start.run);
             }
         }

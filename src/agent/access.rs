@@ -19,7 +19,7 @@ use std::time::Duration;
 use quorate_base::clock;
 use quorate_cluster::{Lease, View};
 use quorate_core::access::Caller;
-use quorate_core::access::{Identity, Locked, Lockout, Record, Rules, ScopedRoles, TokenTable, Unknown};
+use quorate_core::access::{AccessRules, Identity, Locked, Lockout, ScopedRoles, TokenRecord, TokenTable, Unknown};
 use quorate_peer::api_request::ApiRequest;
 use quorate_peer::control::Control;
 use quorate_peer::replica::Replica;
@@ -49,7 +49,7 @@ pub const USED_PATH: &str = "/internal/tokens-used";
 #[derive(Debug)]
 pub struct Authorizer {
     /// `None`: everybody may do everything.
-    rules: Option<Rules>,
+    rules: Option<AccessRules>,
     token_table: watch::Sender<Arc<TokenTable>>,
     attempts: Mutex<Lockout>,
     /// Tokens that were used here and whose record does not show it yet: accessor and hour.
@@ -72,16 +72,16 @@ impl Authorizer {
     }
 
     /// With these rules, over these registers. [`Self::run`] reads the tokens; before that, none is known.
-    pub fn new(rules: Option<Rules>, replica: Replica, lease: watch::Receiver<Option<Lease>>) -> Self {
+    pub fn new(rules: Option<AccessRules>, replica: Replica, lease: watch::Receiver<Option<Lease>>) -> Self {
         Self::with(rules, Some(Registers { replica, lease, known_stamps: AsyncMutex::default() }))
     }
 
     /// With these rules and these tokens, for tests of the API.
-    pub fn fixed(rules: Rules, token_table: TokenTable) -> Self {
+    pub fn fixed(rules: AccessRules, token_table: TokenTable) -> Self {
         Self { token_table: watch::Sender::new(Arc::new(token_table)), ..Self::with(Some(rules), None) }
     }
 
-    fn with(rules: Option<Rules>, registers: Option<Registers>) -> Self {
+    fn with(rules: Option<AccessRules>, registers: Option<Registers>) -> Self {
         Self {
             rules,
             token_table: watch::Sender::default(),
@@ -92,7 +92,7 @@ impl Authorizer {
     }
 
     /// The rules; `None`: everybody may do everything.
-    pub fn rules(&self) -> Option<&Rules> {
+    pub fn rules(&self) -> Option<&AccessRules> {
         self.rules.as_ref()
     }
 
@@ -191,7 +191,7 @@ impl Authorizer {
         }
     }
 
-    fn set_token_table(&self, tokens: BTreeMap<String, Record>) {
+    fn set_token_table(&self, tokens: BTreeMap<String, TokenRecord>) {
         debug!(tokens = tokens.len(), "the tokens are read");
         self.token_table.send_replace(Arc::new(TokenTable::new(tokens)));
     }
@@ -246,7 +246,7 @@ fn now() -> i64 {
 }
 
 /// The tokens among these registers. Unreadable ones are left out.
-fn records(found: Vec<(String, Vec<u8>)>) -> BTreeMap<String, Record> {
+fn records(found: Vec<(String, Vec<u8>)>) -> BTreeMap<String, TokenRecord> {
     let read = |(key, value): (String, Vec<u8>)| {
         let accessor = key.strip_prefix(TOKEN)?.to_owned();
         match serde_json::from_slice(&value) {

@@ -21,7 +21,7 @@ use std::sync::Arc;
 use quorate_core::coordinator;
 use quorate_core::delegation::DelegationTiming;
 use quorate_core::rules::Rules;
-use quorate_core::task;
+use quorate_core::task::SchedulerSettings;
 use quorate_peer::api_request::Forwarded;
 use quorate_proto::identity::AgentRole;
 use quorate_run::state::RunCredentials;
@@ -134,7 +134,7 @@ fn coordinator_settings(settings: &Settings, is_shared: bool) -> coordinator::Se
         clustered: settings.network.is_some(),
         is_witness: settings.cluster.role == AgentRole::Witness,
         keeps_states: execution::keeps_states(settings) && settings.runs.terraform.backend.is_none(),
-        tasks: task::Settings {
+        tasks: SchedulerSettings {
             max_parallel: settings.tasks.max_parallel,
             take_over_all: settings.tasks.take_over_all,
         },

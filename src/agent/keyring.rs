@@ -13,7 +13,9 @@ use quorate_cluster::member::MemberState;
 use quorate_cluster::settings::LeadershipMode;
 use quorate_cluster::view::MemberView;
 use quorate_cluster::{Lease, View};
-use quorate_core::keyring::{Agreed, Change, MemberKeyState, MemberKeyStates, REGISTER, Refusal, decide, find};
+use quorate_core::keyring::{
+    Agreed, KeyringChange, KeyringRefusal, MemberKeyState, MemberKeyStates, REGISTER, decide, find,
+};
 use quorate_peer::api_request::{ApiRequest, ApiResponse};
 use quorate_peer::at_rest::AtRest;
 use quorate_peer::control::Control;
@@ -94,7 +96,7 @@ pub enum KeyringError {
     NoMajority,
     /// The change would not be safe, or there is no such key.
     #[error("{0}")]
-    Refused(#[from] Refusal),
+    Refused(#[from] KeyringRefusal),
     /// Stored values could not be read without this key.
     #[error(
         "{count} stored value{} still encrypted at rest with {key} (such as {first}); the leader encrypts them again \
@@ -234,7 +236,7 @@ impl KeyringService {
         let outcome = decide(&now, &change, &self.key_states().await?, force)?;
         let changed = outcome.next.is_some();
         if let Some(next) = outcome.next {
-            if let Change::Remove(print) = &change
+            if let KeyringChange::Remove(print) = &change
                 && let Some(key) = now.ring.key(*print)
             {
                 wait_until_unused(&self.replica, key, epoch, PROPAGATION_TIMEOUT).await?;
@@ -255,7 +257,7 @@ impl KeyringService {
     }
 
     /// Waits for a limited time until every available member has seen a change. Returns the members that have not.
-    async fn wait_seen(&self, change: &Change) -> Result<Vec<MemberId>, KeyringError> {
+    async fn wait_seen(&self, change: &KeyringChange) -> Result<Vec<MemberId>, KeyringError> {
         let begun = clock::now().mono;
         loop {
             let key_states = self.key_states().await?;
@@ -301,18 +303,18 @@ async fn wait_until_unused(replica: &Replica, key: &Key, epoch: Epoch, max_wait:
     }
 }
 
-fn resolve(wanted: KeyringRequest, now: &Agreed) -> Result<Change, Refusal> {
+fn resolve(wanted: KeyringRequest, now: &Agreed) -> Result<KeyringChange, KeyringRefusal> {
     let print = |named: KeyReference, removed: &[Fingerprint]| match named {
         KeyReference::Key(key) => Ok(Fingerprint::of(&key)),
         KeyReference::Fingerprint(text) => match (find(&now.ring, &text), text.trim().parse::<Fingerprint>()) {
-            (Err(Refusal::Unknown(_)), Ok(gone)) if removed.contains(&gone) => Ok(gone),
+            (Err(KeyringRefusal::Unknown(_)), Ok(gone)) if removed.contains(&gone) => Ok(gone),
             (found, _) => found,
         },
     };
     Ok(match wanted {
-        KeyringRequest::Install(key) => Change::Install(key),
-        KeyringRequest::Use(named) => Change::Use(print(named, &[])?),
-        KeyringRequest::Remove(named) => Change::Remove(print(named, &now.removed)?),
+        KeyringRequest::Install(key) => KeyringChange::Install(key),
+        KeyringRequest::Use(named) => KeyringChange::Use(print(named, &[])?),
+        KeyringRequest::Remove(named) => KeyringChange::Remove(print(named, &now.removed)?),
     })
 }
 

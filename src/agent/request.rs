@@ -9,8 +9,8 @@ use chrono::{DateTime, Utc};
 use quorate_core::coordinator::Deployment;
 pub use quorate_core::coordinator::{Answer, CancelledReport, ChangeError, InputsView, Plan, Request, RunMode};
 use quorate_core::records::Pause;
-use quorate_core::rollout::wait;
-use quorate_core::roster::{self, Differs};
+use quorate_core::rollout::wait::{self, InstanceLocation, WaitStatus};
+use quorate_core::roster::{self, Differs, ReloadDiff};
 use quorate_core::task::manual::ManualResult;
 use quorate_core::task::{RunId, TaskName};
 use quorate_proto::MemberId;
@@ -34,7 +34,7 @@ pub enum Message {
     /// Read the plan of a task (leader only).
     ShowPlan(TaskName, ReplyTo<PlanDetail>),
     /// Read the stored files of a revision's module.
-    ReadModule(Arc<roster::TaskRevision>, ReplyTo<quorate_core::revision::Content>),
+    ReadModule(Arc<roster::TaskRevision>, ReplyTo<quorate_core::revision::RevisionContent>),
     /// Read this agent's own data about the tasks, while there is no leader.
     LastKnown(ReplyTo<LastKnown>),
     /// Check that the loop answers.
@@ -108,8 +108,8 @@ answers! {
     Option<String>: Answer::Held(why) => why;
     Option<Arc<Pause>>: Answer::Pause(pause) => pause;
     quorate_core::rollout::Outputs: Answer::Outputs(outputs) => outputs;
-    Result<wait::Status, wait::WaitError>: Answer::Wait(status) => status;
-    Result<Vec<wait::Location>, wait::WaitError>: Answer::Locations(locations) => locations;
+    Result<WaitStatus, wait::WaitError>: Answer::Wait(status) => status;
+    Result<Vec<InstanceLocation>, wait::WaitError>: Answer::Locations(locations) => locations;
     InputsView: Answer::Inputs(inputs) => inputs;
     Option<MemberId>: Answer::SteppedDown(successor) => Some(successor), Answer::Done => None;
 }
@@ -120,7 +120,7 @@ pub struct ReloadReport {
     /// Whether this agent leads. Only then the tasks changed at once.
     pub leading: bool,
     /// The changes; none on a follower.
-    pub difference: roster::Difference,
+    pub difference: ReloadDiff,
     /// The differences between this agent's files and the leader's.
     pub differs: BTreeMap<TaskName, Differs>,
     /// Changed settings, other than tasks, that need a restart.

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use quorate_core::access;
+use quorate_core::access::AccessRules;
 pub use quorate_core::coordinator::Mode;
 use quorate_core::definition::spec::{Executor, Executors, RunEnv, TaskSpec};
 use quorate_core::rollout::Blocks;
@@ -91,7 +91,7 @@ pub struct ApiSettings {
     /// The host name of its API for people; may be empty.
     pub host: String,
     /// The access rules; `None`: no access control.
-    pub access: Option<access::Rules>,
+    pub access: Option<AccessRules>,
     /// Converts the task objects of the API.
     pub objects: Arc<dyn TaskObjects>,
 }

@@ -15,7 +15,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use chrono::{DateTime, Utc};
-use quorate_core::state::Summary;
+use quorate_core::state::StateSummary;
 
 pub use self::states::without_task as states_without_task;
 pub use self::zones::need_definitions;
@@ -32,7 +32,7 @@ pub struct Answers<'a> {
     /// The tasks, or why they could not be read.
     pub tasks: Result<&'a ClusterTasksBody, &'a str>,
     /// The Terraform states, or why they could not be read.
-    pub states: Result<&'a [Summary], &'a str>,
+    pub states: Result<&'a [StateSummary], &'a str>,
     /// May be empty unless [`need_definitions`].
     pub definitions: &'a [TaskObject],
 }

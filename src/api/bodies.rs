@@ -35,7 +35,7 @@ mod tasks;
 mod wait;
 
 pub use quorate_core::roster::Differs;
-use quorate_core::state::Summary;
+use quorate_core::state::StateSummary;
 
 pub use self::access::{
     AccessBody, TokenBody, TokenMade, TokenRevoked, TokenRole, TokenSelf, TokenText, TokenWanted, Tokens,
@@ -646,7 +646,7 @@ pub type TaskStatuses = BTreeMap<String, TaskStatus>;
 pub struct States {
     /// Sorted by task.
     #[cfg_attr(test, schemars(schema_with = "state_summaries"))]
-    pub states: Vec<Summary>,
+    pub states: Vec<StateSummary>,
     /// Id of the request.
     pub request_id: String,
 }
@@ -657,7 +657,7 @@ pub struct States {
 pub struct TaskState {
     /// Without contents.
     #[cfg_attr(test, schemars(schema_with = "state_summary"))]
-    pub state: Summary,
+    pub state: StateSummary,
     /// Id of the request.
     pub request_id: String,
 }

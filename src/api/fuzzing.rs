@@ -2,7 +2,7 @@
 
 use quorate_agent::handle::{ApiRequest, Caller};
 use quorate_core::definition::duration;
-use quorate_core::state::Content;
+use quorate_core::state::StateMetadata;
 
 use super::handlers::query::{flag, form_pairs};
 use super::handlers::{executors, patch};
@@ -28,5 +28,5 @@ pub fn request(bytes: &[u8]) -> bool {
     drop(flag(call.query, "force"));
     drop(patch::run_mode(form_pairs(query).into_iter().map(|(_, value)| value)));
     drop(executors::wanted(body));
-    patch::enabled_in(body).is_ok() | Content::of(body).is_ok()
+    patch::enabled_in(body).is_ok() | StateMetadata::of(body).is_ok()
 }

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
-use quorate_core::definition::address::Credentials;
+use quorate_core::definition::address::AddressCredentials;
 use quorate_core::definition::spec::HIDDEN;
 
 /// A name with one of these parts has a secret as its value.
@@ -137,7 +137,7 @@ pub fn credentials_of(address: &str, is_secret: fn(&str) -> bool) -> Vec<String>
     const TOKEN_MIN: usize = 12;
     /// What Go escapes in a query.
     const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
-    let Credentials { user, mut parameters } = Credentials::of(address);
+    let AddressCredentials { user, mut parameters } = AddressCredentials::of(address);
     parameters.retain(|it| address[..it.start - 1].rsplit(['?', '&']).next().is_some_and(is_secret));
     let mut found = Vec::new();
     if let Some(range) = user {

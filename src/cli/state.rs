@@ -11,7 +11,7 @@ use quorate_api::endpoints::{DISMISS_STATE, GET_STATE, GET_STATE_HISTORY, GET_ST
 use quorate_base::clock;
 use quorate_base::text_file::ReadError;
 use quorate_core::state::holds::size_warning;
-use quorate_core::state::{CONTENT_MAX, SetAsideSummary, Summary, VersionSummary};
+use quorate_core::state::{CONTENT_MAX, SetAsideSummary, StateSummary, VersionSummary};
 
 use super::address::Address;
 use super::client::Client;
@@ -214,7 +214,7 @@ fn dismiss(args: &DismissArgs) -> Result<(), Failure> {
     ))
 }
 
-fn render_list(states: &[Summary], now: DateTime<FixedOffset>, color: Color) -> String {
+fn render_list(states: &[StateSummary], now: DateTime<FixedOffset>, color: Color) -> String {
     if states.is_empty() {
         return "the cluster stores no state yet\n".to_owned();
     }
@@ -247,7 +247,7 @@ fn render_list(states: &[Summary], now: DateTime<FixedOffset>, color: Color) -> 
     table.render(color)
 }
 
-fn render_history(state: &Summary, now: DateTime<FixedOffset>, color: Color) -> String {
+fn render_history(state: &StateSummary, now: DateTime<FixedOffset>, color: Color) -> String {
     if state.versions.is_empty() && state.errored.is_empty() {
         return format!("the cluster stores no state of '{}'\n", clean(&state.task));
     }
@@ -333,7 +333,7 @@ mod tests {
         }
     }
 
-    fn state() -> Summary {
+    fn state() -> StateSummary {
         let (path, command) = ("/w/errored-07.tfstate".to_owned(), String::new());
         let aside = SetAsideSummary {
             lineage: "l".to_owned(),
@@ -350,7 +350,7 @@ mod tests {
         };
         let lock =
             LockSummary { id: "i".to_owned(), run: "07".to_owned(), epoch: 7, agent: "cts-01".to_owned(), since_ms: 0 };
-        Summary {
+        StateSummary {
             task: "fw".to_owned(),
             current: Some(5),
             versions: vec![version(5, None), version(2, Some(6))],
@@ -362,7 +362,8 @@ mod tests {
     #[test]
     fn the_list_has_the_expected_text() {
         let (_, now) = sample();
-        let empty = Summary { task: "db".to_owned(), current: None, versions: vec![], lock: None, errored: vec![] };
+        let empty =
+            StateSummary { task: "db".to_owned(), current: None, versions: vec![], lock: None, errored: vec![] };
         let expected = "\
 TASK  SERIAL  LINEAGE                               SIZE      WRITTEN   VERSIONS  LOCK
 fw    8       3f0c8b1e-2d7a-4c55-9e53-0b7f7d6e4a11  32.0 MiB  03:00:00  2         cts-01 (epoch 7)

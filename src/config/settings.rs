@@ -7,9 +7,8 @@ use std::path::PathBuf;
 
 use quorate_base::listener::{Addr, Limits};
 use quorate_base::tls::server::Tls;
-use quorate_core::access;
-use quorate_core::definition;
-use quorate_core::task;
+use quorate_core::access::AccessRules;
+use quorate_core::{definition, task};
 use quorate_proto::MemberId;
 use quorate_proto::at_rest::Keys;
 use quorate_proto::identity::AgentRole;
@@ -103,7 +102,7 @@ pub struct ApiSettings {
     /// Limits of connections to the API.
     pub limits: Limits,
     /// `None`: every caller of the API may do everything.
-    pub access: Option<access::Rules>,
+    pub access: Option<AccessRules>,
     /// Every caller of the API on another machine may change everything, and `insecure = true` confirms this.
     pub insecure: bool,
     /// `None`: there is no audit trail.

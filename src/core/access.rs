@@ -1,6 +1,6 @@
 //! Access control: tokens, roles, the rules of the configuration, and the decision about each request.
 //!
-//! A caller has an [`Identity`]: what it has proved, not what it claims. [`Rules`] and the [`TokenTable`] give its
+//! A caller has an [`Identity`]: what it has proved, not what it claims. [`AccessRules`] and the [`TokenTable`] give its
 //! [`ScopedRoles`], and each request has a [`Need`]. Every agent that answers a request decides by its own rules and its own
 //! table. The leader does so too for a request that another agent has forwarded, so nobody gains rights through an
 //! agent.
@@ -29,8 +29,8 @@ pub use self::caller::Caller;
 pub use self::identity::{Identity, NAME_MAX, NAMES_MAX, TokenIdentity};
 pub use self::lockout::{Locked, Lockout};
 pub use self::pattern::{PATTERN_MAX, check_pattern, matches};
-pub use self::record::{DESCRIPTION_MAX, PATTERNS_MAX, Record, RecordError};
-pub use self::role::{Need, Role, Scope, ScopedRole, ScopedRoles, Tasks};
-pub use self::rules::{Anonymous, CertificateRule, OPEN_BY_DEFAULT, OPENABLE, Rules, Unknown};
+pub use self::record::{DESCRIPTION_MAX, PATTERNS_MAX, RecordError, TokenRecord};
+pub use self::role::{Need, Role, Scope, ScopedRole, ScopedRoles, TaskSelector};
+pub use self::rules::{AccessRules, Anonymous, CertificateRule, OPEN_BY_DEFAULT, OPENABLE, Unknown};
 pub use self::token::{PREFIX, Secret, TokenError, TokenHash, fuzz_token};
 pub use self::token_table::TokenTable;

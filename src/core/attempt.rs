@@ -6,7 +6,7 @@ pub mod fingerprint;
 mod review;
 mod saved_plans;
 
-pub use self::review::{Outdated, Review, Verdict, check_approved, ends_waiting_plan, is_reviewed};
+pub use self::review::{Outdated, PlanSource, Verdict, check_approved, ends_waiting_plan, is_reviewed};
 pub use self::saved_plans::{SAVED_BYTES_MAX, SavedPlan, SavedPlans};
 use crate::definition::Fingerprint;
 use crate::delegation::calls::RunEnd;

@@ -46,7 +46,7 @@ pub enum Freshness {
 
 /// The place of a write in the queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Place(u64);
+pub struct QueuePosition(u64);
 
 /// The result of a read: the registers that have a value, sorted by key.
 pub type Committed = Vec<(String, Stamp, Value)>;
@@ -81,7 +81,7 @@ enum Operation<W, R> {
 
 #[derive(Debug)]
 struct Write<W> {
-    place: Place,
+    place: QueuePosition,
     epoch: Epoch,
     keys: BTreeSet<String>,
     /// `None`: its large values are not on disk yet.
@@ -105,15 +105,21 @@ impl<W, R> CommitQueue<W, R> {
 
     /// Queues a write of these keys under this epoch and no other. Its values follow with [`Self::handle_prepared`].
     /// A key of `only` is left as it is unless its newest write still has the given stamp.
-    pub fn write(&mut self, epoch: Epoch, keys: BTreeSet<String>, only: BTreeMap<String, Stamp>, caller: W) -> Place {
+    pub fn write(
+        &mut self,
+        epoch: Epoch,
+        keys: BTreeSet<String>,
+        only: BTreeMap<String, Stamp>,
+        caller: W,
+    ) -> QueuePosition {
         self.places += 1;
-        let place = Place(self.places);
+        let place = QueuePosition(self.places);
         self.waiting.push(Operation::Write(Write { place, epoch, keys, puts: None, only, caller }));
         place
     }
 
     /// The values of a write are ready, or cannot be stored for this reason.
-    pub fn handle_prepared(&mut self, place: Place, puts: Result<Vec<Put>, String>) {
+    pub fn handle_prepared(&mut self, place: QueuePosition, puts: Result<Vec<Put>, String>) {
         let write = self.waiting.iter_mut().rev().find_map(|operation| match operation {
             Operation::Write(write) if write.place == place => Some(write),
             Operation::Write(_) | Operation::Read { .. } => None,

@@ -91,8 +91,8 @@ pub use self::messages::{
 use self::pausing::Pausing;
 pub use self::plans::ApprovedPlan;
 use self::recorder::Held;
+pub use self::recovery::RecoveredData;
 use self::recovery::Recovery;
-pub use self::recovery::Stored;
 use self::removals::Removals;
 pub use self::renames::StatesRead;
 pub use self::revisions::RunReads;
@@ -107,13 +107,12 @@ use crate::cluster::{Event, Lease, View};
 use crate::commit::ProposeError;
 use crate::definition::{Data, Fault, PodEndpoints, Query, SourceId, TaskSpec};
 use crate::delegation::calls::{Call, ExecutorProcess, Reply, RunEnd};
-use crate::revision::{Content, ModuleSnapshot, Order};
+use crate::revision::{ModuleSnapshot, RevisionContent, RevisionOrder};
 use crate::rollout::Blocks;
 use crate::roster::{ModuleCopies, ModuleCopy, Roster, TaskRevision};
 use crate::rules::Rule;
-pub use crate::task::ExecutorView;
-pub use crate::task::NewQueries;
-use crate::task::{self, MemberInput, RunId, TaskName};
+use crate::task::{self, MemberInput, RunId, TaskName, TaskOutput};
+pub use crate::task::{ExecutorView, NewQueries};
 
 /// The state machine of one agent. It passes each input to the machine that decides about it, and queues their outputs.
 #[derive(Debug)]
@@ -157,7 +156,7 @@ impl Coordinator {
     }
 
     /// Takes over the data that [`Output::Recover`] has asked for. `Err`: why this agent cannot decrypt it.
-    pub fn handle_stored(&mut self, epoch: Epoch, stored: Result<Stored, String>, time: Time) {
+    pub fn handle_stored(&mut self, epoch: Epoch, stored: Result<RecoveredData, String>, time: Time) {
         self.state.time = time;
         if self.tenure.epoch() != Some(epoch) {
             return;
@@ -421,7 +420,7 @@ impl Coordinator {
         run: RunId,
         copy: Option<ModuleCopy>,
         time: Time,
-    ) -> Result<(Order, Arc<TaskRevision>), Reply> {
+    ) -> Result<(RevisionOrder, Arc<TaskRevision>), Reply> {
         let task = self.task_of(from, run).ok_or(Reply::NotLeading)?;
         let state = &mut self.state;
         state.time = time;
@@ -450,7 +449,7 @@ impl Coordinator {
     }
 
     /// Stores the module with which a task of [`Self::missing_modules`] last ran.
-    pub fn handle_last_used(&mut self, task: &TaskName, module: ModuleSnapshot, content: Content, time: Time) {
+    pub fn handle_last_used(&mut self, task: &TaskName, module: ModuleSnapshot, content: RevisionContent, time: Time) {
         let state = &mut self.state;
         state.time = time;
         if content.fits() && revisions::last_used(task, state).is_some() {
@@ -565,7 +564,7 @@ impl Coordinator {
             applied::record_progress(state);
             let Some(output) = state.tasks.poll_output() else { break };
             match output {
-                task::Output::Start(mut start) => {
+                TaskOutput::Start(mut start) => {
                     self.recovery.close_before_start(&start.slot, state);
                     if !plans::handle_start(&mut start, state) {
                         state.tasks.handle_run_finished(start.run, task::Outcome::Unchanged, state.time.moment());
@@ -577,13 +576,13 @@ impl Coordinator {
                     revisions::begin(&start, state);
                     self.delegator.start(start, &mut self.runs, state);
                 }
-                task::Output::Changed => state.is_outdated = true,
-                task::Output::Served { ticket, task, error } => callers::handle_served(ticket, &task, error, state),
-                task::Output::SyncChanged(task) => applied::record_sync(&task, state),
-                task::Output::Behind(task, behind) => state.events.note(&task, Happened::Behind(behind)),
-                task::Output::InSync(task) => state.events.note(&task, Happened::InSync),
-                task::Output::Recorded(task) => applied::record_history(&task, state),
-                task::Output::Tried { run, outcome } => {
+                TaskOutput::Changed => state.is_outdated = true,
+                TaskOutput::Served { ticket, task, error } => callers::handle_served(ticket, &task, error, state),
+                TaskOutput::SyncChanged(task) => applied::record_sync(&task, state),
+                TaskOutput::Behind(task, behind) => state.events.note(&task, Happened::Behind(behind)),
+                TaskOutput::InSync(task) => state.events.note(&task, Happened::InSync),
+                TaskOutput::Recorded(task) => applied::record_history(&task, state),
+                TaskOutput::Tried { run, outcome } => {
                     let found = state.leading.callers.found.remove(&run);
                     if self.sequence.has(run) {
                         self.sequence.handle_tried(outcome, &found.into(), state);
@@ -592,10 +591,10 @@ impl Coordinator {
                         callers::handle_tried(run, outcome, found, &mut cx);
                     }
                 }
-                task::Output::TerraformEnded(task, event) => {
+                TaskOutput::TerraformEnded(task, event) => {
                     state.record_terraform_run(&task, event);
                 }
-                task::Output::Log(line) => log(&line),
+                TaskOutput::Log(line) => log(&line),
             }
         }
         callers::answer_stuck(state);

@@ -33,12 +33,12 @@ mod rules;
 
 use std::time::Duration;
 
-pub use executor::{Answer, DelegatedRuns, RunDecision, Taken};
-pub use inherited::Inherited;
-pub use leader::{Assignment, Attempt, Delegations, RunsAnswer};
+pub use executor::{AssignmentDecision, DelegatedRuns, LeaderAnswer, RunDecision};
+pub use inherited::InheritedRun;
+pub use leader::{Assignment, Delegations, RemoteAttempt, RunsAnswer};
 #[cfg(any(test, feature = "testing"))]
-pub use rules::Rule;
-pub use rules::Rules;
+pub use rules::DelegationRule;
+pub use rules::DelegationRules;
 
 use crate::cluster::settings::LeaseTiming;
 

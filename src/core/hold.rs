@@ -140,7 +140,7 @@ pub fn dismiss_command(task: &str) -> String {
 
 /// A change of the holds of one task.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Change {
+pub enum HoldChange {
     /// Add this. It replaces one with the same reason, run and agent.
     Place(Hold),
     /// Remove those with this reason.
@@ -156,7 +156,7 @@ pub enum Change {
     Dismiss,
 }
 
-impl Change {
+impl HoldChange {
     /// Changes the holds of a task, which are sorted by age. Returns whether they differ afterwards.
     pub fn apply(self, holds: &mut Vec<Hold>, now_ms: i64) -> bool {
         let before = holds.clone();
@@ -206,8 +206,8 @@ mod tests {
     #[test]
     fn a_repeated_hold_keeps_its_time() {
         let mut holds = Vec::new();
-        assert!(Change::Place(unsaved(1)).apply(&mut holds, 5));
-        assert!(!Change::Place(unsaved(1)).apply(&mut holds, 9));
+        assert!(HoldChange::Place(unsaved(1)).apply(&mut holds, 5));
+        assert!(!HoldChange::Place(unsaved(1)).apply(&mut holds, 9));
         assert_eq!(holds, [Hold { since_ms: 5, ..unsaved(1) }]);
     }
 
@@ -215,7 +215,7 @@ mod tests {
     fn marks_never_displace_a_hold() {
         let mut holds = vec![unsaved(0)];
         for run in 1..30 {
-            Change::Place(Hold::lost_apply("web", RunId::from_bytes([run; 16]), &"a1")).apply(&mut holds, 1);
+            HoldChange::Place(Hold::lost_apply("web", RunId::from_bytes([run; 16]), &"a1")).apply(&mut holds, 1);
         }
         assert_eq!((holds.len(), &holds[0]), (HOLDS_MAX, &unsaved(0)));
     }
@@ -224,7 +224,7 @@ mod tests {
     fn a_saved_state_ends_only_what_its_run_caused() {
         let lost = |run: u8, agent: &str| Hold::lost_apply("web", RunId::from_bytes([run; 16]), &agent);
         let mut holds = vec![lost(1, "a1"), lost(2, "a1"), lost(3, "a1"), lost(3, "a2"), unsaved(3), unsaved(4)];
-        Change::Saved { run: RunId::from_bytes([3; 16]), agent: "a1".to_owned() }.apply(&mut holds, 1);
+        HoldChange::Saved { run: RunId::from_bytes([3; 16]), agent: "a1".to_owned() }.apply(&mut holds, 1);
         assert_eq!(holds, [lost(1, "a1"), lost(2, "a1"), lost(3, "a2"), unsaved(4)]);
     }
 

@@ -32,20 +32,20 @@ use quorate_proto::seal::{Fingerprint, Ring};
 use serde::{Deserialize, Serialize};
 
 pub use agreed::{Agreed, REGISTER, key_of_text, key_text};
-pub use decide::{Change, MemberKeyState, MemberKeyStates, Outcome, Refusal, decide, find};
+pub use decide::{KeyringChange, KeyringDecision, KeyringRefusal, MemberKeyState, MemberKeyStates, decide, find};
 pub use first_seen::FirstSeen;
 pub use own::{Configured, OwnKeys};
 
 /// The report of an agent about its keys. It is sent to other agents and shown to people. It contains no key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Report {
+pub struct KeyringReport {
     /// The revision of the agreed keys that the agent uses. 0: it uses the keys of its configuration.
     pub revision: u64,
     /// Fingerprints, the primary first.
     pub keys: Vec<String>,
 }
 
-impl Report {
+impl KeyringReport {
     /// The report about a ring.
     pub fn new(revision: u64, ring: &Ring) -> Self {
         Self { revision, keys: ring.fingerprints().map(|print| print.to_string()).collect() }

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::revision::Digest;
-use crate::task::resource_changes::{Action, ResourceChange, Summary};
+use crate::task::resource_changes::{Action, ChangeSummary, ResourceChange};
 
 /// The parts of a plan that Quorate uses, named as in `terraform show -json`.
 ///
@@ -34,10 +34,10 @@ pub struct TerraformPlan {
     blake3: Option<String>,
     /// From the state to the real objects.
     #[serde(skip_serializing)]
-    pub resource_drift: Vec<Resource>,
+    pub resource_drift: Vec<PlannedResource>,
     /// From the real objects to the configuration.
-    pub resource_changes: Vec<Resource>,
-    output_changes: BTreeMap<String, Change>,
+    pub resource_changes: Vec<PlannedResource>,
+    output_changes: BTreeMap<String, PlannedChange>,
     /// The lines of the text that say what happens to each resource.
     #[serde(skip)]
     headings: Vec<String>,
@@ -46,7 +46,7 @@ pub struct TerraformPlan {
 /// One resource in a plan.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Resource {
+pub struct PlannedResource {
     /// Its address after the apply.
     pub address: String,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -67,13 +67,13 @@ pub struct Resource {
     #[serde(skip_serializing_if = "Option::is_none")]
     action_reason: Option<String>,
     /// What happens to it.
-    pub change: Change,
+    pub change: PlannedChange,
 }
 
 /// What happens to a resource or an output.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Change {
+pub struct PlannedChange {
     actions: Vec<String>,
     /// The value before the change.
     pub before: Value,
@@ -136,7 +136,8 @@ impl TerraformPlan {
         match strictness {
             Strictness::Actions => Digest::of(&self.headings),
             Strictness::Objects { task } => {
-                let object = |it: &Resource| json!([it.address, it.deposed, it.change.actions, it.change.before["id"]]);
+                let object =
+                    |it: &PlannedResource| json!([it.address, it.deposed, it.change.actions, it.change.before["id"]]);
                 let mut objects: Vec<String> = self.managed().map(|it| object(it).to_string()).collect();
                 objects.sort();
                 Digest::of(&(task, objects))
@@ -154,28 +155,29 @@ impl TerraformPlan {
     }
 
     /// The resources that are no data sources.
-    pub fn managed(&self) -> impl Iterator<Item = &Resource> {
+    pub fn managed(&self) -> impl Iterator<Item = &PlannedResource> {
         self.resource_changes.iter().filter(|resource| resource.mode.as_deref() != Some("data"))
     }
 
     /// What happens to each resource, sorted.
     pub fn changes(&self) -> Vec<ResourceChange> {
-        let mut changes: Vec<ResourceChange> = self.resource_changes.iter().flat_map(Resource::changes).collect();
+        let mut changes: Vec<ResourceChange> =
+            self.resource_changes.iter().flat_map(PlannedResource::changes).collect();
         changes.sort();
         changes
     }
 
     /// Counts the changes.
-    pub fn summary(&self) -> Summary {
+    pub fn summary(&self) -> ChangeSummary {
         let outputs = self.output_changes.values().filter(|output| !output.has("no-op")).count();
-        Summary { outputs: outputs as u64, ..Summary::of(&self.changes()) }
+        ChangeSummary { outputs: outputs as u64, ..ChangeSummary::of(&self.changes()) }
     }
 
     /// Keeps what people may see: the resources and outputs that change, without their sensitive values.
     #[must_use]
     pub fn redacted(mut self) -> Self {
         self.resource_drift.clear();
-        self.resource_changes.retain(Resource::is_changed);
+        self.resource_changes.retain(PlannedResource::is_changed);
         self.output_changes.retain(|_, output| !output.has("no-op"));
         let resources = self.resource_changes.iter_mut().map(|resource| &mut resource.change);
         for change in resources.chain(self.output_changes.values_mut()) {
@@ -191,7 +193,7 @@ impl TerraformPlan {
         if whole.len() <= bytes_max {
             return whole;
         }
-        let without_values = |Resource { address, previous_address, change, .. }: &Resource| {
+        let without_values = |PlannedResource { address, previous_address, change, .. }: &PlannedResource| {
             let change = json!({"actions": change.actions, "importing": change.importing});
             json!({"address": address, "previous_address": previous_address, "change": change})
         };
@@ -204,7 +206,7 @@ impl TerraformPlan {
     }
 }
 
-impl Resource {
+impl PlannedResource {
     fn moved_from(&self) -> Option<&str> {
         self.previous_address.as_deref().filter(|from| *from != self.address)
     }
@@ -232,7 +234,7 @@ impl Resource {
     }
 }
 
-impl Change {
+impl PlannedChange {
     /// Whether it includes this action of Terraform, such as `delete`.
     pub fn has(&self, action: &str) -> bool {
         self.actions.iter().any(|it| it == action)

@@ -45,15 +45,15 @@ pub use crate::extensible::{self, UnknownFields};
 use crate::hold::Hold;
 use crate::journal::{JournalEntry, RunInputs};
 use crate::parts::{PART_PREFIX, PartSet};
-use crate::revision::Content;
-use crate::rollout::Progress;
-use crate::roster;
+use crate::revision::RevisionContent;
+use crate::rollout::ChainProgress;
+use crate::roster::{self, TaskRecord};
 use crate::task::report::RunEvent;
 use crate::task::{Accepted, SeenByQuery, TaskName};
 use crate::workspace::Workspace;
 
 /// The identity of a task, its current revision, its changes at run time, and the files that agents have for it.
-pub const TASK: Record<roster::Record> = Record::json("task/", 1);
+pub const TASK: Record<TaskRecord> = Record::json("task/", 1);
 /// The newest run of a task, which is its fence. It is unencrypted, so it has no data of users. `journal` writes it.
 pub const RUN: Record<JournalEntry> =
     Record::upgraded("run/", 1, |it| json::decode(it).or_else(|| legacy::journal::decode(it)))
@@ -90,17 +90,17 @@ pub const ACCEPTED: Record<(u64, Accepted)> = Record::json("accepted/", 6).owned
 /// The last cancelled run.
 pub const CANCELLATION: Record<Cancellation> = Record::json("cancelled/", 5).owned_by(Owner::Task);
 /// A plan that needs approval.
-pub const PLAN: Record<plans::Record> = Record::binary("plan/", 5).owned_by(Owner::Task);
+pub const PLAN: Record<plans::PlanRecord> = Record::binary("plan/", 5).owned_by(Owner::Task);
 /// The decision about that plan.
-pub const APPROVAL: Record<plans::Decision> = Record::json("approval/", 5).owned_by(Owner::Task);
+pub const APPROVAL: Record<plans::ApprovalDecision> = Record::json("approval/", 5).owned_by(Owner::Task);
 /// What the leader knows about the making of that plan. Older agents ignore it, so it is written for them too.
-pub const PLAN_BASIS: Record<plans::Basis> = Record::json("plan-basis/", 6).owned_by(Owner::Task);
+pub const PLAN_BASIS: Record<plans::PlanBasis> = Record::json("plan-basis/", 6).owned_by(Owner::Task);
 /// One revision of a task, by the name and the identity of the task and its number.
 pub const TASK_REVISION: Record<roster::TaskRevision> = Record::json("task-revision/", 7);
 /// The agents that have reported their files.
 pub const REPORTERS: Record<roster::Reporters> = Record::json("file-reports", 7);
 /// One layer of the files of a module. A new leader does not read it.
-pub const REVISION_CONTENT: Record<Content> = Record::binary("revision-content/", 6).owned_by(Owner::Task);
+pub const REVISION_CONTENT: Record<RevisionContent> = Record::binary("revision-content/", 6).owned_by(Owner::Task);
 /// The revision and the inputs of the last successful apply of a module. A new leader does not read them.
 pub const LAST_APPLY: Record<LastApply> = Record::compressed_json("last-apply/", 7).owned_by(Owner::Task);
 /// The holds and marks of a task. Older agents ignore them. Those about its state outlive the task, as the state does.
@@ -112,7 +112,7 @@ pub const WORKSPACE: Record<Workspace> = Record::json("workspace/", 7);
 /// What the leaders after a restore must know about it. Older agents ignore it, so it is written for them too.
 pub const RESTORE_POINT: Record<RestorePoint> = Record::json("restore-point", 7);
 /// The instances and outputs that a task of a chain has applied, and those of its attempts since.
-const PROGRESS: Record<Progress> = Record::compressed_json("progress/", 7).owned_by(Owner::Task);
+const PROGRESS: Record<ChainProgress> = Record::compressed_json("progress/", 7).owned_by(Owner::Task);
 /// A drained member, and who drained it.
 pub const DRAINED: Record<String> = Record::new(
     "drained/",
@@ -136,7 +136,7 @@ pub const RESIGNATIONS: Record<Resignations> = Record::json("resigned/", 8);
 
 // The modules that own the following registers encode them.
 
-/// The index of a task's Terraform state: `state::Document`.
+/// The index of a task's Terraform state: `state::StateIndex`.
 pub const STATE: Register = Register::new("state/", 1, Encoding::Binary);
 /// One version of a Terraform state.
 pub const STATE_CONTENT: Register = Register::new("state-content/", 1, Encoding::Own);

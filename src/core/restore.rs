@@ -15,7 +15,7 @@ use crate::extensible::UnknownFields;
 use crate::hold::Hold;
 use crate::ids::TaskName;
 use crate::records::{self, Owner, Pause, Register, RestorePoint};
-use crate::state::{Document, SetAside};
+use crate::state::{SetAside, StateIndex};
 
 /// The lost clusters that a cluster remembers, and the voters of each. All of them fit into a small value.
 const LOST_MAX: usize = 8;
@@ -96,7 +96,7 @@ impl Selection {
     }
 
     /// Keeps the unsaved states of one of the cluster's own indexes: their files are newer than any snapshot.
-    pub fn keep_unsaved(&mut self, task: &str, index: Document) {
+    pub fn keep_unsaved(&mut self, task: &str, index: StateIndex) {
         self.unsaved.extend((!index.set_aside.is_empty()).then(|| (task.to_owned(), index.set_aside)));
     }
 
@@ -155,7 +155,7 @@ impl Selection {
 
 /// The index of a state, with more unsaved states. `None`: it cannot be decoded.
 fn with_unsaved(task: &str, index: Option<&[u8]>, unsaved: Vec<SetAside>) -> Option<Entry> {
-    let mut index = Document::decode(index).ok()?;
+    let mut index = StateIndex::decode(index).ok()?;
     for aside in unsaved {
         index.set_aside(aside);
     }
@@ -224,15 +224,15 @@ mod tests {
 
     #[test]
     fn unsaved_states_stay_listed_whether_or_not_the_snapshot_has_their_task() {
-        let content = crate::state::Content::of(br#"{"lineage": "l", "serial": 3}"#).unwrap();
+        let content = crate::state::StateMetadata::of(br#"{"lineage": "l", "serial": 3}"#).unwrap();
         let token = crate::state::Token { epoch: Epoch(7), run: RunId::from_u128(1) };
         let aside = SetAside::of(&content, token, MemberId::new("a1").unwrap(), "errored.tfstate".to_owned(), 0);
-        let (own, mut selection) = (Document { set_aside: vec![aside], ..Document::default() }, selection(2));
+        let (own, mut selection) = (StateIndex { set_aside: vec![aside], ..StateIndex::default() }, selection(2));
         selection.keep_unsaved("a", own.clone());
         selection.keep_unsaved("b", own.clone());
-        let saved = Document { newest: 4, ..Document::default() }.entry("a").unwrap();
+        let saved = StateIndex { newest: 4, ..StateIndex::default() }.entry("a").unwrap();
         let restored = selection.select(&saved.key, saved.value.unwrap());
-        assert_eq!(Document::decode(restored.as_deref()).unwrap(), Document { newest: 4, ..own.clone() });
+        assert_eq!(StateIndex::decode(restored.as_deref()).unwrap(), StateIndex { newest: 4, ..own.clone() });
         let added = selection
             .additions(&Pause::new(String::new(), String::new(), chrono::DateTime::UNIX_EPOCH, None), Epoch(NOW));
         assert_eq!((&added[0], added.len()), (&own.entry("b").unwrap(), 3));

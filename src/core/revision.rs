@@ -1,7 +1,7 @@
 //! The module in a revision of a task: the code that its runs apply, the same on every agent.
 //!
 //! It has the *packages* (the directories that `terraform init` installs: the module itself, and each nested module with a
-//! source of its own) and the version of each provider. [`ModuleSnapshot`] describes them and is small. [`Content`] has the
+//! source of its own) and the version of each provider. [`ModuleSnapshot`] describes them and is small. [`RevisionContent`] has the
 //! bytes, and is read only by an agent that lacks them.
 //!
 //! A new one is a *draft*. Its first run initialises and validates it, and sends back what `init` has fetched.
@@ -32,11 +32,11 @@ pub const FILES_SIZE_MAX: usize = 8 << 20;
 const REPLACED_MAX: usize = 32;
 
 /// The hash of each file of a package, by name.
-pub type Listing = BTreeMap<String, Digest>;
+pub type FileHashes = BTreeMap<String, Digest>;
 
 /// Where the module and the providers of a task come from.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Definition {
+pub struct ModuleDefinition {
     /// The source of the module. A local one is an absolute path, with or without `file://`.
     pub module: String,
     /// The constraint for its version.
@@ -47,7 +47,7 @@ pub struct Definition {
     pub providers: BTreeMap<String, (Option<String>, Option<String>)>,
 }
 
-impl Definition {
+impl ModuleDefinition {
     /// Whether the module is a directory of the agent.
     pub fn is_local(&self) -> bool {
         self.local_path().is_some()
@@ -80,7 +80,7 @@ impl Definition {
 pub struct Package {
     /// The hash of its files.
     pub digest: Digest,
-    /// Whether [`Content`] has its files. If not, only an agent with the same files can run the task.
+    /// Whether [`RevisionContent`] has its files. If not, only an agent with the same files can run the task.
     pub is_stored: bool,
     /// The directory of a local one, on the agent from which it came.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -115,7 +115,7 @@ impl Package {
 /// Why a revision was made.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Cause {
+pub enum RevisionCause {
     /// The task had none.
     #[default]
     First,
@@ -131,7 +131,7 @@ pub enum Cause {
     Rollback,
 }
 
-impl Cause {
+impl RevisionCause {
     /// The word in the API.
     pub fn as_str(self) -> &'static str {
         match self {
@@ -147,7 +147,7 @@ impl Cause {
 
 /// Where and why a revision was made.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Origin {
+pub struct RevisionOrigin {
     /// The agent whose files it has.
     pub agent: String,
     /// The data directory of that agent.
@@ -157,7 +157,7 @@ pub struct Origin {
     /// In seconds since 1970.
     pub at: i64,
     /// Why.
-    pub cause: Cause,
+    pub cause: RevisionCause,
 }
 
 /// Describes the module of one revision: its packages, the versions of its providers, and a hash of its variables.
@@ -166,7 +166,7 @@ pub struct ModuleSnapshot {
     /// 1 for the first revision of its task.
     pub number: u64,
     /// Where the module and the providers come from.
-    pub definition: Definition,
+    pub definition: ModuleDefinition,
     /// The hash of the variables that are not sensitive.
     pub variables: Digest,
     /// By Terraform's key of the module. That of the task's module is the name of the task.
@@ -178,7 +178,7 @@ pub struct ModuleSnapshot {
     /// A run has initialised and validated it. Until then it is a draft.
     pub is_validated: bool,
     /// Where and why it was made.
-    pub origin: Origin,
+    pub origin: RevisionOrigin,
     /// The parts of earlier revisions, oldest first. Files with one of them are outdated.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub replaced: Vec<RevisionId>,
@@ -242,7 +242,7 @@ impl ModuleSnapshot {
 /// The bytes of a revision, or of one [`Layer`] of it.
 #[derive(Clone, Default, PartialEq, Eq, Encode, Decode)]
 #[bincode(crate = "quorate_proto::bincode_derive")]
-pub struct Content {
+pub struct RevisionContent {
     /// The revision to which it belongs.
     pub id: RevisionId,
     /// Terraform's list of the installed modules. `None`, in a first draft: the list in the task's directory stays.
@@ -255,14 +255,14 @@ pub struct Content {
     pub packages: BTreeMap<String, Vec<u8>>,
 }
 
-impl std::fmt::Debug for Content {
+impl std::fmt::Debug for RevisionContent {
     /// Without files and values.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Content").field("id", &self.id).finish_non_exhaustive()
+        f.debug_struct("RevisionContent").field("id", &self.id).finish_non_exhaustive()
     }
 }
 
-impl Content {
+impl RevisionContent {
     /// The bytes that one more package may have.
     pub fn room(&self) -> usize {
         FILES_SIZE_MAX.saturating_sub(self.packages.values().map(Vec::len).sum())
@@ -278,7 +278,7 @@ impl Content {
 
 /// What the leader tells a run about its revision.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Order {
+pub struct RevisionOrder {
     /// The stored revision.
     pub stored: Option<ModuleSnapshot>,
     /// The draft that the run uses in its place.
@@ -290,7 +290,7 @@ pub struct Order {
     pub deploying: Option<Deploying>,
 }
 
-impl Order {
+impl RevisionOrder {
     /// The module of the run.
     pub fn module(&self) -> Option<&ModuleSnapshot> {
         self.draft.as_ref().or(self.stored.as_ref())
@@ -344,13 +344,13 @@ pub struct ShownPlan {
 
 /// Local packages with their files, as an agent or a client has read them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Packed {
+pub struct PackedModule {
     /// By key, as in a revision.
     pub packages: BTreeMap<String, Package>,
     /// Their files.
-    pub content: Content,
+    pub content: RevisionContent,
     /// The files of the task's own package.
-    pub listing: Listing,
+    pub listing: FileHashes,
     /// The documents, backups and dotfiles that the module does not use, in this listing or an earlier one.
     pub unused: BTreeSet<String>,
     /// See [`ModuleSnapshot::module_hash`].

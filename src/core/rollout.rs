@@ -24,9 +24,9 @@ mod window;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-pub use self::order::{Changed, HeldBack, Order};
+pub use self::order::{ChangedInputs, HeldBack, Order};
 pub use self::outputs::{OUTPUTS_MAX, Outputs, OutputsByTask};
-pub use self::progress::{Effect, Progress};
+pub use self::progress::{ChainProgress, Effect};
 pub use self::target::{Target, TargetWait, Targets, WaitingSince};
 pub use self::window::{Closed, Hours, Window};
 use crate::definition::Rollout;

@@ -5,7 +5,7 @@
 //! ([`submissions`]), or config files change. [`Adoption`] decides when those take effect, and the [`Reconciler`] applies
 //! its decisions to the roster.
 //!
-//! Only the leader changes the roster. It takes each [`Change`], writes it, and tells the scheduler.
+//! Only the leader changes the roster. It takes each [`RosterChange`], writes it, and tells the scheduler.
 //!
 //! # Not here
 //!
@@ -35,12 +35,14 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::adoption::{Adoption, Agents, Decision, Effect, Files, Ignored, Offers, Report, Reporters, Standing};
-pub use self::comparison::{Comparison, Differs};
+pub use self::adoption::{
+    Adoption, AdoptionEffect, Agents, Decision, Files, FilesReport, Ignored, Offers, Reporters, Standing,
+};
+pub use self::comparison::{Differs, FilesComparison};
 pub use self::module_copy::{LoadedConfig, ModuleCopies, ModuleCopy, ToRead, UntilReload};
 pub use self::own_files::OwnFiles;
 pub use self::reconciler::Reconciler;
-pub use self::record::{Changed, Hash, Origin, Record, Schedule, TaskId, hash, is_hash_of};
+pub use self::record::{Hash, RuntimeChange, StoredSchedule, TaskId, TaskOrigin, TaskRecord, hash, is_hash_of};
 pub use self::repository::TaskDirectory;
 pub use self::rollback::RevisionOutcome;
 pub use self::submissions::{Source, Submission};
@@ -51,7 +53,7 @@ pub use self::task_revision::{Rejection, TaskRevision};
 use self::variants::Setting;
 pub use self::variants::{SettingDigests, supply_variants};
 use crate::definition::TaskSpec;
-use crate::revision;
+use crate::revision::{RevisionCause, RevisionOrigin};
 use crate::rules::{Rule, Rules};
 use crate::task::TaskName;
 
@@ -60,7 +62,7 @@ pub type TasksByName = BTreeMap<TaskName, Arc<Task>>;
 
 /// A task whose record or revisions have changed.
 #[derive(Debug, Clone)]
-pub struct Change {
+pub struct RosterChange {
     /// Its name.
     pub name: TaskName,
     /// The task as it is stored.
@@ -73,7 +75,7 @@ pub struct Leader {
     /// The agents that can lead.
     pub agents: Agents,
     /// Its name, data directory and epoch, and the time.
-    pub origin: revision::Origin,
+    pub origin: RevisionOrigin,
     /// The cluster stores modules. Otherwise each agent runs its own files, so the leader's files always count.
     pub stores_modules: bool,
 }
@@ -106,7 +108,7 @@ pub enum RosterError {
 
 /// The result of a reload.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Difference {
+pub struct ReloadDiff {
     /// Tasks that are new.
     pub added: Vec<TaskName>,
     /// Tasks that are defined differently now.
@@ -121,7 +123,7 @@ pub struct Difference {
     pub waiting: BTreeMap<TaskName, Vec<String>>,
 }
 
-impl Difference {
+impl ReloadDiff {
     /// Whether nothing changed.
     pub fn is_empty(&self) -> bool {
         self.added.is_empty() && self.changed.is_empty() && self.removed.is_empty()
@@ -129,7 +131,7 @@ impl Difference {
 }
 
 /// The last change of each task at run time.
-pub type LastChanges = BTreeMap<TaskName, Arc<Changed>>;
+pub type LastChanges = BTreeMap<TaskName, Arc<RuntimeChange>>;
 
 /// All stored tasks with their revisions, and this agent's own files. Cheap to clone.
 #[derive(Debug, Clone, Default)]
@@ -245,11 +247,11 @@ impl Roster {
     }
 
     /// Completes a revision with what belongs to this agent or to the record. Also returns what is missing.
-    fn supply(&self, revision: &TaskRevision, record: &Record) -> (TaskSpec, Option<String>) {
+    fn supply(&self, revision: &TaskRevision, record: &TaskRecord) -> (TaskSpec, Option<String>) {
         let mut spec = TaskSpec { enabled: record.is_enabled(), ..revision.spec.clone() };
         let machine = self.own.machine();
         let mut secrets = Secrets::default();
-        if matches!(record.origin, Origin::Files { .. }) {
+        if matches!(record.origin, TaskOrigin::Files { .. }) {
             let own = self.own.spec(&spec.name);
             supplied::place(&mut spec, own, &machine.working_dir);
             revision.keep_sent_program(&mut spec);
@@ -336,16 +338,16 @@ impl Roster {
     }
 
     /// The changes since the last call, in the order of the files.
-    pub fn take_changes(&mut self) -> Vec<Change> {
+    pub fn take_changes(&mut self) -> Vec<RosterChange> {
         let changed = std::mem::take(&mut self.changed).into_iter();
-        let mut changes: Vec<_> = changed.map(|(name, before)| Change { name, before }).collect();
+        let mut changes: Vec<_> = changed.map(|(name, before)| RosterChange { name, before }).collect();
         changes.sort_by_cached_key(|change| self.own.place(&change.name).unwrap_or(usize::MAX));
         changes
     }
 
     /// Takes the queued change of one task.
-    pub fn take_change(&mut self, name: &str) -> Option<Change> {
-        self.changed.remove_entry(name).map(|(name, before)| Change { name, before })
+    pub fn take_change(&mut self, name: &str) -> Option<RosterChange> {
+        self.changed.remove_entry(name).map(|(name, before)| RosterChange { name, before })
     }
 
     /// Puts a task among the changes, because something that it depends on has changed.
@@ -357,8 +359,8 @@ impl Roster {
 
 /// The variants that apply to a revision. A command that a person has deployed or rolled back to is the same on every
 /// agent. `run_env` comes only from files, so neither of the two changes it.
-fn variants_of(revision: &TaskRevision, record: &Record) -> Vec<[u8; 16]> {
-    let is_of_person = matches!(revision.cause, revision::Cause::Deploy | revision::Cause::Rollback);
+fn variants_of(revision: &TaskRevision, record: &TaskRecord) -> Vec<[u8; 16]> {
+    let is_of_person = matches!(revision.cause, RevisionCause::Deploy | RevisionCause::Rollback);
     let settings: &[Setting] = if is_of_person { &[Setting::EnvNames] } else { &Setting::ALL };
     record.offers.variants().hashes(settings)
 }

@@ -32,15 +32,15 @@ pub mod rename;
 mod service;
 mod token;
 
-pub use self::call::{Caller, Fence, Leadership, Request, StateAnswer, StateCall};
-pub use self::content::{Content, ContentError, Kind as ContentKind, md5 as content_md5};
-pub use self::credentials::{Credential, Credentials, Denied, StateAccess};
-pub use self::decide::{Decision, decide, is_task_name, needs};
+pub use self::call::{Fence, Leadership, StateAnswer, StateCall, StateCaller, StateRequest};
+pub use self::content::{ContentError, ContentKind, StateMetadata, md5 as content_md5};
+pub use self::credentials::{Credential, Denied, StateAccess, StateCredentials};
+pub use self::decide::{StateDecision, decide, is_task_name, needs};
 pub use self::document::{
-    CONTENT_PREFIX, Document, INDEX_PREFIX, Lock, SetAside, Version, index_key, quoted, slot_key,
+    CONTENT_PREFIX, INDEX_PREFIX, Lock, SetAside, StateIndex, Version, index_key, quoted, slot_key,
 };
 pub use self::file::{StateFile, StateVersion};
-pub use self::list::{LockSummary, SetAsideSummary, Summary, VersionSummary, summary};
+pub use self::list::{LockSummary, SetAsideSummary, StateSummary, VersionSummary, summary};
 pub use self::orphans::{Orphans, Unencoded};
 pub use self::service::{Answering, StateService};
 pub use self::token::Token;

@@ -1,6 +1,6 @@
 //! Decides when a task runs, and what the result of a run means. Pure.
 //!
-//! The inputs of [`Tasks`] are leases, changed data, the time and the ends of runs. Its outputs are [`Output`]s, most
+//! The inputs of [`Tasks`] are leases, changed data, the time and the ends of runs. Its outputs are [`TaskOutput`]s, most
 //! importantly [`Start`]. The coordinator has each `Start` carried out, and reports its end
 //! exactly once.
 //!
@@ -66,20 +66,20 @@ mod timers;
 pub use crate::ids::{RunId, TaskName};
 pub use accepted::Accepted;
 pub(crate) use applied::Desired;
-pub use applied::{Applied, Difference, LastSuccess, RevisionKey};
+pub use applied::{Applied, LastSuccess, RevisionKey, SyncDifference};
 pub use assigner::{Assigner, NoExecutor};
 pub use attempts::Attempts;
 pub use document::Document;
 pub use executor_view::ExecutorView;
 pub use history::{CancelledRun, SavedHistory};
-pub use input_changes::{Cause, Change, ChangedKind, InputChange, InputChanges, InputHashes};
+pub use input_changes::{ChangeAction, ChangedItem, ChangedKind, InputChange, InputChanges, InputHashes};
 pub use log_bounds::LogBounds;
 pub use members::MemberInput;
 pub use obstacle::{Ends, Obstacle, ObstacleKind};
-pub use output::{Inputs, Leeway, Level, Log, Outcome, Output, Start, Trigger, TriggerTimes};
+pub use output::{Inputs, Leeway, Level, Log, Outcome, Start, TaskOutput, Trigger, TriggerTimes};
 pub use report::TaskReport;
 pub use run_kind::RunKind;
-pub use scheduler::Settings;
+pub use scheduler::SchedulerSettings;
 pub use seen::{NewQueries, Seen, SeenByQuery};
 pub use slot::Moment;
-pub use tasks::{AdoptedRun, Cancelling, TaskError, Tasks, Unfinished};
+pub use tasks::{AdoptedRun, Cancelling, FormerRunWait, TaskError, Tasks};

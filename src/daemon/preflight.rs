@@ -15,7 +15,7 @@ use quorate_cluster::settings::LeadershipMode;
 use quorate_config::Finding;
 use quorate_config::{ADMIN_SOCKET, Settings};
 use quorate_core::definition::spec::{TaskSpec, Work};
-use quorate_core::revision::Definition;
+use quorate_core::revision::ModuleDefinition;
 use quorate_report::audit::{self, LogFile};
 use quorate_report::notify;
 use quorate_report::syslog::{Socket, Syslog};
@@ -129,7 +129,7 @@ pub fn stored_files(settings: &Settings) -> Vec<StartProblem> {
     let sources = Sources::new(&settings.data_dir, &settings.runs.working_dir, variable_files);
     let directory = |task: &TaskSpec| {
         let Work::Terraform(work) = &task.work else { return None };
-        Definition { module: work.module.clone(), ..Definition::default() }.directory().map(str::to_owned)
+        ModuleDefinition { module: work.module.clone(), ..ModuleDefinition::default() }.directory().map(str::to_owned)
     };
     let directories: BTreeSet<String> = settings.tasks.iter().filter_map(directory).collect();
     directories.iter().flat_map(|path| sources.warnings(path)).map(StartProblem::note).collect()

@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 use std::sync::mpsc;
 
-use quorate_core::commit::Place;
+use quorate_core::commit::QueuePosition;
 use quorate_proto::BlobHash;
 use quorate_proto::message::{Entry, INLINE_MAX, Put, VALUE_MAX, Value};
 use quorate_store::{StoreError, Whole};
@@ -31,14 +31,14 @@ pub struct Blobs {
 
 #[derive(Debug)]
 enum Job {
-    Put(Place, Vec<Entry>),
+    Put(QueuePosition, Vec<Entry>),
     Keep(Whole),
     Drop { hash: BlobHash, seen: u64 },
 }
 
 impl Blobs {
     /// Stores the large values of a write. `Command::Prepared` follows.
-    pub fn put(&self, place: Place, entries: Vec<Entry>) {
+    pub fn put(&self, place: QueuePosition, entries: Vec<Entry>) {
         drop(self.jobs.send(Job::Put(place, entries)));
     }
 

@@ -6,7 +6,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use quorate_core::keyring::{Agreed, Configured, FirstSeen, OwnKeys, Report};
+use quorate_core::keyring::{Agreed, Configured, FirstSeen, KeyringReport, OwnKeys};
 use quorate_proto::seal::{Key, Ring};
 use tokio::sync::watch;
 use tracing::{error, info, warn};
@@ -63,7 +63,7 @@ impl TrafficKeys {
     }
 
     /// This agent's report about its keys.
-    pub fn report(&self) -> Option<Report> {
+    pub fn report(&self) -> Option<KeyringReport> {
         self.own.as_ref().map(|own| own.lock().unwrap_or_else(PoisonError::into_inner).report())
     }
 

@@ -1,7 +1,7 @@
 //! Reads the files that decisions about revisions need: this agent's copies, those of other agents, and the stored
 //! content. The rules are in [`quorate_core::roster`].
 //!
-//! Every run of a module asks its leader for an [`quorate_core::revision::Order`]. With an unchanged revision that costs the
+//! Every run of a module asks its leader for an [`quorate_core::revision::RevisionOrder`]. With an unchanged revision that costs the
 //! leader a look at the times of the module's files, and the run a look at its directory.
 
 mod contents;

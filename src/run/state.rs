@@ -23,14 +23,14 @@ use quorate_cluster::settings::LeadershipMode;
 use quorate_cluster::version::TooOld;
 use quorate_cluster::{Feature, View};
 use quorate_core::coordinator::ChangeError;
-use quorate_core::hold::Change;
+use quorate_core::hold::HoldChange;
 use quorate_core::records::RUN;
-use quorate_core::state::holds::{Cause, HoldChanges};
+use quorate_core::state::holds::{HoldCause, HoldChanges};
 use quorate_core::state::parts::{Manifest, PLAIN_MAX};
 use quorate_core::state::{
-    ALIVE_MODE, CONTENT_MAX, CONTENT_PREFIX, Credential, Credentials, Decision, Denied, Document, Fence, INDEX_PREFIX,
-    Leadership, Request, StateAccess, StateAnswer, StateCall, StateService as _, Summary, Token, WHOLE_MAX, decide,
-    index_key, needs, slot_key, summary,
+    ALIVE_MODE, CONTENT_MAX, CONTENT_PREFIX, Credential, Denied, Fence, INDEX_PREFIX, Leadership, StateAccess,
+    StateAnswer, StateCall, StateCredentials, StateDecision, StateIndex, StateRequest, StateService as _, StateSummary,
+    Token, WHOLE_MAX, decide, index_key, needs, slot_key, summary,
 };
 use quorate_core::task::{RunId, TaskName};
 use quorate_peer::at_rest::Unreadable;
@@ -53,7 +53,7 @@ pub type Listed = Result<Vec<(String, Vec<u8>)>, Unreadable>;
 pub type Held = Result<Option<String>, ChangeError>;
 
 /// Changes the holds of a task.
-pub type ChangeHolds = Box<dyn Fn(TaskName, Vec<Change>) -> BoxFuture<'static, Held> + Send + Sync>;
+pub type ChangeHolds = Box<dyn Fn(TaskName, Vec<HoldChange>) -> BoxFuture<'static, Held> + Send + Sync>;
 
 /// Tells the coordinator that a person replaces the state of a task.
 pub type ReplaceState = Box<dyn Fn(TaskName) -> BoxFuture<'static, Result<(), ChangeError>> + Send + Sync>;
@@ -75,7 +75,7 @@ pub trait Registers: std::fmt::Debug + Send + Sync {
         Err(TooOld { feature: Feature::Parts, version: quorate_cluster::version::OLDEST, agents: Vec::new() })
     }
     /// Changes the holds of a task, on a majority. Without a coordinator there are none.
-    fn change_holds(&self, _task: &str, _changes: Vec<Change>) -> BoxFuture<'_, Held> {
+    fn change_holds(&self, _task: &str, _changes: Vec<HoldChange>) -> BoxFuture<'_, Held> {
         Box::pin(async { Ok(None) })
     }
     /// Marks the waiting plan of a task, if it has one, as made for another state. Without a coordinator it has none.
@@ -129,7 +129,7 @@ impl<F: Fn() -> Option<Leadership> + Send + Sync> Registers for LocalRegisters<F
         self.views.borrow().version.require(Feature::Parts)
     }
 
-    fn change_holds(&self, task: &str, changes: Vec<Change>) -> BoxFuture<'_, Held> {
+    fn change_holds(&self, task: &str, changes: Vec<HoldChange>) -> BoxFuture<'_, Held> {
         (self.holds)(task.into(), changes)
     }
 
@@ -163,7 +163,7 @@ impl<R: Registers> StateHandler<R> {
         let unreadable = |why: Unreadable| cannot_read(task, &why);
         let _guard = self.task_lock(task).lock().await;
         let index = self.registers.get(&index_key(task)).await.map_err(unreadable)?;
-        let document = Document::decode(index.as_deref()).map_err(|error| cannot_decode(task, &error))?;
+        let document = StateIndex::decode(index.as_deref()).map_err(|error| cannot_decode(task, &error))?;
         match document.version(None) {
             Some(version) => self.registers.check(&slot_key(task, version.number)).await.map_err(unreadable),
             None => Ok(()),
@@ -179,25 +179,27 @@ impl<R: Registers> StateHandler<R> {
         let is_alive_mode = self.mode == LeadershipMode::Alive;
         // Tasks with a backend of their own have holds too.
         let only_holds = match &call.request {
-            Request::Hold(hold) => Some(vec![Change::Place(hold.clone())]),
-            Request::Dismiss if is_alive_mode => Some(vec![Change::Dismiss]),
-            Request::Settle if is_alive_mode => Some(Vec::new()),
+            StateRequest::Hold(hold) => Some(vec![HoldChange::Place(hold.clone())]),
+            StateRequest::Dismiss if is_alive_mode => Some(vec![HoldChange::Dismiss]),
+            StateRequest::Settle if is_alive_mode => Some(Vec::new()),
             _ if is_alive_mode => return StateAnswer::Unavailable(ALIVE_MODE.to_owned()),
             _ => None,
         };
         if let Some(changes) = only_holds {
             return match self.change_holds(&call.task, changes).await {
-                Ok(Some(held)) if call.request == Request::Settle => StateAnswer::Conflict(held),
+                Ok(Some(held)) if call.request == StateRequest::Settle => StateAnswer::Conflict(held),
                 Ok(_) => StateAnswer::Done,
                 Err(refusal) => refusal,
             };
         }
         let Some(leadership) = self.registers.leading() else { return not_leading() };
         let answer = match call.request {
-            Request::List => self.list().await,
-            Request::PutPart { .. } | Request::GetPart { .. } => self.parts(&leadership).handle(call).await,
+            StateRequest::List => self.list().await,
+            StateRequest::PutPart { .. } | StateRequest::GetPart { .. } => self.parts(&leadership).handle(call).await,
             // The search for the leader asks this, and must not wait for a lock.
-            Request::Show if call.task.is_empty() => StateAnswer::Invalid("\"\" is not the name of a task".to_owned()),
+            StateRequest::Show if call.task.is_empty() => {
+                StateAnswer::Invalid("\"\" is not the name of a task".to_owned())
+            }
             _ => match self.decide(call, &leadership).await {
                 Ok((answer, false)) => answer,
                 // The write is durable under that epoch, or the request was refused or its outcome is unknown.
@@ -215,7 +217,7 @@ impl<R: Registers> StateHandler<R> {
     /// Decides about a request. Returns the answer, and whether it required a write.
     async fn decide(&self, mut call: StateCall, leadership: &Leadership) -> Result<(StateAnswer, bool), StateAnswer> {
         let _guard = self.task_lock(&call.task).lock().await;
-        let (task, cause, stored) = (call.task.clone(), Cause::of(&call), self.parts(leadership));
+        let (task, cause, stored) = (call.task.clone(), HoldCause::of(&call), self.parts(leadership));
         let staged = call.request.content().and_then(Manifest::decode);
         let _pinned = match staged {
             Some(manifest) => Some(stored.pin(manifest.parts).await?),
@@ -225,7 +227,7 @@ impl<R: Registers> StateHandler<R> {
             call.request = call.request.with_content(parts::download(&stored, manifest).await?);
         }
         let before = document(&task, self.read(&task, &index_key(&task)).await?.as_deref())?;
-        let Decision { mut answer, mut writes } = self.decision(call, before.clone(), leadership).await?;
+        let StateDecision { mut answer, mut writes } = self.decision(call, before.clone(), leadership).await?;
         let mut holds = HoldChanges::default();
         if answer == StateAnswer::Done {
             let index = writes.iter().find(|entry| entry.key == index_key(&task));
@@ -237,9 +239,9 @@ impl<R: Registers> StateHandler<R> {
                 self.registers.outdate_plan(&task).await.map_err(not_changed)?;
             }
         }
-        if !holds.placed.is_empty() || cause == Cause::Settle && answer == StateAnswer::Done {
+        if !holds.placed.is_empty() || cause == HoldCause::Settle && answer == StateAnswer::Done {
             let held = self.change_holds(&task, holds.placed).await?;
-            answer = held.filter(|_| cause == Cause::Settle).map_or(answer, StateAnswer::Conflict);
+            answer = held.filter(|_| cause == HoldCause::Settle).map_or(answer, StateAnswer::Conflict);
         }
         stored.complete(&mut writes, |key| key.starts_with(CONTENT_PREFIX), staged).await?;
         let written = !writes.is_empty();
@@ -256,16 +258,16 @@ impl<R: Registers> StateHandler<R> {
     async fn decision(
         &self,
         call: StateCall,
-        document: Document,
+        document: StateIndex,
         leadership: &Leadership,
-    ) -> Result<Decision, StateAnswer> {
+    ) -> Result<StateDecision, StateAnswer> {
         let mut content = match needs(&call, &document) {
             Some(key) => self.read(&call.task, &key).await?,
             None => None,
         };
         // A reader gets the manifest, and asks for the parts itself.
         if let Some(manifest) = content.as_deref().and_then(Manifest::decode)
-            && !matches!(call.request, Request::Get { .. })
+            && !matches!(call.request, StateRequest::Get { .. })
         {
             content = Some(parts::download(&self.parts(leadership), manifest).await?);
         }
@@ -281,12 +283,12 @@ impl<R: Registers> StateHandler<R> {
         self.registers.get(key).await.map_err(|why| StateAnswer::Broken(cannot_read(task, &why)))
     }
 
-    async fn change_holds(&self, task: &str, changes: Vec<Change>) -> Result<Option<String>, StateAnswer> {
+    async fn change_holds(&self, task: &str, changes: Vec<HoldChange>) -> Result<Option<String>, StateAnswer> {
         self.registers.change_holds(task, changes).await.map_err(not_changed)
     }
 
     async fn list(&self) -> StateAnswer {
-        let mut summaries: Vec<Summary> = Vec::new();
+        let mut summaries: Vec<StateSummary> = Vec::new();
         let indexes = match self.registers.list(INDEX_PREFIX).await {
             Ok(indexes) => indexes,
             Err(why) => return StateAnswer::Broken(why.to_string()),
@@ -310,8 +312,8 @@ fn cannot_decode(task: &str, error: &CodecError) -> String {
     format!("cannot read the stored state of task {task:?}: {error}")
 }
 
-fn document(task: &str, index: Option<&[u8]>) -> Result<Document, StateAnswer> {
-    Document::decode(index).map_err(|error| StateAnswer::Broken(cannot_decode(task, &error)))
+fn document(task: &str, index: Option<&[u8]>) -> Result<StateIndex, StateAnswer> {
+    StateIndex::decode(index).map_err(|error| StateAnswer::Broken(cannot_decode(task, &error)))
 }
 
 /// The newest run, from its register in the journal.
@@ -350,7 +352,7 @@ pub fn now_ms() -> u64 {
 #[derive(Debug, Clone)]
 pub struct RunCredentials {
     agent: MemberId,
-    runs: Arc<Mutex<Credentials>>,
+    runs: Arc<Mutex<StateCredentials>>,
 }
 
 impl RunCredentials {
@@ -360,12 +362,12 @@ impl RunCredentials {
     }
 
     /// The credentials in another process.
-    pub fn restore(agent: MemberId, runs: Credentials) -> Self {
+    pub fn restore(agent: MemberId, runs: StateCredentials) -> Self {
         Self { agent, runs: Arc::new(Mutex::new(runs)) }
     }
 
     /// A copy of the credentials, for [`Self::restore`].
-    pub fn all(&self) -> Credentials {
+    pub fn all(&self) -> StateCredentials {
         self.runs.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
@@ -374,7 +376,7 @@ impl RunCredentials {
         &self.agent
     }
 
-    /// Gives a run credentials; see [`Credentials::open`].
+    /// Gives a run credentials; see [`StateCredentials::open`].
     pub fn open(&self, access: StateAccess, secret: [u8; 16]) -> Credential {
         self.runs.lock().unwrap_or_else(PoisonError::into_inner).open(access, secret)
     }
@@ -396,7 +398,7 @@ mod tests {
 
     use futures_util::future::join;
     use quorate_core::journal::JournalEntry;
-    use quorate_core::state::Caller;
+    use quorate_core::state::StateCaller;
     use quorate_core::task::TaskName;
     use quorate_proto::ClusterId;
     use quorate_proto::at_rest::{KeyId, OpenError};
@@ -472,13 +474,13 @@ mod tests {
         MemberId::new(name).unwrap()
     }
 
-    fn call(run: u8, request: Request) -> StateCall {
+    fn call(run: u8, request: StateRequest) -> StateCall {
         let token = Token { epoch: Epoch(6), run: RunId::from_bytes([run; 16]) };
-        StateCall { task: "fw".into(), caller: Caller::Run { token, agent: agent("a1") }, request }
+        StateCall { task: "fw".into(), caller: StateCaller::Run { token, agent: agent("a1") }, request }
     }
 
-    fn lock(id: &str) -> Request {
-        Request::Lock { info: format!(r#"{{"ID":"{id}"}}"#).into_bytes() }
+    fn lock(id: &str) -> StateRequest {
+        StateRequest::Lock { info: format!(r#"{{"ID":"{id}"}}"#).into_bytes() }
     }
 
     #[tokio::test]
@@ -492,7 +494,7 @@ mod tests {
     #[tokio::test]
     async fn a_read_of_a_deposed_leader_is_not_returned() {
         // Run 2 may be the newest by now, so the answer "fenced" would be wrong.
-        for request in [lock("l"), Request::Get { version: None }] {
+        for request in [lock("l"), StateRequest::Get { version: None }] {
             let led = StateHandler::new(Slow::new(2), LeadershipMode::Quorum);
             assert!(matches!(led.handle(call(2, request.clone())).await, StateAnswer::Fenced { .. }));
             let deposed = StateHandler::new(Slow::new(1), LeadershipMode::Quorum);
@@ -523,7 +525,7 @@ mod tests {
             assert_eq!(handler.registers.registers.lock().unwrap().len(), 1, "and nothing was written");
         }
         let handler = StateHandler::new(Slow { unreadable: Some("state/"), ..Slow::new(9) }, LeadershipMode::Quorum);
-        let list = StateCall { task: TaskName::default(), caller: Caller::Operator, request: Request::List };
+        let list = StateCall { task: TaskName::default(), caller: StateCaller::Operator, request: StateRequest::List };
         assert!(matches!(handler.handle(list).await, StateAnswer::Broken(_)));
         assert!(handler.can_be_read("fw").await.is_err());
 
@@ -532,7 +534,7 @@ mod tests {
             StateHandler::new(Slow { unreadable: Some("state-content/"), ..Slow::new(30) }, LeadershipMode::Quorum);
         assert_eq!(handler.can_be_read("fw").await, Ok(()), "there is none");
         assert_eq!(handler.handle(call(1, lock("l"))).await, StateAnswer::Done);
-        let put = Request::Put { lock_id: Some("l".to_owned()), content };
+        let put = StateRequest::Put { lock_id: Some("l".to_owned()), content };
         assert_eq!(handler.handle(call(1, put)).await, StateAnswer::Done);
         assert!(handler.can_be_read("fw").await.unwrap_err().contains("the state of task \"fw\" cannot be read"));
     }

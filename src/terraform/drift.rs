@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use quorate_core::plan::{Change, Resource, TerraformPlan};
-use quorate_core::task::resource_changes::{Action, ResourceChange, Summary};
+use quorate_core::plan::{PlannedChange, PlannedResource, TerraformPlan};
+use quorate_core::task::resource_changes::{Action, ChangeSummary, ResourceChange};
 use serde_json::{Value, json};
 
 /// Whether a plan was made with the inputs, module and secrets of the last apply.
@@ -30,8 +30,9 @@ pub struct Drift {
 /// Reads what `terraform show -json` has printed. `None`: there is no drift.
 pub fn find(printed: &str, inputs: PlanInputs) -> Result<Option<Drift>, serde_json::Error> {
     let plan = TerraformPlan::from_json(printed)?;
-    let planned: BTreeMap<&str, &Change> = plan.resource_changes.iter().map(|it| (&*it.address, &it.change)).collect();
-    let undone = |Resource { address, change, .. }: &Resource| {
+    let planned: BTreeMap<&str, &PlannedChange> =
+        plan.resource_changes.iter().map(|it| (&*it.address, &it.change)).collect();
+    let undone = |PlannedResource { address, change, .. }: &PlannedResource| {
         Some((address.clone(), undone_by(change, planned.get(address.as_str())?)?))
     };
     let outside: BTreeMap<String, Action> = plan.resource_drift.iter().filter_map(undone).collect();
@@ -43,7 +44,7 @@ pub fn find(printed: &str, inputs: PlanInputs) -> Result<Option<Drift>, serde_js
     if resources.is_empty() {
         return Ok(None);
     }
-    let Summary { add, change, destroy, .. } = Summary::of(&resources);
+    let ChangeSummary { add, change, destroy, .. } = ChangeSummary::of(&resources);
     let cause = if outside.is_empty() { "" } else { "objects have changed outside of Terraform; " };
     let text =
         format!("{cause}a run would change something: Plan: {add} to add, {change} to change, {destroy} to destroy.");
@@ -54,12 +55,12 @@ pub fn find(printed: &str, inputs: PlanInputs) -> Result<Option<Drift>, serde_js
 }
 
 /// Whether a change updates the state's bookkeeping alone, such as which values are sensitive.
-fn keeps_values(change: &Change) -> bool {
+fn keeps_values(change: &PlannedChange) -> bool {
     change.has("update") && change.before.is_object() && change.before == change.after
 }
 
 /// The kind of a change outside of Terraform, if the planned change undoes it.
-fn undone_by(outside: &Change, planned: &Change) -> Option<Action> {
+fn undone_by(outside: &PlannedChange, planned: &PlannedChange) -> Option<Action> {
     if outside.has("delete") {
         return planned.has("create").then_some(Action::Gone);
     }

@@ -5,7 +5,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use quorate::access::{
-    Anonymous, CertificateRule, Identity, Record, Role, Rules, ScopedRoles, Secret, TokenIdentity, TokenTable,
+    AccessRules, Anonymous, CertificateRule, Identity, Role, ScopedRoles, Secret, TokenIdentity, TokenRecord,
+    TokenTable,
 };
 use quorate::agent::access::Authorizer;
 use quorate::agent::handle::{
@@ -26,8 +27,8 @@ const READ_DB: u8 = 4;
 pub(crate) const OPERATE_DB: u8 = 5;
 const UNKNOWN_TOKEN: u8 = 9;
 
-fn record(byte: u8, role: Role, tasks: &[&str]) -> Record {
-    Record {
+fn record(byte: u8, role: Role, tasks: &[&str]) -> TokenRecord {
+    TokenRecord {
         hash: Secret::new([byte; 32]).hash(),
         role,
         tasks: tasks.iter().map(|task| (*task).to_owned()).collect(),
@@ -48,9 +49,12 @@ fn authorizer(default: Anonymous, open: &[&str]) -> Authorizer {
         ("00000000000d", record(READ_DB, Role::Read, &["db*"])),
         ("00000000000e", record(OPERATE_DB, Role::Operate, &["db*"])),
     ];
-    let tokens: BTreeMap<String, Record> = tokens.into_iter().map(|(a, record)| (a.to_owned(), record)).collect();
+    let tokens: BTreeMap<String, TokenRecord> = tokens.into_iter().map(|(a, record)| (a.to_owned(), record)).collect();
     let open: BTreeSet<String> = open.iter().map(|path| (*path).to_owned()).collect();
-    Authorizer::fixed(Rules { default, open, certificates: Vec::<CertificateRule>::new() }, TokenTable::new(tokens))
+    Authorizer::fixed(
+        AccessRules { default, open, certificates: Vec::<CertificateRule>::new() },
+        TokenTable::new(tokens),
+    )
 }
 
 fn guarded(default: Anonymous) -> ApiServer {
@@ -200,7 +204,7 @@ fn limited_callers_see_their_tasks_and_readers_no_outputs() {
 #[test]
 fn creating_a_task_needs_permission_for_its_name() {
     let authorizer = Authorizer::fixed(
-        Rules { open: BTreeSet::new(), ..Rules::default() },
+        AccessRules { open: BTreeSet::new(), ..AccessRules::default() },
         TokenTable::new(BTreeMap::from([("0a".to_owned(), record(ADMIN, Role::Admin, &["web*"]))])),
     );
     let mut agent = ApiServer::guarded(leader(), FollowerRequests::Forward, authorizer);

@@ -13,7 +13,7 @@ mod world;
 
 use std::collections::BTreeSet;
 
-use quorate_core::delegation::{Rule, Rules};
+use quorate_core::delegation::{DelegationRule, DelegationRules};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use stateright::{Checker, HasDiscoveries, Model};
@@ -34,7 +34,7 @@ const WALKS: u64 = 20_000;
 /// Steps of one.
 const STEPS: usize = 80;
 
-fn bounds(rules: Rules) -> Bounds {
+fn bounds(rules: DelegationRules) -> Bounds {
     Bounds { rules, until: 14, runs: 3, messages: 3, asks: 5, leaders: 3, is_calm: false }
 }
 
@@ -92,7 +92,7 @@ fn two_runs_of_a_task_are_never_alive_wherever_they_are_made() {
     }
     let minutes = crate::switch("MODEL_SECONDS").and_then(|text| text.parse::<usize>().ok()).unwrap_or(60) / 60;
     let states = crate::states((STATES * minutes.max(1)).min(STATES_MAX));
-    let world = World { bounds: bounds(Rules::default()) };
+    let world = World { bounds: bounds(DelegationRules::default()) };
     let checker = world.checker().threads(1).target_state_count(states).finish_when(HasDiscoveries::AnyFailures);
     let checker = checker.spawn_bfs().join();
     for property in [NEVER_TWO, NEWEST] {
@@ -101,7 +101,7 @@ fn two_runs_of_a_task_are_never_alive_wherever_they_are_made() {
         panic!("{property} is broken:\n{}", trace.join("\n"));
     }
     let walks = WALKS.saturating_mul(u64::try_from(states.div_ceil(STATES)).unwrap());
-    let all = bounds(Rules::default());
+    let all = bounds(DelegationRules::default());
     // With fewer failures, more runs come to their end.
     let searches = [all, Bounds { is_calm: true, ..all }, Bounds { is_calm: true, leaders: 1, ..all }];
     let (mut reached, mut broken) = (BTreeSet::new(), None);
@@ -125,18 +125,18 @@ fn two_runs_of_a_task_are_never_alive_wherever_they_are_made() {
 fn each_rule_is_needed() {
     // Each rule, and how many leaders its error needs.
     let rules = [
-        (Rule::CountFromAsking, 1),
-        (Rule::LeaseBehindAuthority, 2),
-        (Rule::NamedRunsOnly, 1),
-        (Rule::OneAssignment, 1),
-        (Rule::EndAfterReaping, 1),
-        (Rule::WaitForAuthority, 1),
-        (Rule::AdoptWhileWaiting, 2),
-        (Rule::NewestLeaderOnly, 2),
+        (DelegationRule::CountFromAsking, 1),
+        (DelegationRule::LeaseBehindAuthority, 2),
+        (DelegationRule::NamedRunsOnly, 1),
+        (DelegationRule::OneAssignment, 1),
+        (DelegationRule::EndAfterReaping, 1),
+        (DelegationRule::WaitForAuthority, 1),
+        (DelegationRule::AdoptWhileWaiting, 2),
+        (DelegationRule::NewestLeaderOnly, 2),
     ];
     let mut unseen = Vec::new();
     for (rule, leaders) in rules {
-        let bounds = Bounds { leaders, is_calm: true, runs: 2, ..bounds(Rules::without(rule)) };
+        let bounds = Bounds { leaders, is_calm: true, runs: 2, ..bounds(DelegationRules::without(rule)) };
         match walk(bounds, WALKS * 15).1 {
             Some(trace) => println!("without {rule:?}: {} after {} steps", trace.last().unwrap(), trace.len() - 1),
             None => unseen.push(format!("{rule:?}")),

@@ -17,7 +17,8 @@ use quorate::peer::at_rest::Unreadable;
 use quorate::peer::gossip::command::ProposeError;
 use quorate::run::state::{Registers, RunCredentials, StateHandler};
 use quorate::state::{
-    Answering, Caller, Credential, Leadership, Request, StateAccess, StateAnswer, StateCall, StateService, Token,
+    Answering, Credential, Leadership, StateAccess, StateAnswer, StateCall, StateCaller, StateRequest, StateService,
+    Token,
 };
 use quorate::task::RunId;
 use quorate::terraform::backend_http;
@@ -115,21 +116,21 @@ impl Cluster {
         self.fake.0.lock().unwrap().registers.insert(entry.key, entry.value.unwrap());
     }
 
-    pub(crate) fn ask(&self, caller: Caller, request: Request) -> StateAnswer {
+    pub(crate) fn ask(&self, caller: StateCaller, request: StateRequest) -> StateAnswer {
         let call = StateCall { task: "edge".into(), caller, request };
         block_on(self.handler.handle(call))
     }
 
     pub(crate) fn current(&self) -> Option<Vec<u8>> {
-        match self.ask(Caller::Operator, Request::Get { version: None }) {
+        match self.ask(StateCaller::Operator, StateRequest::Get { version: None }) {
             StateAnswer::Content { content, .. } => Some(content),
             StateAnswer::Nothing => None,
             other => panic!("{other:?}"),
         }
     }
 
-    pub(crate) fn summary(&self) -> quorate::state::Summary {
-        match self.ask(Caller::Operator, Request::Show) {
+    pub(crate) fn summary(&self) -> quorate::state::StateSummary {
+        match self.ask(StateCaller::Operator, StateRequest::Show) {
             StateAnswer::Shown(summary) => *summary,
             other => panic!("{other:?}"),
         }

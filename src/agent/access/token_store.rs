@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use quorate_base::clock;
 use quorate_cluster::Lease;
 use quorate_core::access::Caller;
-use quorate_core::access::{Identity, Record, Role, Secret};
+use quorate_core::access::{Identity, Role, Secret, TokenRecord};
 use quorate_peer::at_rest::Unreadable;
 use quorate_peer::gossip::command::ProposeError;
 use quorate_proto::Epoch;
@@ -42,7 +42,7 @@ pub struct CreatedToken {
     /// The public id of the token.
     pub accessor: String,
     /// The stored record.
-    pub record: Record,
+    pub record: TokenRecord,
     /// The secret, shown only once.
     pub secret: Secret,
 }
@@ -141,7 +141,7 @@ impl Authorizer {
         };
         let secret = Secret::new(random());
         let created_by = shortened(&by.to_string());
-        let record = Record {
+        let record = TokenRecord {
             hash: secret.hash(),
             role,
             tasks,
@@ -201,7 +201,7 @@ impl Authorizer {
         let old = tokens.get(accessor).filter(|record| !record.is_expired(now()));
         let old = old.ok_or_else(|| TokenStoreError::Unknown(accessor.to_owned()))?;
         let secret = Secret::new(random());
-        let record = Record { hash: secret.hash(), rotated: Some(now()), ..old.clone() };
+        let record = TokenRecord { hash: secret.hash(), rotated: Some(now()), ..old.clone() };
         registers.replica.propose(epoch, vec![entry(accessor, Some(&record))]).await?;
         info!(accessor, by = %by, "secret of a token replaced");
         self.keep_one(tokens, accessor, Some(record.clone()));
@@ -235,7 +235,7 @@ impl Authorizer {
         Ok(over.len())
     }
 
-    fn keep_one(&self, mut tokens: BTreeMap<String, Record>, accessor: &str, record: Option<Record>) {
+    fn keep_one(&self, mut tokens: BTreeMap<String, TokenRecord>, accessor: &str, record: Option<TokenRecord>) {
         match record {
             Some(record) => drop(tokens.insert(accessor.to_owned(), record)),
             None => drop(tokens.remove(accessor)),
@@ -244,7 +244,7 @@ impl Authorizer {
     }
 }
 
-fn entry(accessor: &str, record: Option<&Record>) -> Entry {
+fn entry(accessor: &str, record: Option<&TokenRecord>) -> Entry {
     Entry::new(format!("{TOKEN}{accessor}"), record.and_then(|record| serde_json::to_vec(record).ok()))
 }
 
@@ -261,7 +261,7 @@ fn done_before(register: &[u8]) -> String {
 }
 
 /// 12 hex digits that no token has.
-fn free_accessor(tokens: &BTreeMap<String, Record>) -> String {
+fn free_accessor(tokens: &BTreeMap<String, TokenRecord>) -> String {
     loop {
         let number = random().iter().take(6).fold(0_u64, |all, byte| (all << 8) | u64::from(*byte));
         let accessor = format!("{number:012x}");

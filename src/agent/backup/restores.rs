@@ -10,7 +10,7 @@ use quorate_cluster::settings::LeadershipMode;
 use quorate_core::access::Caller;
 use quorate_core::records::Pause;
 use quorate_core::restore::{self, Selection};
-use quorate_core::state::{Document, INDEX_PREFIX};
+use quorate_core::state::{INDEX_PREFIX, StateIndex};
 use quorate_peer::at_rest::AtRest;
 use quorate_peer::gossip::command::ProposeError;
 use quorate_proto::message::{Entry, INLINE_MAX, VALUE_MAX};
@@ -126,11 +126,11 @@ impl Restores {
     }
 
     /// The indexes of the states here, by task. `None`: it cannot be decoded.
-    async fn own_indexes(&self) -> Result<Vec<(String, Option<Document>)>, BackupError> {
+    async fn own_indexes(&self) -> Result<Vec<(String, Option<StateIndex>)>, BackupError> {
         let indexes = self.cluster.replica.list(INDEX_PREFIX).await;
         let indexes = indexes.map_err(|why| BackupError::Unreadable(why.to_string()))?.into_iter();
         Ok(indexes
-            .map(|(key, index)| (key[INDEX_PREFIX.len()..].to_owned(), Document::decode(Some(&index)).ok()))
+            .map(|(key, index)| (key[INDEX_PREFIX.len()..].to_owned(), StateIndex::decode(Some(&index)).ok()))
             .collect())
     }
 

@@ -10,7 +10,7 @@ use quorate_base::clock;
 use quorate_cluster::member::MemberState;
 use quorate_cluster::view::MemberView;
 use quorate_cluster::{Event, Success};
-use quorate_core::coordinator::{self, CallId, ClusterCommand, Coordinator, Output, Stored, Time};
+use quorate_core::coordinator::{self, CallId, ClusterCommand, Coordinator, Output, RecoveredData, Time};
 use quorate_core::delegation::calls::{Call, Reply, RunEnd};
 use quorate_core::roster::{Differs, ModuleCopies};
 use quorate_core::task::{MemberInput, RunId};
@@ -74,7 +74,7 @@ pub(super) struct Queues {
 /// The result of work that the loop has started and does not wait for.
 #[derive(Debug)]
 enum Completion {
-    Stored(Epoch, Result<Box<Stored>, String>),
+    Stored(Epoch, Result<Box<RecoveredData>, String>),
     StatesRead(Epoch, coordinator::StatesRead),
     Written(Epoch, Result<(), ProposeError>),
     RunEnded(RunId, Box<RunOutcome>),

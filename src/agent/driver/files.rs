@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use quorate_cluster::Feature;
 use quorate_core::access::Caller;
-use quorate_core::coordinator::{Answer, Coordinator, Request, Stored, own_process};
+use quorate_core::coordinator::{Answer, Coordinator, RecoveredData, Request, own_process};
 use quorate_core::delegation::calls::{Call, Reply};
 use quorate_core::records::tasks::{self, StoredTasks};
 use quorate_core::records::{self, REVISION_CONTENT, Undecodable};
-use quorate_core::roster::{Comparison, Difference, Differs, ModuleCopies, Report, Roster};
+use quorate_core::roster::{Differs, FilesComparison, FilesReport, ModuleCopies, ReloadDiff, Roster};
 use quorate_core::task::TaskName;
 use quorate_peer::api_request::ApiRequest;
 use quorate_peer::at_rest::Unreadable;
@@ -106,14 +106,14 @@ impl Files {
     pub(super) fn recover(
         &self,
         coordinator: &Coordinator,
-    ) -> impl Future<Output = Result<Option<Box<Stored>>, Unreadable>> + use<> {
+    ) -> impl Future<Output = Result<Option<Box<RecoveredData>>, Unreadable>> + use<> {
         let this = self.clone();
         let roster = coordinator.roster().clone();
         let reads = coordinator.reads_modules();
         let packs = !coordinator.runs_own_files();
         async move {
             let values = this.replica.values(records::OF_COORDINATOR).await?;
-            let decode = tokio::task::spawn_blocking(move || Box::new(Stored::decode(&values)));
+            let decode = tokio::task::spawn_blocking(move || Box::new(RecoveredData::decode(&values)));
             let Ok(mut stored) = decode.await else { return Ok(None) };
             for (name, task) in &mut stored.tasks.partial {
                 if task.lacks_variables(name, roster.own()) {
@@ -204,12 +204,12 @@ impl Files {
     }
 
     /// Puts the differing modules into the health report of this agent.
-    fn publish(&self, comparison: &Comparison) {
+    fn publish(&self, comparison: &FilesComparison) {
         self.survey.send_modify(|it| it.differing = comparison.modules.iter().map(ToString::to_string).collect());
     }
 
     /// Offers the files to a leader that takes offers. Returns what has counted, and what waits.
-    async fn send_report(&self, report: Report, number: u64) -> Option<Difference> {
+    async fn send_report(&self, report: FilesReport, number: u64) -> Option<ReloadDiff> {
         let view = self.transport.views.borrow().clone();
         let leader = view.members.iter().find(|it| it.leader && it.id != view.observer)?;
         if leader.version? < Feature::WholeRevisions.since()
@@ -218,7 +218,7 @@ impl Files {
             return None;
         }
         let (instance, generation) = own_process(&view);
-        let report = Report { instance, sequence: (generation, number), ..report };
+        let report = FilesReport { instance, sequence: (generation, number), ..report };
         let call = Call::Files { report: serde_json::to_vec(&report).ok()? };
         for _ in 0..REPORT_ATTEMPTS {
             match self.transport.send(&leader.id, &call, REPORT_TIMEOUT).await? {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use chrono::{DateTime, Utc};
-use quorate_core::coordinator::Stored;
+use quorate_core::coordinator::RecoveredData;
 use quorate_core::journal::Journal;
 use quorate_core::records::{HOLDS, PAUSE, RUN, history, tasks};
 use quorate_core::roster::Roster;
@@ -46,7 +46,7 @@ async fn last_known(
     let values = replica
         .values(&[history::REGISTERS, tasks::REGISTERS, &[RUN.register, PAUSE.register, HOLDS.register]].concat())
         .await?;
-    let Stored { tasks: stored, histories: kept, journal, holds, .. } = Stored::decode(&values);
+    let RecoveredData { tasks: stored, histories: kept, journal, holds, .. } = RecoveredData::decode(&values);
     let roster = stored.roster(&roster);
     let revisions = roster.stored().clone();
     let since = current.unwrap_or_else(|| newest(&kept).map_or(began, |newest| newest.min(began)));

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use quorate_core::coordinator::{Answer, ApprovedPlan, CallId, Snapshot};
 use quorate_core::delegation::calls::Reply;
-use quorate_core::revision::Content;
+use quorate_core::revision::RevisionContent;
 use quorate_core::roster::TaskRevision;
 use quorate_core::task::TaskName;
 use quorate_peer::replica::Replica;
@@ -81,7 +81,7 @@ pub(super) fn show_plan(shown: Option<&Arc<Snapshot>>, replica: &Replica, task: 
 }
 
 /// Answers with the stored files of a revision's module.
-pub(super) fn read_module(contents: Arc<Contents>, revision: Arc<TaskRevision>, reply: ReplyTo<Content>) {
+pub(super) fn read_module(contents: Arc<Contents>, revision: Arc<TaskRevision>, reply: ReplyTo<RevisionContent>) {
     tokio::spawn(async move {
         drop(reply.send(contents.of(&revision).await.map_err(|why| ChangeError::Failed(why.to_string()))));
     });

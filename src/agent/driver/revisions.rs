@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use quorate_core::coordinator::{Coordinator, RunReads, Time};
 use quorate_core::delegation::calls::{Call, ExecutorProcess, Reply};
-use quorate_core::revision::{Content, ModuleSnapshot};
+use quorate_core::revision::{ModuleSnapshot, RevisionContent};
 use quorate_core::roster::{ModuleCopies, ModuleCopy, TaskRevision};
 use quorate_core::task::{RunId, TaskName};
 use quorate_peer::replica::Replica;
@@ -19,7 +19,7 @@ use tracing::warn;
 #[derive(Debug)]
 pub(super) enum Found {
     /// What a task last ran with, before the cluster stored modules.
-    LastUsed(TaskName, Box<(ModuleSnapshot, Content)>),
+    LastUsed(TaskName, Box<(ModuleSnapshot, RevisionContent)>),
     /// All local modules of the leader.
     Modules(ModuleCopies),
     /// The leader's module, for a run that waits for its revision.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use quorate_core::coordinator::StatesRead;
-use quorate_core::state::{Caller, Request, StateAnswer, StateCall, StateFile, StateService as _};
+use quorate_core::state::{StateAnswer, StateCall, StateCaller, StateFile, StateRequest, StateService as _};
 use quorate_core::task::TaskName;
 use quorate_run::state::service::ClusterState;
 
@@ -13,7 +13,11 @@ pub(super) async fn read(service: Option<Arc<ClusterState>>, tasks: BTreeSet<Tas
     let Some(service) = service else { return StatesRead { tasks, with_resources: None } };
     let mut with_resources = BTreeSet::new();
     for task in &tasks {
-        let call = StateCall { task: task.clone(), caller: Caller::Operator, request: Request::Get { version: None } };
+        let call = StateCall {
+            task: task.clone(),
+            caller: StateCaller::Operator,
+            request: StateRequest::Get { version: None },
+        };
         let answer = loop {
             match service.handle(call.clone()).await {
                 StateAnswer::NoLeader(_) | StateAnswer::Unknown(_) => tokio::time::sleep(RETRY_PAUSE).await,

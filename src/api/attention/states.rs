@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use quorate_core::hold::Reason;
-use quorate_core::state::{SetAsideSummary, Summary};
+use quorate_core::state::{SetAsideSummary, StateSummary};
 
 use crate::bodies::{ClusterTasksBody, ProblemBody, Subject};
 
-pub(super) fn problems(states: &[Summary], tasks: Option<&ClusterTasksBody>) -> Vec<ProblemBody> {
+pub(super) fn problems(states: &[StateSummary], tasks: Option<&ClusterTasksBody>) -> Vec<ProblemBody> {
     let mut found = Vec::new();
     for state in states {
         for unsaved in state.errored.iter().filter(|it| !is_lost_apply(&state.task, it, tasks)) {
@@ -35,7 +35,7 @@ fn is_lost_apply(task: &str, unsaved: &SetAsideSummary, tasks: Option<&ClusterTa
 }
 
 /// The names of the states that belong to no task. Empty without a leader, because the tasks may then be incomplete.
-pub fn without_task<'a>(states: &'a [Summary], tasks: Option<&ClusterTasksBody>) -> Vec<&'a str> {
+pub fn without_task<'a>(states: &'a [StateSummary], tasks: Option<&ClusterTasksBody>) -> Vec<&'a str> {
     let Some(tasks) = tasks.filter(|tasks| tasks.stale_since.is_none()) else { return Vec::new() };
     let names: BTreeSet<&str> = tasks.tasks.iter().map(|task| task.name.as_str()).collect();
     let stored = states.iter().filter(|state| state.current.is_some()).map(|state| state.task.as_str());

@@ -1,6 +1,6 @@
 //! Bodies about resources: those of a plan, a run, a drift and a state.
 
-use quorate_core::task::resource_changes::{ResourceChange, ResourceChanges, Summary};
+use quorate_core::task::resource_changes::{ChangeSummary, ResourceChange, ResourceChanges};
 use serde::{Deserialize, Serialize};
 
 use super::PlanSummary;
@@ -27,9 +27,9 @@ impl From<&ResourceChange> for ResourceChangeBody {
     }
 }
 
-impl From<Summary> for PlanSummary {
-    fn from(summary: Summary) -> Self {
-        let Summary { add, change, destroy, outputs, moved, imported, forgotten } = summary;
+impl From<ChangeSummary> for PlanSummary {
+    fn from(summary: ChangeSummary) -> Self {
+        let ChangeSummary { add, change, destroy, outputs, moved, imported, forgotten } = summary;
         Self { add, change, destroy, outputs, moved, imported, forgotten, text: summary.to_string() }
     }
 }

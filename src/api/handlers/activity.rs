@@ -6,7 +6,7 @@ use quorate_base::clock;
 use quorate_core::definition::cron::Upcoming;
 use quorate_core::definition::duration;
 use quorate_core::hold::Hold;
-use quorate_core::roster::Changed;
+use quorate_core::roster::RuntimeChange;
 use quorate_core::task::drift::DriftState;
 use quorate_core::task::report::{Activity, RunEvent, TaskReport};
 use quorate_core::task::sync::Behind;
@@ -162,7 +162,7 @@ fn hold_body(hold: &Hold) -> HoldBody {
     }
 }
 
-fn change_body(changed: &Changed) -> TaskChange {
+fn change_body(changed: &RuntimeChange) -> TaskChange {
     let at = DateTime::from_timestamp(changed.at, 0).unwrap_or_default();
     TaskChange { what: changed.what.clone(), by: changed.by.clone(), at: rfc3339(at) }
 }

@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use quorate_agent::handle::{ApiResponse, AskError, Request, RunMode};
 use quorate_core::coordinator::{BatchMember, DeployOptions, DeployOutcome, Deployment};
 use quorate_core::definition::TaskSpec;
-use quorate_core::revision::{Digest, FILES_SIZE_MAX, Package, Packed, RevisionId};
+use quorate_core::revision::{Digest, FILES_SIZE_MAX, Package, PackedModule, RevisionId};
 use quorate_core::roster::{Source, TaskDirectory, module_directory};
 use quorate_terraform::revision::list_packed;
 use serde::Serialize;
@@ -253,7 +253,7 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> ApiResult<T> + Send 
 }
 
 /// The run that makes the plan checks the files against their hash.
-fn received(spec: &TaskSpec, module: SentModule) -> ApiResult<Packed> {
+fn received(spec: &TaskSpec, module: SentModule) -> ApiResult<PackedModule> {
     let refuse = |why: &dyn std::fmt::Display| ApiError::invalid(format!("the sent module cannot be used: {why}"));
     module_directory(spec).ok_or_else(|| refuse(&"the task has no local module"))?;
     let digest = Digest::try_from(module.hash).map_err(|why| refuse(&why))?;
@@ -262,7 +262,7 @@ fn received(spec: &TaskSpec, module: SentModule) -> ApiResult<Packed> {
         return Err(refuse(&format!("it has more than {} MiB", FILES_SIZE_MAX >> 20)));
     }
     let listing = list_packed(&archive).map_err(|why| refuse(&why))?;
-    let mut packed = Packed { listing, module_hash: Some((digest, digest)), ..Packed::default() };
+    let mut packed = PackedModule { listing, module_hash: Some((digest, digest)), ..PackedModule::default() };
     let package = Package { digest, is_stored: true, has_modes: true, ..Package::default() };
     packed.packages.insert(spec.name.to_string(), package);
     packed.content.packages.insert(spec.name.to_string(), archive);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_agent::handle::{Handle, Message};
-use quorate_core::revision::Content;
+use quorate_core::revision::RevisionContent;
 use quorate_core::roster::TaskRevision;
 use quorate_terraform::revision::packed_configuration;
 use similar::TextDiff;
@@ -40,7 +40,7 @@ pub(super) async fn of_modules(handle: &Handle, from: &Arc<TaskRevision>, to: &A
     }
 }
 
-fn of_contents(task: &str, from: &Content, to: &Content) -> Vec<FileDiff> {
+fn of_contents(task: &str, from: &RevisionContent, to: &RevisionContent) -> Vec<FileDiff> {
     let [from, to] = [(from, to), (to, from)].map(|(own, other)| changed_packages(task, own, other));
     let files: BTreeSet<&String> = from.keys().chain(to.keys()).collect();
     let mut room = LINES_MAX;
@@ -68,7 +68,7 @@ fn of_contents(task: &str, from: &Content, to: &Content) -> Vec<FileDiff> {
 }
 
 /// The Terraform files of those packages in `own` that `other` has in another version, by their shown names.
-fn changed_packages(task: &str, own: &Content, other: &Content) -> BTreeMap<String, String> {
+fn changed_packages(task: &str, own: &RevisionContent, other: &RevisionContent) -> BTreeMap<String, String> {
     let mut texts = BTreeMap::new();
     for (key, packed) in &own.packages {
         if other.packages.get(key).is_some_and(|other| other != packed) {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use actix_web::http::StatusCode;
 use quorate_agent::handle::{AskError, Handle};
 use quorate_agent::keyring::{Changed, KeyReference, KeyringError, KeyringRequest, KeyringService, Listed};
-use quorate_core::keyring::{MemberKeyState, Refusal, key_of_text};
+use quorate_core::keyring::{KeyringRefusal, MemberKeyState, key_of_text};
 use quorate_proto::seal::Key;
 
 use super::call::{AtAgent, AtLeader, Call};
@@ -107,7 +107,7 @@ fn named_key(body: &[u8]) -> ApiResult<KeyReference> {
 impl From<KeyringError> for ApiError {
     fn from(error: KeyringError) -> Self {
         let status = match error {
-            KeyringError::Refused(Refusal::Unknown(_)) => StatusCode::NOT_FOUND,
+            KeyringError::Refused(KeyringRefusal::Unknown(_)) => StatusCode::NOT_FOUND,
             KeyringError::Plain
             | KeyringError::NoMajority
             | KeyringError::Refused(_)

@@ -8,8 +8,8 @@ use actix_web::http::StatusCode;
 use chrono::{DateTime, Local};
 use quorate_core::access::{Role, ScopedRoles};
 use quorate_core::task::report::{ActiveRun, RunEvent};
-use quorate_core::task::resource_changes::{ResourceChanges, Summary};
-use quorate_core::task::{Cause, Change, InputChange, InputChanges, RunId, TaskName};
+use quorate_core::task::resource_changes::{ChangeSummary, ResourceChanges};
+use quorate_core::task::{ChangeAction, ChangedItem, InputChange, InputChanges, RunId, TaskName};
 use quorate_peer::at_rest::Unreadable;
 use quorate_run::logs::{LogReader, LogState, NoLog};
 
@@ -40,7 +40,7 @@ struct Filter {
 impl Filter {
     fn keeps(&self, outcome: &str, trigger: &str, resources: Option<&ResourceChanges>) -> bool {
         let has = |list: &[String], word: &str| list.is_empty() || list.iter().any(|it| it == word);
-        let has_changes = resources.is_some_and(|it| it.summary != Summary::default());
+        let has_changes = resources.is_some_and(|it| it.summary != ChangeSummary::default());
         has(&self.outcomes, outcome) && has(&self.triggers, trigger) && (has_changes || !self.with_changes)
     }
 }
@@ -241,11 +241,11 @@ fn with_reasons(
     changes: Option<&InputChanges>,
     roles: &ScopedRoles,
 ) -> RunBody {
-    let shown = |cause: &Cause| CauseBody {
+    let shown = |cause: &ChangedItem| CauseBody {
         change: match cause.change {
-            Change::Added => "added",
-            Change::Removed => "removed",
-            Change::Changed => "changed",
+            ChangeAction::Added => "added",
+            ChangeAction::Removed => "removed",
+            ChangeAction::Changed => "changed",
         }
         .to_owned(),
         kind: cause.kind.as_str().to_owned(),

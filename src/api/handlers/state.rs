@@ -4,7 +4,7 @@ use actix_web::http::StatusCode;
 use quorate_agent::handle::{ApiResponse, TasksSnapshot};
 use quorate_core::access::{Role, ScopedRoles};
 use quorate_core::coordinator;
-use quorate_core::state::{Caller, Request, StateAnswer, StateCall, StateService};
+use quorate_core::state::{StateAnswer, StateCall, StateCaller, StateRequest, StateService};
 use quorate_core::task::TaskName;
 
 use super::call::{AtLeader, Call};
@@ -17,35 +17,35 @@ use crate::bodies::{ErrorCode, RequestId, StatePushed, States, TaskState};
 const SIMILAR_MAX: usize = 5;
 
 /// Reads what an operator wants of a state. `Err`: a parameter is wrong.
-pub(crate) type Reader = fn(&Call<'_>) -> ApiResult<Request>;
+pub(crate) type Reader = fn(&Call<'_>) -> ApiResult<StateRequest>;
 
 #[expect(clippy::unnecessary_wraps, reason = "it is a `Reader`")]
-pub(crate) fn list(_: &Call<'_>) -> ApiResult<Request> {
-    Ok(Request::List)
+pub(crate) fn list(_: &Call<'_>) -> ApiResult<StateRequest> {
+    Ok(StateRequest::List)
 }
 
-pub(crate) fn get(call: &Call<'_>) -> ApiResult<Request> {
-    Ok(Request::Get { version: version(call)? })
+pub(crate) fn get(call: &Call<'_>) -> ApiResult<StateRequest> {
+    Ok(StateRequest::Get { version: version(call)? })
 }
 
-pub(crate) fn push(call: &Call<'_>) -> ApiResult<Request> {
-    Ok(Request::Push { content: call.body.to_vec(), force: force(call)? })
+pub(crate) fn push(call: &Call<'_>) -> ApiResult<StateRequest> {
+    Ok(StateRequest::Push { content: call.body.to_vec(), force: force(call)? })
 }
 
 #[expect(clippy::unnecessary_wraps, reason = "it is a `Reader`")]
-pub(crate) fn history(_: &Call<'_>) -> ApiResult<Request> {
-    Ok(Request::Show)
+pub(crate) fn history(_: &Call<'_>) -> ApiResult<StateRequest> {
+    Ok(StateRequest::Show)
 }
 
-pub(crate) fn restore(call: &Call<'_>) -> ApiResult<Request> {
+pub(crate) fn restore(call: &Call<'_>) -> ApiResult<StateRequest> {
     let version = version(call)?
         .ok_or_else(|| ApiError::invalid("the parameter version is missing: restore?version=N (see history)"))?;
-    Ok(Request::Restore { version })
+    Ok(StateRequest::Restore { version })
 }
 
 #[expect(clippy::unnecessary_wraps, reason = "it is a `Reader`")]
-pub(crate) fn dismiss(_: &Call<'_>) -> ApiResult<Request> {
-    Ok(Request::Dismiss)
+pub(crate) fn dismiss(_: &Call<'_>) -> ApiResult<StateRequest> {
+    Ok(StateRequest::Dismiss)
 }
 
 /// Refuses another method or path below the state of a task.
@@ -60,7 +60,7 @@ pub(crate) async fn as_leader(at: &AtLeader<'_>, call: &Call<'_>, read: Reader) 
         return Err(ApiError::new(StatusCode::NOT_IMPLEMENTED, "this agent stores no Terraform state"));
     };
     let asked = parse(call, read)?;
-    if matches!(asked.request, Request::Dismiss) {
+    if matches!(asked.request, StateRequest::Dismiss) {
         check_known(at, &**service, &asked.task).await?;
     }
     let warning = unknown_task(&asked, at.tasks, at.roles);
@@ -76,8 +76,9 @@ async fn check_known(at: &AtLeader<'_>, service: &dyn StateService, task: &TaskN
     if at.tasks.specs.iter().any(|spec| spec.name == *task) {
         return Ok(());
     }
-    let shown =
-        service.handle(StateCall { task: task.clone(), caller: Caller::Operator, request: Request::Show }).await;
+    let shown = service
+        .handle(StateCall { task: task.clone(), caller: StateCaller::Operator, request: StateRequest::Show })
+        .await;
     let is_empty = match shown {
         StateAnswer::Shown(state) => state.versions.is_empty() && state.errored.is_empty() && state.lock.is_none(),
         other => matches!(other, StateAnswer::Nothing | StateAnswer::Unavailable(_)),
@@ -92,7 +93,7 @@ async fn check_known(at: &AtLeader<'_>, service: &dyn StateService, task: &TaskN
 
 /// The request of an operator.
 pub(crate) fn parse(call: &Call<'_>, read: Reader) -> ApiResult<StateCall> {
-    Ok(StateCall { task: call.task()?, caller: Caller::Operator, request: read(call)? })
+    Ok(StateCall { task: call.task()?, caller: StateCaller::Operator, request: read(call)? })
 }
 
 /// Answers with one call of `service`. A list has only the states that the caller may see.
@@ -117,7 +118,7 @@ pub(crate) async fn answer(
 }
 
 /// Removes the addresses of orphaned resources, unless the caller may see resource addresses.
-fn hide_addresses(state: &mut quorate_core::state::Summary, roles: &ScopedRoles) {
+fn hide_addresses(state: &mut quorate_core::state::StateSummary, roles: &ScopedRoles) {
     if !roles.allow_task(Role::Operate, &state.task) {
         state.errored.iter_mut().filter_map(|it| it.orphaned.0.as_mut()).for_each(|it| it.addresses.clear());
     }
@@ -127,7 +128,7 @@ fn hide_addresses(state: &mut quorate_core::state::Summary, roles: &ScopedRoles)
 /// also be a typing error.
 fn unknown_task(asked: &StateCall, tasks: &TasksSnapshot, roles: &ScopedRoles) -> Option<String> {
     let name = &asked.task;
-    if !matches!(asked.request, Request::Push { .. }) || tasks.specs.iter().any(|spec| spec.name == *name) {
+    if !matches!(asked.request, StateRequest::Push { .. }) || tasks.specs.iter().any(|spec| spec.name == *name) {
         return None;
     }
     Some(format!("the state is stored, but there is no task '{name}'{}", suggestion(name, tasks, roles)))
@@ -234,7 +235,7 @@ mod tests {
         parse(&call, read).map(|asked| then(&call, asked)).map_err(|refused| refused.status().as_u16())
     }
 
-    fn parsed(method: &str, target: &str) -> Result<(String, Request), u16> {
+    fn parsed(method: &str, target: &str) -> Result<(String, StateRequest), u16> {
         parsed_and(method, target, |_, asked| (asked.task.to_string(), asked.request))
     }
 
@@ -242,15 +243,19 @@ mod tests {
     fn every_operator_request_is_parsed() {
         let ok = |task: &str, request| Ok((task.to_owned(), request));
         for (method, target, expected) in [
-            ("GET", "/v1/cluster/state", ok("", Request::List)),
-            ("GET", "/v1/cluster/state/", ok("", Request::List)),
-            ("GET", "/v1/cluster/state/fw", ok("fw", Request::Get { version: None })),
-            ("GET", "/v1/cluster/state/fw?version=3", ok("fw", Request::Get { version: Some(3) })),
-            ("PUT", "/v1/cluster/state/fw", ok("fw", Request::Push { content: b"x".to_vec(), force: false })),
-            ("PUT", "/v1/cluster/state/fw?force=true", ok("fw", Request::Push { content: b"x".to_vec(), force: true })),
-            ("GET", "/v1/cluster/state/fw/history", ok("fw", Request::Show)),
-            ("POST", "/v1/cluster/state/fw/restore?version=2", ok("fw", Request::Restore { version: 2 })),
-            ("POST", "/v1/cluster/state/fw/dismiss", ok("fw", Request::Dismiss)),
+            ("GET", "/v1/cluster/state", ok("", StateRequest::List)),
+            ("GET", "/v1/cluster/state/", ok("", StateRequest::List)),
+            ("GET", "/v1/cluster/state/fw", ok("fw", StateRequest::Get { version: None })),
+            ("GET", "/v1/cluster/state/fw?version=3", ok("fw", StateRequest::Get { version: Some(3) })),
+            ("PUT", "/v1/cluster/state/fw", ok("fw", StateRequest::Push { content: b"x".to_vec(), force: false })),
+            (
+                "PUT",
+                "/v1/cluster/state/fw?force=true",
+                ok("fw", StateRequest::Push { content: b"x".to_vec(), force: true }),
+            ),
+            ("GET", "/v1/cluster/state/fw/history", ok("fw", StateRequest::Show)),
+            ("POST", "/v1/cluster/state/fw/restore?version=2", ok("fw", StateRequest::Restore { version: 2 })),
+            ("POST", "/v1/cluster/state/fw/dismiss", ok("fw", StateRequest::Dismiss)),
             ("POST", "/v1/cluster/state/fw/restore", Err(400)),
             ("GET", "/v1/cluster/state/fw?version=x", Err(400)),
             ("PUT", "/v1/cluster/state/fw?force=maybe", Err(400)),

@@ -8,7 +8,7 @@ use quorate_agent::handle::Request;
 use quorate_core::access::{Need, Role, Scope};
 use quorate_core::state::rename::{self, RenameError};
 use quorate_core::state::{
-    self as stored, Caller, Content, StateAnswer, StateCall, StateFile, StateService as _, Summary,
+    self as stored, StateAnswer, StateCall, StateCaller, StateFile, StateMetadata, StateService as _, StateSummary,
 };
 use quorate_core::task::TaskName;
 use quorate_core::task::manual::ManualRun;
@@ -39,7 +39,7 @@ pub(crate) async fn move_to(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
     }
     states.check_unused(&from)?;
     // A deleted task may still have a run of a former leader. The removal would be refused only after the copy.
-    states.ask(&from, stored::Request::CheckNoRun).await?;
+    states.ask(&from, stored::StateRequest::CheckNoRun).await?;
     let exists = at.tasks.specs.iter().any(|spec| spec.name == to);
     let current = states.current(&from).await?;
     match current {
@@ -108,9 +108,9 @@ impl States<'_> {
         Err(ApiError::conflict(why))
     }
 
-    async fn ask(&self, task: &str, request: stored::Request) -> ApiResult<StateAnswer> {
+    async fn ask(&self, task: &str, request: stored::StateRequest) -> ApiResult<StateAnswer> {
         let Some(service) = &self.at.handle.state else { return Ok(StateAnswer::Nothing) };
-        match service.handle(StateCall { task: task.into(), caller: Caller::Operator, request }).await {
+        match service.handle(StateCall { task: task.into(), caller: StateCaller::Operator, request }).await {
             StateAnswer::Unavailable(_) | StateAnswer::Nothing => Ok(StateAnswer::Nothing),
             answer => match state::refusal(&answer) {
                 (StatusCode::OK, _) => Ok(answer),
@@ -120,18 +120,18 @@ impl States<'_> {
     }
 
     /// `None`: nothing is stored under this name.
-    async fn summary(&self, task: &str) -> ApiResult<Option<Summary>> {
-        let StateAnswer::Shown(summary) = self.ask(task, stored::Request::Show).await? else { return Ok(None) };
+    async fn summary(&self, task: &str) -> ApiResult<Option<StateSummary>> {
+        let StateAnswer::Shown(summary) = self.ask(task, stored::StateRequest::Show).await? else { return Ok(None) };
         Ok(Some(*summary).filter(|it| !it.versions.is_empty() || !it.errored.is_empty()))
     }
 
-    async fn current(&self, task: &str) -> ApiResult<Option<(Summary, Vec<u8>)>> {
+    async fn current(&self, task: &str) -> ApiResult<Option<(StateSummary, Vec<u8>)>> {
         let Some(summary) = self.summary(task).await?.filter(|it| it.current.is_some()) else { return Ok(None) };
-        let answer = self.ask(task, stored::Request::Get { version: summary.current }).await?;
+        let answer = self.ask(task, stored::StateRequest::Get { version: summary.current }).await?;
         Ok(if let StateAnswer::Content { content, .. } = answer { Some((summary, content)) } else { None })
     }
 
-    async fn move_in_cluster(&self, old: &Summary, content: &[u8], to: &str) -> ApiResult<()> {
+    async fn move_in_cluster(&self, old: &StateSummary, content: &[u8], to: &str) -> ApiResult<()> {
         let from = &old.task;
         if let Some(unsaved) = old.errored.first() {
             return Err(ApiError::conflict(format!("the stored state is not the newest: {}", unsaved.text)));
@@ -146,7 +146,7 @@ impl States<'_> {
                 "the addresses in the state of '{from}' cannot be changed, because {error}{way}"
             ))
         })?;
-        let lineage = |content: &[u8]| Content::of_file(content).ok().map(|it| it.lineage);
+        let lineage = |content: &[u8]| StateMetadata::of_file(content).ok().map(|it| it.lineage);
         let force = match self.current(to).await? {
             Some((_, there)) if !StateFile::read(&there).has_managed_resources() => true,
             Some((_, there)) if lineage(&there) != lineage(&content) => {
@@ -157,13 +157,13 @@ impl States<'_> {
             }
             _ => false,
         };
-        self.ask(to, stored::Request::Push { content, force }).await?;
+        self.ask(to, stored::StateRequest::Push { content, force }).await?;
         self.remove(old, Some(to.to_owned())).await
     }
 
-    async fn remove(&self, state: &Summary, to: Option<String>) -> ApiResult<()> {
+    async fn remove(&self, state: &StateSummary, to: Option<String>) -> ApiResult<()> {
         let (task, newest) = (state.task.clone(), state.versions.first().map_or(0, |it| it.version));
-        self.ask(&task, stored::Request::Remove { newest }).await?;
+        self.ask(&task, stored::StateRequest::Remove { newest }).await?;
         let to = to.map(TaskName::from);
         Ok(self.at.handle.ask(Request::StateGone { task: task.into(), to }).await?)
     }

@@ -5,7 +5,7 @@ use quorate_agent::handle::{AskError, ChangeError, Request};
 use quorate_core::access::Role;
 use quorate_core::definition::spec::HIDDEN;
 use quorate_core::rollout::Outputs;
-use quorate_core::state::file::{Listing, Output, StateFile};
+use quorate_core::state::file::{RootOutput, StateFile, StateListing};
 use quorate_core::state::{StateAnswer, StateService as _};
 use tokio::sync::Semaphore;
 
@@ -87,7 +87,7 @@ async fn unmarked_secrets(at: &AtLeader<'_>, task: &str) -> ApiResult<Vec<String
     Ok(secrets)
 }
 
-fn body(state: &Listing<'_>, wanted: &Wanted, request_id: String) -> StateResources {
+fn body(state: &StateListing<'_>, wanted: &Wanted, request_id: String) -> StateResources {
     let (mut resources, mut matching, mut total) = (Vec::new(), 0, 0);
     for instance in state.instances() {
         total += 1;
@@ -100,7 +100,7 @@ fn body(state: &Listing<'_>, wanted: &Wanted, request_id: String) -> StateResour
             }
         }
     }
-    let output = |(name, output): (&String, &Output<'_>)| {
+    let output = |(name, output): (&String, &RootOutput<'_>)| {
         let value = output.value().filter(|_| wanted.sees_values);
         StateOutput {
             name: name.clone(),

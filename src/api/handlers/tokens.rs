@@ -4,7 +4,7 @@ use actix_web::http::StatusCode;
 use chrono::{DateTime, SecondsFormat};
 use quorate_agent::access::{Authorizer, CreatedToken, NewToken, TokenStoreError};
 use quorate_agent::handle::ApiResponse;
-use quorate_core::access::{Identity, Record};
+use quorate_core::access::{Identity, TokenRecord};
 use quorate_core::definition::duration;
 
 use super::call::{AtLeader, Call};
@@ -120,7 +120,7 @@ pub(crate) fn who(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
     json(StatusCode::OK, &body)
 }
 
-fn shown(accessor: &str, record: &Record) -> TokenBody {
+fn shown(accessor: &str, record: &TokenRecord) -> TokenBody {
     let moment = |seconds: i64| {
         let at = DateTime::from_timestamp(seconds, 0);
         at.map_or_else(String::new, |at| at.to_rfc3339_opts(SecondsFormat::Secs, true))

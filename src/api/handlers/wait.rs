@@ -4,7 +4,9 @@ use actix_web::http::StatusCode;
 use quorate_agent::handle::{Request, TasksSnapshot};
 use quorate_core::access::{Need, Role, Scope, check_pattern};
 use quorate_core::definition::Presence;
-use quorate_core::rollout::wait::{Goal, Hint, InstanceName, Location, Question, Stage, Status, WaitError};
+use quorate_core::rollout::wait::{
+    Goal, Hint, InstanceLocation, InstanceName, Question, WaitError, WaitStage, WaitStatus,
+};
 use quorate_core::task::TaskName;
 
 use super::access;
@@ -21,14 +23,14 @@ const SEEN_SUFFIX: &str = "-seen";
 /// Says how far a wait has come.
 pub(crate) async fn status(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
     let question = question(at, call)?;
-    let answer: Result<Status, WaitError> = at.handle.ask(Request::Wait(Box::new(question.clone()))).await?;
+    let answer: Result<WaitStatus, WaitError> = at.handle.ask(Request::Wait(Box::new(question.clone()))).await?;
     let status = answer.map_err(|error| refusal(at, call, &error))?;
     let reports = at.handle.tasks();
-    let task = |(name, stage): &(TaskName, Stage)| AwaitedTask {
+    let task = |(name, stage): &(TaskName, WaitStage)| AwaitedTask {
         name: name.to_string(),
-        done: *stage == Stage::Done,
+        done: *stage == WaitStage::Done,
         text: describe(*stage, &question.goal).to_owned(),
-        obstacles: if *stage == Stage::Done { Vec::new() } else { obstacles(name, &reports) },
+        obstacles: if *stage == WaitStage::Done { Vec::new() } else { obstacles(name, &reports) },
     };
     let body = WaitBody {
         request_id: call.id(),
@@ -50,9 +52,10 @@ pub(crate) fn response(body: &WaitBody) -> quorate_agent::handle::ApiResponse {
 /// Says which tasks have an instance.
 pub(crate) async fn locate(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
     let name = InstanceName::parse(&percent_decode(call.parameter).unwrap_or_default()).map_err(ApiError::invalid)?;
-    let answer: Result<Vec<Location>, WaitError> = at.handle.ask(Request::Locate(name, at.roles.clone())).await?;
+    let answer: Result<Vec<InstanceLocation>, WaitError> =
+        at.handle.ask(Request::Locate(name, at.roles.clone())).await?;
     let locations = answer.map_err(|error| refusal(at, call, &error))?;
-    let task = |Location { task, presence, is_listed }| {
+    let task = |InstanceLocation { task, presence, is_listed }| {
         let (has, agrees) = match presence {
             Presence::Present => ("yes", is_listed),
             Presence::Absent => ("no", !is_listed),
@@ -101,19 +104,19 @@ fn advice(hint: &Hint) -> String {
     }
 }
 
-fn describe(stage: Stage, goal: &Goal) -> &'static str {
+fn describe(stage: WaitStage, goal: &Goal) -> &'static str {
     match (stage, goal) {
-        (Stage::Reading, _) => "its source has not answered yet",
-        (Stage::NotListed, _) => "its source does not list the instance as passing",
-        (Stage::StillListed, _) => "its source still lists the instance",
-        (Stage::Following, _) => "it runs after the tasks before it",
-        (Stage::Applying, Goal::Applied) => "it has not applied its changes yet",
-        (Stage::Applying, Goal::Added(_)) => "it has not added the instance yet",
-        (Stage::Applying, Goal::Removed(_)) => "it may still have the instance",
-        (Stage::Untriggered, _) => {
+        (WaitStage::Reading, _) => "its source has not answered yet",
+        (WaitStage::NotListed, _) => "its source does not list the instance as passing",
+        (WaitStage::StillListed, _) => "its source still lists the instance",
+        (WaitStage::Following, _) => "it runs after the tasks before it",
+        (WaitStage::Applying, Goal::Applied) => "it has not applied its changes yet",
+        (WaitStage::Applying, Goal::Added(_)) => "it has not added the instance yet",
+        (WaitStage::Applying, Goal::Removed(_)) => "it may still have the instance",
+        (WaitStage::Untriggered, _) => {
             "the instances of its module_input wait for its next run; `quorate task run` starts one"
         }
-        (Stage::Done, _) => "done",
+        (WaitStage::Done, _) => "done",
     }
 }
 

@@ -21,7 +21,9 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use quorate_agent::handle::MetricsText;
 use quorate_base::clock;
-use quorate_core::state::{Caller, Denied, Request, StateAccess, StateAnswer, StateCall, StateService, content_md5};
+use quorate_core::state::{
+    Denied, StateAccess, StateAnswer, StateCall, StateCaller, StateRequest, StateService, content_md5,
+};
 use quorate_core::task::RunId;
 use quorate_run::state::RunCredentials;
 use serde_json::json;
@@ -157,7 +159,7 @@ async fn respond(request: HttpRequest, payload: web::Payload, context: web::Data
         Ok((task, access)) => match ask(&request, payload).await {
             Err(error) => refused(error.status(), &error.to_string()),
             Ok(asked) => {
-                let caller = Caller::Run { token: access.token, agent: context.credentials.agent().clone() };
+                let caller = StateCaller::Run { token: access.token, agent: context.credentials.agent().clone() };
                 let call = StateCall { task: task.into(), caller, request: asked };
                 // Reads of runs are protected like changes, because Terraform would fail if one was ended.
                 busy.iter().for_each(Busy::changes);
@@ -229,12 +231,12 @@ impl RequestError {
 }
 
 /// Reads the request of a run and checks the MD5 of its body.
-async fn ask(request: &HttpRequest, payload: web::Payload) -> Result<Request, RequestError> {
+async fn ask(request: &HttpRequest, payload: web::Payload) -> Result<StateRequest, RequestError> {
     let method = request.method().as_str();
     let lock_id = form_pairs(request.query_string()).into_iter().find(|(key, _)| key == "ID").map(|(_, id)| id);
     match method {
-        "GET" => return Ok(Request::Get { version: None }),
-        "DELETE" => return Ok(Request::Delete { lock_id }),
+        "GET" => return Ok(StateRequest::Get { version: None }),
+        "DELETE" => return Ok(StateRequest::Delete { lock_id }),
         "POST" | "LOCK" | "UNLOCK" => {}
         _ => return Err(RequestError::Method(request.method().clone())),
     }
@@ -246,9 +248,9 @@ async fn ask(request: &HttpRequest, payload: web::Payload) -> Result<Request, Re
         return Err(RequestError::Damaged);
     }
     Ok(match method {
-        "POST" => Request::Put { lock_id, content: body },
-        "LOCK" => Request::Lock { info: body },
-        _ => Request::Unlock { info: body },
+        "POST" => StateRequest::Put { lock_id, content: body },
+        "LOCK" => StateRequest::Lock { info: body },
+        _ => StateRequest::Unlock { info: body },
     })
 }
 

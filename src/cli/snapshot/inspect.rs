@@ -9,8 +9,8 @@ use clap::Args;
 use quorate_base::text_file;
 use quorate_core::keyring;
 use quorate_core::records::{STATE, TASK, Values};
-use quorate_core::roster::Origin;
-use quorate_core::state::{Document, index_key, parts, slot_key};
+use quorate_core::roster::TaskOrigin;
+use quorate_core::state::{StateIndex, index_key, parts, slot_key};
 use quorate_proto::at_rest::{Keys, OpenError, of_cluster_key};
 use quorate_store::snapshot::{Header, Source};
 use serde::Serialize;
@@ -101,11 +101,11 @@ fn report(snapshot: &File, keys: &Keys) -> Result<Report, String> {
         if let Some(name) = key.strip_prefix(TASK.register.name) {
             let record = keys.open(&key, value).ok().and_then(|value| TASK.decode(&value));
             if !record.as_ref().is_some_and(|record| record.deleted) {
-                let origin = record.map(|it| if matches!(it.origin, Origin::Api { .. }) { "api" } else { "files" });
+                let origin = record.map(|it| if matches!(it.origin, TaskOrigin::Api { .. }) { "api" } else { "files" });
                 tasks.push(Task { name: name.to_owned(), origin });
             }
         } else if let Some(task) = key.strip_prefix(STATE.name) {
-            let index = keys.open(&key, value).ok().and_then(|value| Document::decode(Some(&value)).ok());
+            let index = keys.open(&key, value).ok().and_then(|value| StateIndex::decode(Some(&value)).ok());
             states.extend(state(task, index.as_ref()));
         }
     })?;
@@ -114,7 +114,7 @@ fn report(snapshot: &File, keys: &Keys) -> Result<Report, String> {
 }
 
 /// `None`: the index has no state.
-fn state(task: &str, index: Option<&Document>) -> Option<State> {
+fn state(task: &str, index: Option<&StateIndex>) -> Option<State> {
     let task = task.to_owned();
     let Some(index) = index else { return Some(State { task, ..State::default() }) };
     let (current, versions) = (index.version(None)?, Some(index.versions.len()));
@@ -140,7 +140,7 @@ fn values(snapshot: &File, wanted: &BTreeSet<String>, keys: &Keys) -> Result<Val
 
 fn state_text(snapshot: &File, task: &str, keys: &Keys) -> Result<Vec<u8>, String> {
     let value = |key: String| Ok::<_, String>(values(snapshot, &[key].into(), keys)?.into_values().next());
-    let index = Document::decode(value(index_key(task))?.as_deref());
+    let index = StateIndex::decode(value(index_key(task))?.as_deref());
     let index = index.map_err(|error| format!("the state of '{task}' cannot be read: {error}"))?;
     let current = index.version(None).ok_or_else(|| format!("it has no state of '{task}'"))?;
     let stored = value(slot_key(task, current.number))?;

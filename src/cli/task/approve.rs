@@ -162,13 +162,13 @@ pub(super) fn decision_text(plan: &PlanBody) -> String {
 #[cfg(test)]
 mod tests {
     use quorate_api::bodies::PlanDecision;
-    use quorate_core::task::resource_changes::{ResourceChange, Summary};
+    use quorate_core::task::resource_changes::{ChangeSummary, ResourceChange};
 
     use super::*;
 
     #[test]
     fn a_plan_is_shown_with_its_id() {
-        let summary = Summary { add: 3, change: 1, ..Summary::default() }.into();
+        let summary = ChangeSummary { add: 3, change: 1, ..ChangeSummary::default() }.into();
         let text = |plan: &PlanText| text(plan, Color { enabled: false });
         let mut now = PlanBody {
             id: "8f0c".to_owned(),

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use quorate_base::listener::Addr;
 use quorate_base::tls::server::Tls;
-use quorate_core::access::{Anonymous, CertificateRule, OPENABLE, PATTERNS_MAX, Role, Rules, check_pattern};
+use quorate_core::access::{AccessRules, Anonymous, CertificateRule, OPENABLE, PATTERNS_MAX, Role, check_pattern};
 
 use super::choice;
 use super::http_addr::SOCKET_MAX;
@@ -15,7 +15,12 @@ use crate::raw::access::{RawAccess, RawByCertificate};
 use crate::read::{Spanned, nearest};
 
 /// Converts the block to rules. `None`: access is not controlled.
-pub(super) fn access(raw: &RawRoot, tls: Option<&Tls>, data_dir: &Path, problems: &mut Problems) -> Option<Rules> {
+pub(super) fn access(
+    raw: &RawRoot,
+    tls: Option<&Tls>,
+    data_dir: &Path,
+    problems: &mut Problems,
+) -> Option<AccessRules> {
     let block = raw.access.as_ref()?;
     let access = &block.value;
     if access.enabled.as_ref().is_some_and(|enabled| !enabled.value) {
@@ -32,7 +37,7 @@ pub(super) fn access(raw: &RawRoot, tls: Option<&Tls>, data_dir: &Path, problems
         let at = raw.data_dir.as_ref().map_or(&block.key, |dir| &dir.span);
         problems.add(Diagnostic::error(message).at(at, "too long").help("choose a shorter `data_dir`"));
     }
-    Some(Rules {
+    Some(AccessRules {
         default: choice(access.default.as_ref(), "default", &words, Anonymous::Deny, problems),
         open: open(access, problems),
         certificates: access.by_certificate.as_ref().map_or_else(Vec::new, |rules| certificates(rules, tls, problems)),
@@ -40,7 +45,7 @@ pub(super) fn access(raw: &RawRoot, tls: Option<&Tls>, data_dir: &Path, problems
 }
 
 fn open(access: &RawAccess, problems: &mut Problems) -> std::collections::BTreeSet<String> {
-    let Some(open) = &access.open else { return Rules::default().open };
+    let Some(open) = &access.open else { return AccessRules::default().open };
     for path in &open.value {
         if OPENABLE.contains(&path.value.as_str()) {
             continue;
@@ -110,7 +115,7 @@ pub(super) fn exposed(
     raw: &RawRoot,
     addr: &Addr,
     tls: Option<&Tls>,
-    rules: Option<&Rules>,
+    rules: Option<&AccessRules>,
     problems: &mut Problems,
 ) -> bool {
     let Some(addr) = addr.tcp().filter(|addr| !addr.ip().to_canonical().is_loopback()) else { return false };

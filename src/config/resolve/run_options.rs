@@ -5,7 +5,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate_core::definition::duration::show;
-use quorate_core::definition::spec::{Approval, Drift, Inherit, Limits, Review, RunAs, RunEnv, RunOptions, Work};
+use quorate_core::definition::spec::{
+    Approval, Drift, Inherit, Limits, ReviewSettings, RunAs, RunEnv, RunOptions, Work,
+};
 use quorate_terraform::template::is_template_variable;
 
 use super::executors;
@@ -89,7 +91,7 @@ fn drift(task: &RawTask, work: &Work, problems: &mut Problems) -> Option<Drift> 
 }
 
 /// `approval`, and `command` of `policy`. Only a module has a plan.
-fn review(task: &RawTask, work: &Work, problems: &mut Problems) -> Review {
+fn review(task: &RawTask, work: &Work, problems: &mut Problems) -> ReviewSettings {
     let command = task.policy.as_ref().and_then(|policy| policy.value.command.as_ref());
     if let Work::Command { .. } = work {
         for (name, key) in
@@ -100,7 +102,7 @@ fn review(task: &RawTask, work: &Work, problems: &mut Problems) -> Review {
                 problems.add(Diagnostic::error(message).at(key, "there would be no plan").help("remove it"));
             }
         }
-        return Review::default();
+        return ReviewSettings::default();
     }
     let approval = task.approval.as_ref().map_or(Approval::Never, |raw| {
         let found = Approval::ALL.into_iter().find(|approval| approval.as_str() == raw.value);
@@ -117,7 +119,7 @@ fn review(task: &RawTask, work: &Work, problems: &mut Problems) -> Review {
         let diagnostic = Diagnostic::error("`command` of `policy` names no program").at(&command.span, "empty");
         problems.add(diagnostic.help("for example command = [\"conftest\", \"test\", \"-\"]"));
     }
-    Review { approval, policy }
+    ReviewSettings { approval, policy }
 }
 
 /// `run_env`, of a task or of the top level.

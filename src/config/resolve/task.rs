@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_core::definition::spec::{Condition, GlobalDefault, Inherited, ModuleInput, RunOptions, TaskSpec, Work};
+use quorate_core::definition::spec::{
+    Condition, GlobalDefault, InheritedDefaults, ModuleInput, RunOptions, TaskSpec, Work,
+};
 use quorate_terraform::template::looks_like_template;
 
 use super::{ConfigContext, buffer, condition, policy, run_options, service, work};
@@ -113,11 +115,11 @@ pub(crate) fn one(
 }
 
 /// The global defaults for which this block has no value of its own.
-fn inherited(task: &RawTask) -> Inherited {
+fn inherited(task: &RawTask) -> InheritedDefaults {
     let buffer = buffer::inherited(task.buffer_period.as_ref());
     let timezone = (!condition::has_own_timezone(task)).then_some(GlobalDefault::Timezone);
     let warn_behind = task.warn_behind.is_none().then_some(GlobalDefault::WarnBehind);
-    Inherited([buffer, timezone, warn_behind].into_iter().flatten().collect())
+    InheritedDefaults([buffer, timezone, warn_behind].into_iter().flatten().collect())
 }
 
 /// The grace and the timeout of a task that sets none.

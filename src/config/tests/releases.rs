@@ -10,7 +10,7 @@ use quorate_core::definition::consul_query::ConsulQuery;
 use quorate_core::definition::spec::Work;
 use quorate_core::definition::{Data, Instance, Query, TaskSpec};
 use quorate_core::records::tasks::StoredTasks;
-use quorate_core::roster::{self, Machine, OwnFiles, Roster};
+use quorate_core::roster::{self, Machine, OwnFiles, Roster, TaskOrigin};
 use quorate_core::task::{self, MemberInput};
 use quorate_proto::hex;
 use quorate_terraform::binary::Kind;
@@ -58,7 +58,8 @@ fn equal_files_are_equal_under_a_leader_of_the_first_release_and_after_it() {
         ))
     };
     let rewritten = |roster: Roster| {
-        let keeps = |name, first| matches!(&roster.entry(name).record.origin, roster::Origin::Files { hash, .. } if hash == first);
+        let keeps =
+            |name, first| matches!(&roster.entry(name).record.origin, TaskOrigin::Files { hash, .. } if hash == first);
         FIRST.into_iter().filter(|(name, first)| !keeps(*name, *first)).count()
     };
     assert_eq!(stored.compare_files(&roster(&files), "a2").definitions, BTreeMap::new());

@@ -22,7 +22,7 @@ const ADDRESSES_MAX: usize = 4096;
 pub struct Locked(pub Duration);
 
 #[derive(Debug, Clone)]
-struct Entry {
+struct LockoutEntry {
     since: Duration,
     shown: Vec<u64>,
 }
@@ -33,7 +33,7 @@ const VALID_TOKENS_MAX: usize = 16;
 /// The wrong tokens of each address. `now` is a monotonic clock, `token` a short hash of the token.
 #[derive(Debug, Clone, Default)]
 pub struct Lockout {
-    failed: BTreeMap<IpAddr, Entry>,
+    failed: BTreeMap<IpAddr, LockoutEntry>,
     /// The valid tokens of an address, oldest first.
     good: BTreeMap<IpAddr, GoodTokens>,
 }
@@ -63,9 +63,9 @@ impl Lockout {
         if !self.failed.contains_key(&place) && self.failed.len() >= ADDRESSES_MAX {
             self.make_room(now);
         }
-        let entry = self.failed.entry(place).or_insert_with(|| Entry { since: now, shown: Vec::new() });
+        let entry = self.failed.entry(place).or_insert_with(|| LockoutEntry { since: now, shown: Vec::new() });
         if now >= entry.since + WINDOW {
-            *entry = Entry { since: now, shown: Vec::new() };
+            *entry = LockoutEntry { since: now, shown: Vec::new() };
         }
         if entry.shown.len() >= ATTEMPTS_MAX || entry.shown.contains(&token) {
             return false;

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::pattern::check_pattern;
-use super::role::{Role, ScopedRole, Tasks};
+use super::role::{Role, ScopedRole, TaskSelector};
 use super::token::TokenHash;
 
 /// Longest description, in bytes.
@@ -13,7 +13,7 @@ pub const PATTERNS_MAX: usize = 10;
 
 /// One token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Record {
+pub struct TokenRecord {
     /// The hash of its secret.
     #[serde(with = "hex")]
     pub hash: TokenHash,
@@ -45,10 +45,10 @@ pub struct Record {
 #[error("{0}")]
 pub struct RecordError(String);
 
-impl Record {
+impl TokenRecord {
     /// The rights that it gives.
     pub fn scoped_role(&self) -> ScopedRole {
-        ScopedRole { role: self.role, tasks: Tasks::new(self.tasks.clone()) }
+        ScopedRole { role: self.role, tasks: TaskSelector::new(self.tasks.clone()) }
     }
 
     /// Whether the token has expired. `now`: seconds since 1970.
@@ -103,8 +103,8 @@ pub(super) mod tests {
     use super::super::token::Secret;
     use super::*;
 
-    pub(in crate::access) fn record(byte: u8, role: Role) -> Record {
-        Record {
+    pub(in crate::access) fn record(byte: u8, role: Role) -> TokenRecord {
+        TokenRecord {
             hash: Secret::new([byte; 32]).hash(),
             role,
             tasks: Vec::new(),
@@ -119,7 +119,7 @@ pub(super) mod tests {
 
     #[test]
     fn a_record_is_read_back_and_fits_a_register() {
-        let largest = Record {
+        let largest = TokenRecord {
             tasks: vec!["x".repeat(super::super::PATTERN_MAX); PATTERNS_MAX],
             description: "d".repeat(DESCRIPTION_MAX),
             created_by: "c".repeat(200),
@@ -133,27 +133,29 @@ pub(super) mod tests {
         let bytes = serde_json::to_vec(&largest).unwrap();
         // A value above 2 KiB would be a file of its own.
         assert!(bytes.len() < 2048, "{}", bytes.len());
-        assert_eq!(serde_json::from_slice::<Record>(&bytes).unwrap(), largest);
+        assert_eq!(serde_json::from_slice::<TokenRecord>(&bytes).unwrap(), largest);
         // Fields that a later version adds are ignored. A record with an unknown role is refused.
         let text = String::from_utf8(bytes).unwrap();
-        assert!(serde_json::from_str::<Record>(&text.replacen('{', "{\"later\":1,", 1)).is_ok());
-        assert!(serde_json::from_str::<Record>(&text.replace("operate", "god")).is_err());
+        assert!(serde_json::from_str::<TokenRecord>(&text.replacen('{', "{\"later\":1,", 1)).is_ok());
+        assert!(serde_json::from_str::<TokenRecord>(&text.replace("operate", "god")).is_err());
     }
 
     #[test]
     fn an_invalid_record_is_refused() {
-        let check = |record: Record| record.check().unwrap_err().to_string();
+        let check = |record: TokenRecord| record.check().unwrap_err().to_string();
         let ok = record(1, Role::Read);
-        assert!(check(Record { description: "x".repeat(201), ..ok.clone() }).contains("201 bytes"));
-        assert!(check(Record { description: "a\nb".to_owned(), ..ok.clone() }).contains("line end"));
-        assert!(check(Record { tasks: vec!["*".to_owned(); 11], ..ok.clone() }).contains("11 task patterns"));
-        assert!(check(Record { tasks: vec!["web-*, db-*".to_owned()], ..ok.clone() }).contains("a blank or a comma"));
-        assert!(check(Record { tasks: vec![String::new()], ..ok }).contains("is empty"));
+        assert!(check(TokenRecord { description: "x".repeat(201), ..ok.clone() }).contains("201 bytes"));
+        assert!(check(TokenRecord { description: "a\nb".to_owned(), ..ok.clone() }).contains("line end"));
+        assert!(check(TokenRecord { tasks: vec!["*".to_owned(); 11], ..ok.clone() }).contains("11 task patterns"));
+        assert!(
+            check(TokenRecord { tasks: vec!["web-*, db-*".to_owned()], ..ok.clone() }).contains("a blank or a comma")
+        );
+        assert!(check(TokenRecord { tasks: vec![String::new()], ..ok }).contains("is empty"));
     }
 
     #[test]
     fn a_token_ends_with_its_second() {
-        let ends = Record { expires: Some(100), ..record(1, Role::Read) };
+        let ends = TokenRecord { expires: Some(100), ..record(1, Role::Read) };
         assert!(!ends.is_expired(99) && ends.is_expired(100) && !record(1, Role::Read).is_expired(i64::MAX));
     }
 }

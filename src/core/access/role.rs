@@ -40,14 +40,14 @@ impl fmt::Display for Role {
 
 /// Which tasks a role is for.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Tasks {
+pub enum TaskSelector {
     /// All tasks, and requests that are not about tasks.
     All,
     /// Tasks whose names match one of these patterns.
     Matching(Vec<String>),
 }
 
-impl Tasks {
+impl TaskSelector {
     /// From a list of patterns; an empty list means all tasks.
     pub fn new(patterns: Vec<String>) -> Self {
         if patterns.is_empty() { Self::All } else { Self::Matching(patterns) }
@@ -75,20 +75,20 @@ pub struct ScopedRole {
     /// The role.
     pub role: Role,
     /// The tasks that the role is for.
-    pub tasks: Tasks,
+    pub tasks: TaskSelector,
 }
 
 impl ScopedRole {
     /// A role for everything.
     pub fn all(role: Role) -> Self {
-        Self { role, tasks: Tasks::All }
+        Self { role, tasks: TaskSelector::All }
     }
 
     fn covers(&self, need: &Need) -> bool {
         let reaches = match &need.scope {
             Scope::Any => true,
             Scope::Task(task) => self.tasks.include(task),
-            Scope::Whole => self.tasks == Tasks::All,
+            Scope::Whole => self.tasks == TaskSelector::All,
         };
         self.role >= need.role && reaches
     }
@@ -97,8 +97,10 @@ impl ScopedRole {
 impl fmt::Display for ScopedRole {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.tasks {
-            Tasks::All => write!(f, "the role {}", self.role),
-            Tasks::Matching(patterns) => write!(f, "the role {} for the tasks {}", self.role, patterns.join(", ")),
+            TaskSelector::All => write!(f, "the role {}", self.role),
+            TaskSelector::Matching(patterns) => {
+                write!(f, "the role {} for the tasks {}", self.role, patterns.join(", "))
+            }
         }
     }
 }
@@ -188,7 +190,7 @@ impl ScopedRoles {
 
     /// Whether nothing is hidden from this caller.
     pub fn see_all(&self) -> bool {
-        self.each().any(|scoped_role| scoped_role.role >= Role::Operate && scoped_role.tasks == Tasks::All)
+        self.each().any(|scoped_role| scoped_role.role >= Role::Operate && scoped_role.tasks == TaskSelector::All)
     }
 }
 
@@ -209,7 +211,7 @@ mod tests {
     fn roles(own: &[(Role, &[&str])]) -> ScopedRoles {
         let scoped_role = |(role, tasks): &(Role, &[&str])| ScopedRole {
             role: *role,
-            tasks: Tasks::new(tasks.iter().map(|task| (*task).to_owned()).collect()),
+            tasks: TaskSelector::new(tasks.iter().map(|task| (*task).to_owned()).collect()),
         };
         ScopedRoles { anybody: Vec::new(), own: own.iter().map(scoped_role).collect() }
     }

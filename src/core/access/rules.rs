@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::identity::{Identity, TokenIdentity};
 use super::pattern::matches;
-use super::role::{Role, ScopedRole, ScopedRoles, Tasks};
+use super::role::{Role, ScopedRole, ScopedRoles, TaskSelector};
 use super::token_table::TokenTable;
 
 /// Paths that may be left open by name.
@@ -45,7 +45,7 @@ pub struct CertificateRule {
 
 /// The `access` block.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Rules {
+pub struct AccessRules {
     /// The rights of anonymous callers.
     pub default: Anonymous,
     /// Paths that need no rights.
@@ -59,7 +59,7 @@ pub struct Rules {
 #[error("the token is unknown: it was never created, was revoked, or has expired")]
 pub struct Unknown;
 
-impl Rules {
+impl AccessRules {
     /// The identity and the rights of a caller. `now`: seconds since 1970.
     pub fn admit(
         &self,
@@ -98,7 +98,7 @@ impl Rules {
     }
 }
 
-impl Default for Rules {
+impl Default for AccessRules {
     fn default() -> Self {
         Self { default: Anonymous::Deny, open: OPEN_BY_DEFAULT.map(str::to_owned).into(), certificates: Vec::new() }
     }
@@ -107,13 +107,13 @@ impl Default for Rules {
 impl CertificateRule {
     /// A role for certificates, limited to the tasks that match these patterns. No patterns: all tasks.
     pub fn new(pattern: String, role: Role, tasks: Vec<String>) -> Self {
-        Self { pattern, scoped_role: ScopedRole { role, tasks: Tasks::new(tasks) } }
+        Self { pattern, scoped_role: ScopedRole { role, tasks: TaskSelector::new(tasks) } }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::record::Record;
+    use super::super::record::TokenRecord;
     use super::super::record::tests::record;
     use super::super::role::{Need, Scope};
     use super::super::token::Secret;
@@ -125,9 +125,9 @@ mod tests {
         let mut tokens = TokenTable::default();
         let some = [
             ("ro", record(1, Role::Read)),
-            ("op", Record { tasks: vec!["web-*".to_owned()], ..record(2, Role::Operate) }),
-            ("root", Record { description: "the first".to_owned(), ..record(3, Role::Admin) }),
-            ("over", Record { expires: Some(NOW), ..record(4, Role::Admin) }),
+            ("op", TokenRecord { tasks: vec!["web-*".to_owned()], ..record(2, Role::Operate) }),
+            ("root", TokenRecord { description: "the first".to_owned(), ..record(3, Role::Admin) }),
+            ("over", TokenRecord { expires: Some(NOW), ..record(4, Role::Admin) }),
         ];
         for (accessor, record) in some {
             tokens.put(accessor.to_owned(), Some(record));
@@ -135,12 +135,12 @@ mod tests {
         tokens
     }
 
-    fn rules(default: Anonymous) -> Rules {
+    fn rules(default: Anonymous) -> AccessRules {
         let certificates = vec![
             CertificateRule::new("*.ops.example".to_owned(), Role::Admin, Vec::new()),
             CertificateRule::new("ci-*".to_owned(), Role::Operate, vec!["web-*".to_owned()]),
         ];
-        Rules { default, certificates, ..Rules::default() }
+        AccessRules { default, certificates, ..AccessRules::default() }
     }
 
     fn token(byte: u8) -> Identity {

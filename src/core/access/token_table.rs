@@ -2,31 +2,31 @@
 
 use std::collections::BTreeMap;
 
-use super::record::Record;
+use super::record::TokenRecord;
 use super::token::TokenHash;
 
 /// The tokens by accessor.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct TokenTable(BTreeMap<String, Record>);
+pub struct TokenTable(BTreeMap<String, TokenRecord>);
 
 impl TokenTable {
     /// Creates the table.
-    pub fn new(tokens: BTreeMap<String, Record>) -> Self {
+    pub fn new(tokens: BTreeMap<String, TokenRecord>) -> Self {
         Self(tokens)
     }
 
     /// All tokens, in order of their accessors.
-    pub fn tokens(&self) -> &BTreeMap<String, Record> {
+    pub fn tokens(&self) -> &BTreeMap<String, TokenRecord> {
         &self.0
     }
 
     /// The token with this accessor.
-    pub fn get(&self, accessor: &str) -> Option<&Record> {
+    pub fn get(&self, accessor: &str) -> Option<&TokenRecord> {
         self.0.get(accessor)
     }
 
     /// Stores a token. `None` removes it.
-    pub fn put(&mut self, accessor: String, record: Option<Record>) {
+    pub fn put(&mut self, accessor: String, record: Option<TokenRecord>) {
         match record {
             Some(record) => drop(self.0.insert(accessor, record)),
             None => drop(self.0.remove(&accessor)),
@@ -35,7 +35,7 @@ impl TokenTable {
 
     /// The token with this hash, unless it has ended. Every token is compared, each in constant time, so the duration
     /// does not reveal which one matches. `now`: seconds since 1970.
-    pub fn find(&self, hash: TokenHash, now: i64) -> Option<(&str, &Record)> {
+    pub fn find(&self, hash: TokenHash, now: i64) -> Option<(&str, &TokenRecord)> {
         let mut found = None;
         for (accessor, record) in &self.0 {
             if record.hash == hash {

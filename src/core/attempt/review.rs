@@ -3,7 +3,7 @@
 use super::SavedPlan;
 use crate::definition::Fingerprint;
 use crate::plan::{Strictness, TerraformPlan};
-use crate::records::plans::{OUTDATED, Record};
+use crate::records::plans::{OUTDATED, PlanRecord};
 use crate::revision::Deploying;
 use crate::task::{Outcome, Start};
 
@@ -23,7 +23,7 @@ pub enum Outdated {
 
 /// Checks that an attempt with this fingerprint may apply the approved plan. An unknown one counts as changed. The leader
 /// gives out a plan without a fingerprint only if it knows that revision and inputs are the same.
-pub fn check_approved(plan: &Record, fingerprint: Option<Fingerprint>) -> Result<(), Outdated> {
+pub fn check_approved(plan: &PlanRecord, fingerprint: Option<Fingerprint>) -> Result<(), Outdated> {
     match plan.fingerprint {
         Some(OUTDATED) => Err(Outdated::Basis),
         Some(_) if plan.fingerprint != fingerprint => Err(Outdated::Fingerprint),
@@ -33,25 +33,25 @@ pub fn check_approved(plan: &Record, fingerprint: Option<Fingerprint>) -> Result
 
 /// Where the plan of a reviewed attempt comes from.
 #[derive(Clone, Copy)]
-pub enum Review<'a> {
+pub enum PlanSource<'a> {
     /// The attempt makes a plan.
     New,
     /// It reviews the file that this agent has kept from the plan of a deployment.
     Saved(&'a SavedPlan),
     /// It applies the approved plan.
-    Stored(&'a Record),
+    Stored(&'a PlanRecord),
     /// The approved plan contains dynamic secrets that were revoked when its run ended. So this attempt makes a plan with
     /// its own, and applies it if it makes the same changes.
-    SameAs(&'a Record),
+    SameAs(&'a PlanRecord),
     /// Like [`Self::Stored`], for a task without a state in the cluster. Release 0.1 made up a lineage for such a plan, which
     /// Terraform refuses now. Then the attempt goes on as with [`Self::SameAs`].
-    First(&'a Record),
+    First(&'a PlanRecord),
 }
 
-impl<'a> Review<'a> {
+impl<'a> PlanSource<'a> {
     /// Chooses among the plans that fit the attempt. `lacks_state`: the cluster keeps the state, and has none yet.
     pub fn of(
-        approved: Option<&'a Record>,
+        approved: Option<&'a PlanRecord>,
         saved: Option<&'a SavedPlan>,
         has_dynamic_secrets: bool,
         lacks_state: bool,
@@ -81,7 +81,7 @@ impl<'a> Review<'a> {
 pub enum Verdict {
     /// It is applied.
     Apply,
-    /// It waits, unless an approval [covers](Review::covers) it.
+    /// It waits, unless an approval [covers](PlanSource::covers) it.
     NeedsApproval,
     /// It does something else than the plan that its deployment has shown, so the run ends.
     NotAsShown,

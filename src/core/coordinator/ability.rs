@@ -37,7 +37,7 @@ const DOUBLINGS_MAX: usize = 5;
 
 /// A decision of [`Abilities::decide`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Decision {
+pub(super) enum AbilityDecision {
     Mark(MemberId),
     Unmark(MemberId),
     /// The new record of this leader, which is about to transfer leadership.
@@ -195,7 +195,7 @@ impl Abilities {
     }
 
     /// Returns the marks to set and to remove, and then the hand-over if this leader must go.
-    pub(super) fn decide(&mut self, view: &View, now: Duration) -> Vec<Decision> {
+    pub(super) fn decide(&mut self, view: &View, now: Duration) -> Vec<AbilityDecision> {
         if self.is_leaving {
             return Vec::new();
         }
@@ -209,15 +209,15 @@ impl Abilities {
         }
         let removed: Vec<MemberId> = self.marked.difference(&marked).cloned().collect();
         self.recoveries.extend(removed.iter().map(|member| (member.clone(), now)));
-        let added = marked.difference(&self.marked).cloned().map(Decision::Mark);
-        let mut decisions: Vec<_> = removed.into_iter().map(Decision::Unmark).chain(added).collect();
+        let added = marked.difference(&self.marked).cloned().map(AbilityDecision::Mark);
+        let mut decisions: Vec<_> = removed.into_iter().map(AbilityDecision::Unmark).chain(added).collect();
         self.marked = marked;
         self.is_leaving = successor.is_some();
         decisions.extend(self.rotation.forget_outdated(view));
         if self.is_leaving {
             decisions.extend(self.rotation.resign(view));
         }
-        decisions.extend(successor.map(Decision::HandOver));
+        decisions.extend(successor.map(AbilityDecision::HandOver));
         decisions
     }
 

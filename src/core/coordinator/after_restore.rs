@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use super::state::State;
-use crate::hold::{Change, Hold};
+use crate::hold::{Hold, HoldChange};
 use crate::journal::{Journal, JournalEntry};
 use crate::records::{self, RESTORE_POINT, RestorePoint};
 use crate::rules::Rule;
@@ -30,7 +30,7 @@ impl AfterRestore {
             for hold in own.into_iter().filter(|hold| hold.reason.is_behind()) {
                 if state.settings.rules.keep(Rule::RestoreKeepsHolds) {
                     let since = hold.since_ms;
-                    Change::Place(hold).apply(holds, since);
+                    HoldChange::Place(hold).apply(holds, since);
                 }
             }
             state.recorder.write([records::holds(&task, holds)]);

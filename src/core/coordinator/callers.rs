@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::context::{Context, forget};
-use super::deployments::Step;
+use super::deployments::DeploymentStep;
 use super::manual::Manual;
 use super::state::State;
 use super::turns::Queued;
@@ -22,7 +22,7 @@ use crate::task::{Outcome, RunId, RunKind, TaskError, TaskName};
 const REPEATS_MAX: u8 = 8;
 
 /// What becomes of a request after its first step.
-pub(super) enum Progress {
+pub(super) enum RequestProgress {
     /// It is done, and has changed something.
     Changed(Answer),
     /// It is done and has changed nothing, so a client may repeat it if the answer is lost.
@@ -43,7 +43,7 @@ pub(super) enum Purpose {
     /// The plan of the newest revision of a task, also if that is rejected.
     InspectNewest,
     /// A step of a deployment, a roll-back or an upgrade.
-    Deploy(Step),
+    Deploy(DeploymentStep),
     /// The validation or the first apply of a task, which is created afterwards.
     Create { by: Caller, applies: bool },
     /// The validation of a task, which is enabled afterwards.
@@ -160,16 +160,16 @@ impl Callers {
 }
 
 /// Answers a caller, or lets it wait.
-pub(super) fn proceed(caller: CallId, progress: Result<Progress, ChangeError>, state: &mut State) {
+pub(super) fn proceed(caller: CallId, progress: Result<RequestProgress, ChangeError>, state: &mut State) {
     let callers = &mut state.leading.callers;
     match progress {
-        Ok(Progress::Changed(answer)) => state.answer(caller, Ok(answer)),
-        Ok(Progress::Unchanged(answer)) => state.answer_unchanged(caller, Ok(answer)),
-        Ok(Progress::Tries(run, trial)) => drop(callers.trials.insert(run, (caller, *trial))),
-        Ok(Progress::Waits(task, ticket, deployment)) => {
+        Ok(RequestProgress::Changed(answer)) => state.answer(caller, Ok(answer)),
+        Ok(RequestProgress::Unchanged(answer)) => state.answer_unchanged(caller, Ok(answer)),
+        Ok(RequestProgress::Tries(run, trial)) => drop(callers.trials.insert(run, (caller, *trial))),
+        Ok(RequestProgress::Waits(task, ticket, deployment)) => {
             callers.waiters.insert(ticket, Waiter { caller, task, deployment });
         }
-        Ok(Progress::Busy(task)) => state.answer_unchanged(caller, Err(TaskError::Active(task).into())),
+        Ok(RequestProgress::Busy(task)) => state.answer_unchanged(caller, Err(TaskError::Active(task).into())),
         Err(error) => state.answer_unchanged(caller, Err(error)),
     }
 }
@@ -180,7 +180,7 @@ pub(super) fn start_trial(
     submission: Option<Submission>,
     purpose: Purpose,
     cx: &mut Context<'_>,
-) -> Result<Progress, ChangeError> {
+) -> Result<RequestProgress, ChangeError> {
     cx.check_triable(&spec)?;
     start_trial_in(spec.name.clone(), spec, submission, purpose, cx)
 }
@@ -192,18 +192,18 @@ pub(super) fn start_trial_in(
     submission: Option<Submission>,
     purpose: Purpose,
     cx: &mut Context<'_>,
-) -> Result<Progress, ChangeError> {
+) -> Result<RequestProgress, ChangeError> {
     let (kind, by) = match &purpose {
         Purpose::Create { by, applies: true } => (RunKind::FirstApply, Some(by.kept())),
         Purpose::Create { by, .. } | Purpose::Enable(by) => (RunKind::Prepare, Some(by.kept())),
-        Purpose::Deploy(Step::Validate(_)) => (RunKind::Prepare, None),
+        Purpose::Deploy(DeploymentStep::Validate(_)) => (RunKind::Prepare, None),
         _ => (RunKind::Inspect, None),
     };
     let mut trial = Trial::new(slot.clone(), purpose, submission);
     trial.repeats = (kind == RunKind::Inspect && !spec.run.run_on.is_default()).then(|| (spec.clone(), REPEATS_MAX));
     let run = cx.state.tasks.begin_trial_in(slot, spec, kind, by, cx.state.time.moment())?;
     cx.state.watch();
-    Ok(Progress::Tries(run, trial))
+    Ok(RequestProgress::Tries(run, trial))
 }
 
 /// Continues the request whose trial run has ended.
@@ -212,7 +212,7 @@ pub(super) fn handle_tried(run: RunId, outcome: Outcome, found: Option<TrialResu
     if matches!(outcome, Outcome::Interrupted(_))
         && let Some(run) = trial.repeat(cx.state)
     {
-        return proceed(caller, Ok(Progress::Tries(run, trial.into())), cx.state);
+        return proceed(caller, Ok(RequestProgress::Tries(run, trial.into())), cx.state);
     }
     let has_effects = trial.has_effects();
     let Trial { task, purpose, submission, is_outdated, .. } = trial;

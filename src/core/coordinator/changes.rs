@@ -3,7 +3,7 @@
 //! As in CTS, a module is initialised and validated before it is created or enabled. With `run=now` a new task must also
 //! have run successfully.
 
-use super::callers::{Progress, Purpose, rejected_revision, start_trial, store_request};
+use super::callers::{Purpose, RequestProgress, rejected_revision, start_trial, store_request};
 use super::context::Context;
 use super::pausing::Pausing;
 use super::state::State;
@@ -16,8 +16,8 @@ use crate::rules::Rule;
 use crate::task::{RunKind, TaskError, TaskName};
 
 /// Takes the first step of a request, as the leader. After an error nothing has changed.
-pub(super) fn serve(request: Request, cx: &mut Context<'_>) -> Result<Progress, ChangeError> {
-    use Progress::{Changed, Unchanged};
+pub(super) fn serve(request: Request, cx: &mut Context<'_>) -> Result<RequestProgress, ChangeError> {
+    use RequestProgress::{Changed, Unchanged};
     let done = |()| Changed(Answer::Done);
     let request = if cx.force { request } else { super::rollout::postpone_first_run(request, cx.state) };
     admit(&request, cx.force, cx.state)?;
@@ -77,7 +77,7 @@ pub(super) fn serve(request: Request, cx: &mut Context<'_>) -> Result<Progress, 
 }
 
 /// Creates a task, or starts the trial run that must succeed first.
-fn create(spec: TaskSpec, run: RunMode, by: Caller, cx: &mut Context<'_>) -> Result<Progress, ChangeError> {
+fn create(spec: TaskSpec, run: RunMode, by: Caller, cx: &mut Context<'_>) -> Result<RequestProgress, ChangeError> {
     cx.check_new(&spec)?;
     let source = Source::Sent { spec: spec.clone().into(), module: None };
     let submission = cx.state.roster.plan(&spec.name, source, by.kept(), &definitions::leader(cx.state))?;
@@ -87,7 +87,7 @@ fn create(spec: TaskSpec, run: RunMode, by: Caller, cx: &mut Context<'_>) -> Res
         _ if spec.module().is_some() => Purpose::Create { by, applies: false },
         // Another definition is tried under this name, or its process has not ended.
         _ if cx.state.tasks.view().spec(&spec.name).is_some() => return Err(TaskError::Active(spec.name).into()),
-        _ => return cx.create(&submission).map(|()| Progress::Changed(Answer::Done)),
+        _ => return cx.create(&submission).map(|()| RequestProgress::Changed(Answer::Done)),
     };
     start_trial(submission.spec.clone(), Some(submission), purpose, cx)
 }
@@ -99,13 +99,13 @@ fn set_enabled(
     run: RunMode,
     by: Caller,
     cx: &mut Context<'_>,
-) -> Result<Progress, ChangeError> {
+) -> Result<RequestProgress, ChangeError> {
     let before = cx.task(&task)?;
     let was_enabled = before.enabled;
     let needs_check = enabled && !was_enabled && before.module().is_some();
     let spec = TaskSpec { enabled, ..before };
     match run {
-        RunMode::Inspect if !enabled => return Ok(Progress::Unchanged(Answer::Plan(Plan::default()))),
+        RunMode::Inspect if !enabled => return Ok(RequestProgress::Unchanged(Answer::Plan(Plan::default()))),
         RunMode::Inspect if was_enabled => return inspect(&task, cx),
         RunMode::Inspect => return start_trial(spec, None, Purpose::ShowPlan, cx),
         RunMode::Later if needs_check => return start_trial(spec, None, Purpose::Enable(by), cx),
@@ -118,18 +118,18 @@ fn set_enabled(
     }
     cx.set_enabled(&task, enabled, &by)?;
     if run == RunMode::Later || !enabled {
-        return Ok(Progress::Changed(Answer::Done));
+        return Ok(RequestProgress::Changed(Answer::Done));
     }
     let ticket = cx.state.tasks.requests().trigger_confirmed(&task, Some(by.kept()), cx.state.time.moment())?;
     cx.waive(&task, ticket);
     if was_enabled {
         retry_rejected(&task, cx);
     }
-    Ok(Progress::Waits(task, ticket, None))
+    Ok(RequestProgress::Waits(task, ticket, None))
 }
 
 /// Starts a plan with the revision that a requested run would try first.
-fn inspect(task: &TaskName, cx: &mut Context<'_>) -> Result<Progress, ChangeError> {
+fn inspect(task: &TaskName, cx: &mut Context<'_>) -> Result<RequestProgress, ChangeError> {
     let mut spec = cx.task(task)?;
     if let Some(rejected) = cx.state.roster.entry(task).newest()
         && let Some(rejection) = &rejected.rejection

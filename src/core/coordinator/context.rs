@@ -12,7 +12,7 @@ use super::state::State;
 use super::{CancelledReport, ChangeError, InputsView, Output, Tenure, definitions, plans};
 use crate::access::Caller;
 use crate::definition::TaskSpec;
-use crate::records::plans::{Decision, PlanView};
+use crate::records::plans::{ApprovalDecision, PlanView};
 use crate::records::{self, APPROVAL, CANCELLATION, Cancellation, DRAINED, Owner, RUN_REQUEST, TASK};
 use crate::roster::Submission;
 use crate::rules::Rule;
@@ -233,7 +233,7 @@ impl<'a> Context<'a> {
         }
         let by = by.kept();
         info!(task = task.as_str(), %plan, by, "{}", if approved { "the plan is approved" } else { "the plan is rejected" });
-        let decision = Decision { plan, approved, by, at: state.time.wall.timestamp() };
+        let decision = ApprovalDecision { plan, approved, by, at: state.time.wall.timestamp() };
         state.recorder.write([APPROVAL.put(task, &decision)]);
         let decided = PlanView { decision: Some(decision), ..PlanView::clone(shown) };
         state.set_plan(task, decided.clone());
@@ -300,10 +300,10 @@ fn may_decide(task: &TaskName, shown: &PlanView, plan: RunId) -> Result<(), Chan
             shown.id
         ),
         None => return Ok(()),
-        Some(Decision { approved: true, by, .. }) => {
+        Some(ApprovalDecision { approved: true, by, .. }) => {
             format!("the plan {plan} of task '{task}' is approved already, by {by}")
         }
-        Some(Decision { by, .. }) => {
+        Some(ApprovalDecision { by, .. }) => {
             format!("the plan {plan} of task '{task}' was rejected by {by}: `quorate task run {task}` makes a new one")
         }
     };
@@ -319,7 +319,7 @@ mod tests {
     fn only_the_plan_that_waits_can_be_decided() {
         let waits = plans::sample(1).shown(None);
         let decided = |approved| {
-            let decision = Decision { plan: waits.id, approved, by: "token b".to_owned(), at: 9 };
+            let decision = ApprovalDecision { plan: waits.id, approved, by: "token b".to_owned(), at: 9 };
             PlanView { decision: Some(decision), ..waits.clone() }
         };
         let refused = |shown: &PlanView, plan| may_decide(&"web".into(), shown, plan).unwrap_err().to_string();

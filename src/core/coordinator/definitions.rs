@@ -24,12 +24,14 @@ use crate::cluster::member::MemberState;
 use crate::cluster::settings::LeadershipMode;
 use crate::cluster::{Feature, View};
 use crate::definition::TaskSpec;
-use crate::hold::{self, Reason};
+use crate::hold::{HoldChange, Reason};
 use crate::records::REPORTERS;
 use crate::records::tasks::{self, PartialTask};
-use crate::revision::{Cause, Origin};
+use crate::revision::{RevisionCause, RevisionOrigin};
 use crate::rollout::Blocks;
-use crate::roster::{Adoption, Agents, Change, Difference, Leader, ModuleCopies, Reconciler, Report, Reporters, Task};
+use crate::roster::{
+    Adoption, Agents, FilesReport, Leader, ModuleCopies, Reconciler, ReloadDiff, Reporters, RosterChange, Task,
+};
 use crate::rules::Rule;
 use crate::task::TaskName;
 
@@ -39,7 +41,7 @@ pub(super) struct Definitions {
     agents: Agents,
     reporters: Reporters,
     /// The last report of each follower.
-    reports: BTreeMap<String, Report>,
+    reports: BTreeMap<String, FilesReport>,
     /// The cluster stores whole revisions.
     is_whole: bool,
     /// The tasks that are still stored as before cluster version 7.
@@ -74,7 +76,7 @@ pub(super) fn leader(state: &State) -> Leader {
     let at = state.time.wall.timestamp();
     let (instance, _) = own_process(&state.view);
     let epoch = state.recorder.epoch().unwrap_or_default().0;
-    let origin = Origin { agent: agents.leader.clone(), instance, epoch, at, cause: Cause::First };
+    let origin = RevisionOrigin { agent: agents.leader.clone(), instance, epoch, at, cause: RevisionCause::First };
     let may_store = state.view.version.allows(Feature::Revisions) || state.leading.definitions.is_whole;
     Leader { agents, origin, stores_modules: may_store && !runs_own_files(state) }
 }
@@ -112,11 +114,11 @@ fn store_reporters(state: &mut State) {
 /// Takes a follower's report of its files. Returns the tasks that have changed by it, and those whose files wait.
 /// `None`: that agent cannot lead, a later report has overtaken this one, or only the leader's files count.
 pub(super) fn handle_report(
-    report: &Report,
+    report: &FilesReport,
     runs: &mut Runs,
     recovery: &Recovery,
     state: &mut State,
-) -> Option<Difference> {
+) -> Option<ReloadDiff> {
     let leader = leader(state);
     let known = &mut state.leading.definitions;
     let last = known.reports.get(&report.agent).filter(|last| last.instance == report.instance);
@@ -138,7 +140,7 @@ pub(super) fn handle_report(
         state.reconciler(&leader).note_report(report, standing);
     }
     let waiting = Adoption::waiting(&state.roster, &report.agent, &leader.agents);
-    let difference = Difference { waiting, ..apply_roster_changes(None, runs, recovery, state) };
+    let difference = ReloadDiff { waiting, ..apply_roster_changes(None, runs, recovery, state) };
     if state.leading.definitions.reporters != reporters_before {
         store_reporters(state);
     }
@@ -153,7 +155,7 @@ pub(super) fn reload(
     runs: &mut Runs,
     recovery: &Recovery,
     state: &mut State,
-) -> Result<Difference, ChangeError> {
+) -> Result<ReloadDiff, ChangeError> {
     let leader = leader(state);
     let mut roster = state.roster.clone();
     let mut adoption = state.adoption.clone();
@@ -168,7 +170,7 @@ pub(super) fn reload(
     migration::confirm_by_reload(state);
     let still_deleted = state.roster.deleted();
     let waiting = Adoption::waiting(&state.roster, &leader.agents.leader, &leader.agents);
-    let mut difference = Difference { still_deleted, waiting, ..apply_roster_changes(None, runs, recovery, state) };
+    let mut difference = ReloadDiff { still_deleted, waiting, ..apply_roster_changes(None, runs, recovery, state) };
     // "Changed" would tell the caller that the task now runs the files in that directory.
     for task in difference.changed.extract_if(.., |task| state.roster.has_only_unused_directory(task, &before)) {
         difference.revisions.remove(&task);
@@ -198,11 +200,11 @@ pub(super) fn apply_roster_changes(
     runs: &mut Runs,
     recovery: &Recovery,
     state: &mut State,
-) -> Difference {
+) -> ReloadDiff {
     let changes = state.roster.take_changes();
     let difference = compare(&changes, state);
     // A task is still new while no run has got as far as a plan, as after a mistyped module.
-    let is_unused = |it: &&Change| it.before.current().is_some_and(|current| current.is_draft());
+    let is_unused = |it: &&RosterChange| it.before.current().is_some_and(|current| current.is_draft());
     let unused =
         changes.iter().filter(is_unused).map(|it| &it.name).filter(|it| difference.revisions.contains_key(*it));
     let new: Vec<TaskName> = difference.added.iter().chain(unused).cloned().collect();
@@ -222,7 +224,7 @@ pub(super) fn apply_roster_changes(
         state.stop_undecodable();
         renames::read_states(state);
     }
-    for change @ Change { name, before } in &changes {
+    for change @ RosterChange { name, before } in &changes {
         show_obstacles(name, state);
         let now = state.roster.entry(name);
         follow_presence(change, runs, recovery, state);
@@ -242,7 +244,7 @@ pub(super) fn apply_roster_changes(
         state.prepare_disabled();
     }
     for task in decided {
-        state.change_holds(task, &hold::Change::Release(Reason::OutdatedFiles));
+        state.change_holds(task, &HoldChange::Release(Reason::OutdatedFiles));
     }
     for change in &changes {
         renew_decision(&change.name, state);
@@ -252,13 +254,13 @@ pub(super) fn apply_roster_changes(
 
 /// Whether a task exists, and whether it runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Presence {
+enum TaskPresence {
     Absent,
     Disabled,
     Enabled,
 }
 
-impl Presence {
+impl TaskPresence {
     fn of(task: &Task) -> Self {
         match task.wanted() {
             None => Self::Absent,
@@ -269,26 +271,31 @@ impl Presence {
 }
 
 /// Updates the leader's memory of a task that this change has created, removed, enabled or disabled.
-fn follow_presence(Change { name, before }: &Change, runs: &mut Runs, recovery: &Recovery, state: &mut State) {
-    let was = Presence::of(before);
-    let is = Presence::of(&state.roster.entry(name));
+fn follow_presence(
+    RosterChange { name, before }: &RosterChange,
+    runs: &mut Runs,
+    recovery: &Recovery,
+    state: &mut State,
+) {
+    let was = TaskPresence::of(before);
+    let is = TaskPresence::of(&state.roster.entry(name));
     if was == is {
         return;
     }
     state.leading.callers.outdate(name);
     match (was, is) {
-        (_, Presence::Absent) => forget(name, runs, recovery, state),
-        (Presence::Absent, _) => wait_for_former_run(name, recovery, state),
-        (_, Presence::Enabled) => state.expect_edited_state(name),
-        (_, Presence::Disabled) => {}
+        (_, TaskPresence::Absent) => forget(name, runs, recovery, state),
+        (TaskPresence::Absent, _) => wait_for_former_run(name, recovery, state),
+        (_, TaskPresence::Enabled) => state.expect_edited_state(name),
+        (_, TaskPresence::Disabled) => {}
     }
 }
 
 /// Sorts the changed tasks into added, changed and removed ones, and leaves out those that run as before. A path or a
 /// secret of this agent changes a task without a new revision.
-fn compare(changes: &[Change], state: &State) -> Difference {
-    let mut difference = Difference::default();
-    for Change { name, before } in changes {
+fn compare(changes: &[RosterChange], state: &State) -> ReloadDiff {
+    let mut difference = ReloadDiff::default();
+    for RosterChange { name, before } in changes {
         let (Some(is), Some(spec)) = (state.roster.revision(name), state.roster.task(name)) else {
             difference.removed.extend(before.wanted().map(|_| name.clone()));
             continue;
@@ -314,7 +321,7 @@ pub(super) fn store(task: &TaskName, state: &mut State) {
 }
 
 /// Writes a changed task to its registers, in the form that the cluster version allows.
-fn write(Change { name, before }: &Change, state: &mut State) {
+fn write(RosterChange { name, before }: &RosterChange, state: &mut State) {
     state.is_outdated = true;
     if state.leading.is_undecodable(name) || state.settings.mode != Mode::Daemon {
         return;

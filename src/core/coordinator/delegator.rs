@@ -17,7 +17,7 @@ use crate::cluster::Lease;
 use crate::cluster::member::MemberState;
 use crate::definition::spec::Executor;
 use crate::delegation::calls::{Call, ExecutorProcess, Reply, RunEnd, RunQuery, WireOutcome};
-use crate::delegation::{self, Assignment, Delegations};
+use crate::delegation::{Assignment, Delegations, RemoteAttempt};
 use crate::journal;
 use crate::task::{AdoptedRun, Leeway, RunId, RunKind, Start, TaskName, Trigger};
 
@@ -320,7 +320,7 @@ impl Delegator {
     }
 
     /// Ends an attempt as its executor reports. Returns whether this leader knows the attempt.
-    fn ended(&mut self, attempt: &delegation::Attempt, end: RunEnd, runs: &mut Runs, state: &mut State) -> bool {
+    fn ended(&mut self, attempt: &RemoteAttempt, end: RunEnd, runs: &mut Runs, state: &mut State) -> bool {
         if self.delegations.ended(attempt) {
             if self.ends.len() >= ENDS_MAX {
                 self.ends.pop_front();

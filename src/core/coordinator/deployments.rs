@@ -11,16 +11,16 @@ use std::sync::Arc;
 use chrono::{DateTime, Utc};
 
 pub use self::report::{BatchMember, DeployOptions, DeployOutcome, Deployment};
-use super::callers::{Progress, Purpose, start_trial, store_request};
+use super::callers::{Purpose, RequestProgress, start_trial, store_request};
 use super::context::Context;
 use super::state::State;
 use super::{Answer, ChangeError, Plan, definitions, speculation};
 use crate::access::Caller;
 use crate::cluster::Feature;
 use crate::definition::TaskSpec;
-use crate::hold::{Change, Reason};
+use crate::hold::{HoldChange, Reason};
 use crate::plan::{Strictness, TerraformPlan};
-use crate::revision::{Cause, Deploying, Digest, RevisionId, ShownPlan};
+use crate::revision::{Deploying, Digest, RevisionCause, RevisionId, ShownPlan};
 use crate::roster::{Reconciler, Source, Submission, TaskRevision};
 use crate::rules::Rule;
 use crate::task::{ObstacleKind, RunId, RunKind, Start, TaskError, TaskName};
@@ -38,7 +38,7 @@ pub(super) struct Planned {
 
 /// What a trial run does for a deployment, and what follows it.
 #[derive(Debug)]
-pub(super) enum Step {
+pub(super) enum DeploymentStep {
     /// Make the plan that a person reads. `may_defer`: it may fail only because an earlier task is not deployed yet.
     Show { may_defer: bool },
     /// Only validate the module. The text says why it cannot be planned yet.
@@ -56,7 +56,7 @@ pub(super) fn plan(
     options: &DeployOptions,
     by: Caller,
     cx: &mut Context<'_>,
-) -> Result<Progress, ChangeError> {
+) -> Result<RequestProgress, ChangeError> {
     let submission = draft(task, source, options, &by, cx)?;
     if let Some(progress) = batch::skip(&submission, options, cx.state)? {
         return Ok(progress);
@@ -64,13 +64,13 @@ pub(super) fn plan(
     let may_defer = options.batch.is_some_and(|member| member.has_pending_dependency);
     let step = if options.auto_approve {
         check_storable(&submission, cx)?;
-        Step::AutoApprove { by, force: cx.force }
+        DeploymentStep::AutoApprove { by, force: cx.force }
     } else if may_defer && let Some(why) = batch::missing_dependency(&submission.spec, cx.state) {
         check_definition(&batch::without_dependencies(&submission.spec), cx)?;
-        Step::Validate(why)
+        DeploymentStep::Validate(why)
     } else {
         check_definition(&submission.spec, cx)?;
-        Step::Show { may_defer }
+        DeploymentStep::Show { may_defer }
     };
     if speculation::applies_to(options, cx.state) {
         return speculation::start(submission, step, cx);
@@ -84,37 +84,45 @@ pub(super) fn confirm(
     id: RevisionId,
     by: Caller,
     cx: &mut Context<'_>,
-) -> Result<Progress, ChangeError> {
+) -> Result<RequestProgress, ChangeError> {
     let Planned { id, submission, .. } = find_planned(task, id, cx.state)?.clone();
     cx.state.roster.check_base(&submission)?;
     check_storable(&submission, cx)?;
-    start_step(submission, Step::Confirm { by, force: cx.force, id }, cx)
+    start_step(submission, DeploymentStep::Confirm { by, force: cx.force, id }, cx)
 }
 
-fn start_step(submission: Submission, step: Step, cx: &mut Context<'_>) -> Result<Progress, ChangeError> {
+fn start_step(
+    submission: Submission,
+    step: DeploymentStep,
+    cx: &mut Context<'_>,
+) -> Result<RequestProgress, ChangeError> {
     if cx.state.tasks.view().has_run(&submission.spec.name) {
-        return Ok(Progress::Busy(submission.spec.name));
+        return Ok(RequestProgress::Busy(submission.spec.name));
     }
     start_trial(submission.spec.clone(), Some(submission), Purpose::Deploy(step), cx)
 }
 
 /// Continues a deployment whose trial run has ended with this plan or error.
 pub(super) fn finish_step(
-    step: Step,
+    step: DeploymentStep,
     run: RunId,
     submission: Submission,
     plan: Result<Plan, ChangeError>,
     cx: &mut Context<'_>,
-) -> Result<Progress, ChangeError> {
+) -> Result<RequestProgress, ChangeError> {
     let deployment = match (step, plan) {
-        (Step::Show { may_defer: true }, Err(ChangeError::Failed(error))) if !submission.revision.is_draft() => {
+        (DeploymentStep::Show { may_defer: true }, Err(ChangeError::Failed(error)))
+            if !submission.revision.is_draft() =>
+        {
             let why = format!("its plan fails while the earlier tasks are not deployed: {error}");
             unstored(&submission, DeployOutcome::Deferred(why))
         }
         (_, Err(error)) => return Err(error),
-        (Step::Validate(why), Ok(_)) => unstored(&submission, DeployOutcome::Deferred(why)),
-        (Step::Show { .. }, Ok(plan)) => keep_for_confirmation(Planned::new(run, submission, &plan), plan, cx.state),
-        (Step::AutoApprove { by, force }, Ok(plan)) => {
+        (DeploymentStep::Validate(why), Ok(_)) => unstored(&submission, DeployOutcome::Deferred(why)),
+        (DeploymentStep::Show { .. }, Ok(plan)) => {
+            keep_for_confirmation(Planned::new(run, submission, &plan), plan, cx.state)
+        }
+        (DeploymentStep::AutoApprove { by, force }, Ok(plan)) => {
             let unchanged = unstored(&submission, DeployOutcome::Unchanged);
             if unchanged.is_new() || !is_upgrade(&submission) {
                 cx.force = force;
@@ -122,14 +130,14 @@ pub(super) fn finish_step(
             }
             Deployment { plan: Some(plan), ..unchanged }
         }
-        (Step::Confirm { by, force, id }, Ok(plan)) => {
+        (DeploymentStep::Confirm { by, force, id }, Ok(plan)) => {
             let shown = find_planned(&submission.spec.name, id, cx.state)?.clone();
             shown.check_still_holds(&submission, &plan)?;
             cx.force = force;
             return store_and_run(shown, None, &by, cx);
         }
     };
-    Ok(Progress::Unchanged(Answer::Deployment(deployment)))
+    Ok(RequestProgress::Unchanged(Answer::Deployment(deployment)))
 }
 
 impl Planned {
@@ -191,7 +199,7 @@ fn draft(
 }
 
 fn is_upgrade(submission: &Submission) -> bool {
-    submission.revision.cause == Cause::Upgrade
+    submission.revision.cause == RevisionCause::Upgrade
 }
 
 /// The answer about a revision that is not stored.
@@ -231,7 +239,7 @@ fn check_definition(spec: &TaskSpec, cx: &Context<'_>) -> Result<(), ChangeError
 fn check_storable(submission: &Submission, cx: &Context<'_>) -> Result<(), ChangeError> {
     let spec = &submission.spec;
     check_definition(spec, cx)?;
-    if submission.revision.cause == Cause::Rollback && !cx.force {
+    if submission.revision.cause == RevisionCause::Rollback && !cx.force {
         check_keeps_window(spec, cx.state)?;
     }
     Ok(())
@@ -270,7 +278,7 @@ fn store_and_run(
     plan: Option<Plan>,
     by: &Caller,
     cx: &mut Context<'_>,
-) -> Result<Progress, ChangeError> {
+) -> Result<RequestProgress, ChangeError> {
     let task = &planned.submission.spec.name.clone();
     let at = cx.state.time.moment();
     if cx.tenure.is_handing_over() {
@@ -295,11 +303,11 @@ fn store_and_run(
     cx.state.roster = roster;
     cx.state.adoption = adoption;
     definitions::apply_roster_changes(not_run.is_none().then_some(task), cx.runs, cx.recovery, cx.state);
-    cx.state.change_holds(task, &Change::Release(Reason::OutdatedFiles));
+    cx.state.change_holds(task, &HoldChange::Release(Reason::OutdatedFiles));
     let mut deployment = Deployment { id: planned.id, from, to, plan, ticket: None, outcome: DeployOutcome::Planned };
     if let Some(why) = not_run {
         deployment.outcome = DeployOutcome::NotRun(why);
-        return Ok(Progress::Changed(Answer::Deployment(deployment)));
+        return Ok(RequestProgress::Changed(Answer::Deployment(deployment)));
     }
     // A pipeline may deploy at any time, also while a guard holds back a loss of instances.
     let mut requests = cx.state.tasks.requests();
@@ -311,15 +319,15 @@ fn store_and_run(
     store_request(task, ticket, by, cx);
     cx.state.leading.entry(task).confirmed = Some(planned.into());
     deployment.ticket = Some(ticket);
-    Ok(Progress::Waits(task.clone(), ticket, Some(deployment)))
+    Ok(RequestProgress::Waits(task.clone(), ticket, Some(deployment)))
 }
 
 /// Returns the part that an attempt with this revision has in a deployment, if it has one.
 pub(super) fn part_of(start: &Start, revision: &TaskRevision, state: &State) -> Option<Deploying> {
     if let Some(trial) = state.leading.callers.trial(start.run) {
         return match trial.purpose {
-            Purpose::Deploy(Step::Show { .. } | Step::AutoApprove { .. }) => Some(Deploying::Plan),
-            Purpose::Deploy(Step::Confirm { .. }) => Some(Deploying::Check),
+            Purpose::Deploy(DeploymentStep::Show { .. } | DeploymentStep::AutoApprove { .. }) => Some(Deploying::Plan),
+            Purpose::Deploy(DeploymentStep::Confirm { .. }) => Some(Deploying::Check),
             _ => None,
         };
     }

@@ -13,7 +13,7 @@ use super::{CallId, Output, applied};
 use crate::cluster::{Feature, Success};
 use crate::delegation::calls::Reply;
 use crate::delegation::exits::DetachedRun;
-use crate::hold::{Change, Hold, Reason};
+use crate::hold::{Hold, HoldChange, Reason};
 use crate::journal::JournalEntry;
 use crate::rules::Rule;
 use crate::task::stale_runs::WrittenOff;
@@ -115,7 +115,7 @@ pub(super) fn handle_success(task: &TaskName, state: &mut State) {
     let unsaved = state.tasks.view().holds_of(task).iter().filter(|hold| hold.reason == Reason::UnsavedState);
     let lost: Option<Vec<Hold>> = unsaved.map(|hold| as_lost_apply(task, hold, state)).collect();
     let Some(lost) = lost.filter(|lost| !lost.is_empty()) else { return };
-    for change in lost.into_iter().map(Change::Place).chain([Change::Release(Reason::UnsavedState)]) {
+    for change in lost.into_iter().map(HoldChange::Place).chain([HoldChange::Release(Reason::UnsavedState)]) {
         state.change_holds(task, &change);
     }
 }

@@ -15,7 +15,7 @@ use super::revisions::Revisions;
 use crate::journal::Journal;
 use crate::parts::PartSet;
 use crate::records::history::Written;
-use crate::records::plans::{self, Basis, PlanView};
+use crate::records::plans::{self, PlanBasis, PlanView};
 use crate::records::{self, Rename, TerraformRuns, Undecodable, Values};
 use crate::task::{SavedHistory, TaskName};
 use crate::workspace::Workspace;
@@ -43,7 +43,7 @@ pub(super) struct TaskMemory {
     pub(super) plan: Option<Arc<PlanView>>,
     /// Its parts, if it is large.
     pub(super) plan_parts: Option<PartSet>,
-    pub(super) plan_basis: Option<Basis>,
+    pub(super) plan_basis: Option<PlanBasis>,
     /// The deployment whose plan the next apply gets.
     pub(super) confirmed: Option<Box<Planned>>,
     /// The tickets of the stored requests whose run is not over.

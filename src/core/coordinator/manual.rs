@@ -5,7 +5,7 @@
 
 use tracing::info;
 
-use super::callers::{Progress, Purpose, Trial};
+use super::callers::{Purpose, RequestProgress, Trial};
 use super::context::Context;
 use super::{ChangeError, TrialResult, renames};
 use crate::access::Caller;
@@ -23,7 +23,12 @@ pub(super) struct Manual {
 }
 
 /// Starts a run, whose end answers the caller.
-pub(super) fn begin(task: TaskName, run: ManualRun, by: Caller, cx: &mut Context<'_>) -> Result<Progress, ChangeError> {
+pub(super) fn begin(
+    task: TaskName,
+    run: ManualRun,
+    by: Caller,
+    cx: &mut Context<'_>,
+) -> Result<RequestProgress, ChangeError> {
     let spec = cx.task(&task)?;
     if spec.module().is_none() {
         return Err(ChangeError::Invalid(format!("task '{task}' runs a command: it has no module and no state")));
@@ -50,7 +55,7 @@ pub(super) fn begin(task: TaskName, run: ManualRun, by: Caller, cx: &mut Context
     if has_disabled && cx.state.settings.rules.keep(Rule::DisableBeforeDestroy) {
         cx.set_enabled(&task, false, &by)?;
     }
-    Ok(Progress::Tries(id, Trial::new(task, Purpose::Manual(Manual { by, run, has_disabled }), None)))
+    Ok(RequestProgress::Tries(id, Trial::new(task, Purpose::Manual(Manual { by, run, has_disabled }), None)))
 }
 
 impl Manual {

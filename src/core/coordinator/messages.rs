@@ -19,17 +19,17 @@ use crate::definition::{Query, TaskSpec};
 use crate::delegation::DelegationTiming;
 use crate::delegation::calls::Reply;
 use crate::delegation::exits::Receipt;
-use crate::hold;
+use crate::hold::HoldChange;
 use crate::records::Pause;
 use crate::records::plans::PlanView;
 use crate::revision::RevisionId;
-use crate::rollout::wait::{InstanceName, Location, Question, Status, WaitError};
+use crate::rollout::wait::{InstanceLocation, InstanceName, Question, WaitError, WaitStatus};
 use crate::rollout::{Blocks, Outputs};
-use crate::roster::{Difference, Machine, ModuleCopies, RosterError, Source};
+use crate::roster::{Machine, ModuleCopies, ReloadDiff, RosterError, Source};
 use crate::rules::Rules;
 use crate::task::manual::{ManualResult, ManualRun};
 use crate::task::obstacle::Waiver;
-use crate::task::{self, Obstacle, Outcome, RunId, Seen, Start, TaskError, TaskName};
+use crate::task::{self, Obstacle, Outcome, RunId, SchedulerSettings, Seen, Start, TaskError, TaskName};
 
 /// The time of an input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,7 +61,7 @@ pub struct Settings {
     /// The cluster stores the states of the modules, so their locks show which apply was lost.
     pub keeps_states: bool,
     /// When tasks start.
-    pub tasks: task::Settings,
+    pub tasks: SchedulerSettings,
     /// This agent as one of the members that execute runs. `None`: the leader executes all.
     pub executor: Option<Executor>,
     /// The times of delegated runs.
@@ -132,7 +132,7 @@ pub enum Request {
     /// Store the revision with this [`Deployment::id`] if its plan still holds, and run the task. The answer waits for the run.
     SubmitRevision { by: Caller, task: TaskName, planned: RevisionId },
     /// Change the holds of a task, which need not exist. Without changes this only asks whether it is held.
-    ChangeHolds { task: TaskName, changes: Vec<hold::Change> },
+    ChangeHolds { task: TaskName, changes: Vec<HoldChange> },
     /// Start no run until [`Request::Resume`], or for this time.
     Pause { by: Caller, reason: String, duration: Option<Duration> },
     /// End the pause, if there is one.
@@ -197,11 +197,11 @@ pub enum Answer {
     /// To [`Request::ShowOutputs`].
     Outputs(Outputs),
     /// To [`Request::Wait`].
-    Wait(Result<Status, WaitError>),
+    Wait(Result<WaitStatus, WaitError>),
     /// To [`Request::Locate`].
-    Locations(Result<Vec<Location>, WaitError>),
+    Locations(Result<Vec<InstanceLocation>, WaitError>),
     /// To [`Request::Reload`], on the leader.
-    Reloaded(Difference),
+    Reloaded(ReloadDiff),
     /// To [`Request::StepDown`]: the expected successor.
     SteppedDown(MemberId),
 }

@@ -1,6 +1,6 @@
 //! The plans that wait for a person, and what makes one of them out of date.
 //!
-//! A plan is made for one revision, one set of inputs, one state and one review: its [`Basis`]. While these are the same, it
+//! A plan is made for one revision, one set of inputs, one state and one review: its [`PlanBasis`]. While these are the same, it
 //! stays with its id, and an approval applies it. If one differs or is unknown, the next run makes a new plan.
 //!
 //! The run also compares its fingerprint, which has the secrets of its agent, and Terraform compares the serial of the state.
@@ -13,9 +13,9 @@ use super::ChangeError;
 use super::state::State;
 use crate::cluster::Feature;
 use crate::definition::TaskSpec;
-use crate::definition::review::{Approval, Review};
+use crate::definition::review::{Approval, ReviewSettings};
 use crate::records::PLAN_BASIS;
-use crate::records::plans::{self, Basis, PlanView, Record};
+use crate::records::plans::{self, PlanBasis, PlanRecord, PlanView};
 use crate::rules::Rule;
 use crate::task::report::RunResult;
 use crate::task::{Inputs, Outcome, RunId, RunKind, Start, TaskName, Trigger};
@@ -27,16 +27,16 @@ pub struct ApprovedPlan {
     pub task: TaskName,
     /// The plan with its decision.
     pub plan: Arc<PlanView>,
-    comparison: Comparison,
+    comparison: BasisMatch,
 }
 
 impl ApprovedPlan {
     /// Marks the stored plan as outdated unless it may still hold. The run then asks [`crate::attempt::check_approved`].
-    pub fn for_run(&self, record: Record) -> Record {
+    pub fn for_run(&self, record: PlanRecord) -> PlanRecord {
         match (self.comparison, record.fingerprint) {
-            (Comparison::Same, _) | (Comparison::Unknown, Some(_)) => record,
-            (Comparison::Changed, _) | (Comparison::Unknown, None) => {
-                Record { fingerprint: Some(plans::OUTDATED), ..record }
+            (BasisMatch::Same, _) | (BasisMatch::Unknown, Some(_)) => record,
+            (BasisMatch::Changed, _) | (BasisMatch::Unknown, None) => {
+                PlanRecord { fingerprint: Some(plans::OUTDATED), ..record }
             }
         }
     }
@@ -44,18 +44,18 @@ impl ApprovedPlan {
 
 /// What the leader knows about the basis of a plan and that of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Comparison {
+enum BasisMatch {
     Same,
     Changed,
     Unknown,
 }
 
 /// The basis of a plan that this run would make now, without its revision.
-pub(super) fn basis_of(run: RunId, spec: &TaskSpec, inputs: &Inputs) -> Basis {
+pub(super) fn basis_of(run: RunId, spec: &TaskSpec, inputs: &Inputs) -> PlanBasis {
     let is_module = spec.module().is_some();
     let data = is_module.then(|| inputs.data_hash(spec));
     let inputs = is_module.then(|| inputs.hash(spec));
-    Basis { plan: run, review: spec.run.review.clone(), inputs, data, revision: None, is_state_replaced: false }
+    PlanBasis { plan: run, review: spec.run.review.clone(), inputs, data, revision: None, is_state_replaced: false }
 }
 
 /// The name of the revision that a run has, or would get. Names change with the step to cluster version 7.
@@ -65,33 +65,33 @@ fn revision(task: &TaskName, run: RunId, state: &State) -> Option<String> {
 }
 
 /// The basis of a run that a former leader has started.
-fn unknown_basis(plan: RunId, review: Review) -> Basis {
-    Basis { plan, review, inputs: None, data: None, revision: None, is_state_replaced: false }
+fn unknown_basis(plan: RunId, review: ReviewSettings) -> PlanBasis {
+    PlanBasis { plan, review, inputs: None, data: None, revision: None, is_state_replaced: false }
 }
 
 /// Compares what the stored plan of a task was made for with the basis of a run.
-fn compare(task: &TaskName, now: &Basis, state: &State) -> Comparison {
-    let Some(then) = basis(task, state) else { return Comparison::Unknown };
+fn compare(task: &TaskName, now: &PlanBasis, state: &State) -> BasisMatch {
+    let Some(then) = basis(task, state) else { return BasisMatch::Unknown };
     let has_other_revision = then.revision.is_some() && then.revision != revision(task, now.plan, state);
     if then.is_state_replaced || then.review != now.review || has_other_revision {
-        return Comparison::Changed;
+        return BasisMatch::Changed;
     }
     if !state.settings.rules.keep(Rule::PlanNamesInputs) {
-        return Comparison::Same;
+        return BasisMatch::Same;
     }
     match then.data.zip(now.data) {
-        Some((then, now)) if then != now => Comparison::Changed,
-        Some(_) if then.revision.is_some() => Comparison::Same,
+        Some((then, now)) if then != now => BasisMatch::Changed,
+        Some(_) if then.revision.is_some() => BasisMatch::Same,
         // This hash includes the definition.
-        _ if then.inputs.is_some() && then.inputs == now.inputs => Comparison::Same,
-        _ => Comparison::Unknown,
+        _ if then.inputs.is_some() && then.inputs == now.inputs => BasisMatch::Same,
+        _ => BasisMatch::Unknown,
     }
 }
 
 /// Whether the plan of a task is known to be for its present revision, inputs and state.
 pub(super) fn is_current(spec: &TaskSpec, state: &State) -> bool {
     let now = |plan: &Arc<PlanView>| basis_of(plan.id, spec, &state.tasks.view().inputs_for(spec));
-    state.leading.plan(&spec.name).is_some_and(|plan| compare(&spec.name, &now(plan), state) == Comparison::Same)
+    state.leading.plan(&spec.name).is_some_and(|plan| compare(&spec.name, &now(plan), state) == BasisMatch::Same)
 }
 
 /// Decides whether a run that is about to start is needed. It is not if it would only make the waiting plan again.
@@ -105,7 +105,7 @@ pub(super) fn handle_start(start: &mut Start, state: &mut State) -> bool {
     let Some(plan) = state.leading.plan(&start.task) else { return true };
     let comparison = compare(&start.task, &basis_of(start.run, &start.spec, &start.inputs), state);
     // A new plan might need no approval, and the former leader would have waited for one.
-    if comparison == Comparison::Changed && start.trigger != Trigger::TakeOver {
+    if comparison == BasisMatch::Changed && start.trigger != Trigger::TakeOver {
         start.skip_if_fingerprint = None;
     }
     let may_stay = match &plan.decision {
@@ -116,13 +116,14 @@ pub(super) fn handle_start(start: &mut Start, state: &mut State) -> bool {
     let newest = state.tasks.view().history(&start.task).and_then(|kept| kept.events.front());
     let is_repeat =
         start.tickets.is_empty() && start.attempt == 0 && newest.is_some_and(|it| it.result == RunResult::Planned);
-    !(comparison == Comparison::Same && may_stay && is_repeat)
+    !(comparison == BasisMatch::Same && may_stay && is_repeat)
 }
 
 /// Stores the plan of a run with this basis. That of an adopted run is unknown, so no policy is known to have seen its plan.
-pub(super) fn keep(task: &TaskName, record: &Record, basis: Option<Basis>, state: &mut State) {
-    let basis = basis
-        .unwrap_or_else(|| unknown_basis(record.run, Review { policy: Vec::new(), ..present_review(task, state) }));
+pub(super) fn keep(task: &TaskName, record: &PlanRecord, basis: Option<PlanBasis>, state: &mut State) {
+    let basis = basis.unwrap_or_else(|| {
+        unknown_basis(record.run, ReviewSettings { policy: Vec::new(), ..present_review(task, state) })
+    });
     // If only the answer was lost, there may already be a decision about the plan.
     if state.leading.plan(task).is_some_and(|kept| kept.id == record.run) {
         return;
@@ -131,7 +132,7 @@ pub(super) fn keep(task: &TaskName, record: &Record, basis: Option<Basis>, state
     state.leading.entry(task).plan_parts = record.parts();
     state.recorder.write(plans::keep(task, record));
     // The run may have completed its revision since its start.
-    record_basis(task, Basis { revision: revision(task, record.run, state), ..basis }, state);
+    record_basis(task, PlanBasis { revision: revision(task, record.run, state), ..basis }, state);
     state.set_plan(task, record.shown(None));
 }
 
@@ -143,7 +144,7 @@ pub(super) fn forget(task: &TaskName, state: &mut State) {
 }
 
 /// The plan of a task, if it is approved. `now`: the basis of the run that asks, if it is known.
-pub(super) fn approved(task: &TaskName, now: Option<&Basis>, state: &State) -> Option<ApprovedPlan> {
+pub(super) fn approved(task: &TaskName, now: Option<&PlanBasis>, state: &State) -> Option<ApprovedPlan> {
     let plan = state.leading.plan(task).filter(|plan| plan.is_approved())?;
     let now = now.cloned().unwrap_or_else(|| unknown_basis(plan.id, present_review(task, state)));
     Some(ApprovedPlan { task: task.clone(), plan: plan.clone(), comparison: compare(task, &now, state) })
@@ -170,7 +171,7 @@ pub(super) fn note_state_replaced(task: &TaskName, state: &mut State) {
     }
     let Some(plan) = state.leading.plan(task) else { return };
     let known = basis(task, state).cloned().unwrap_or_else(|| unknown_basis(plan.id, present_review(task, state)));
-    record_basis(task, Basis { is_state_replaced: true, ..known }, state);
+    record_basis(task, PlanBasis { is_state_replaced: true, ..known }, state);
 }
 
 /// Deletes the plan of a task whose `approval` or `policy` has changed. Call it before the task is triggered.
@@ -199,7 +200,7 @@ pub(super) fn take_over(state: &mut State) {
 
 /// Deletes the plan that an ended attempt leaves outdated. Returns `false` if that is the attempt's own plan, because a
 /// reload has changed `approval` or `policy` meanwhile.
-pub(super) fn handle_end(task: &TaskName, review: &Review, outcome: &Outcome, state: &mut State) -> bool {
+pub(super) fn handle_end(task: &TaskName, review: &ReviewSettings, outcome: &Outcome, state: &mut State) -> bool {
     let is_other = state.tasks.view().spec(task).is_some_and(|spec| spec.run.review != *review);
     let is_void = is_other && matches!(outcome, Outcome::Planned(_));
     // A run with a review deletes the earlier plan itself.
@@ -228,7 +229,7 @@ fn discard(task: &TaskName, state: &mut State) {
 }
 
 /// What the stored plan of a task was made for. `None`: there is no plan, or an older version has made it.
-fn basis<'a>(task: &TaskName, state: &'a State) -> Option<&'a Basis> {
+fn basis<'a>(task: &TaskName, state: &'a State) -> Option<&'a PlanBasis> {
     let plan = state.leading.plan(task)?;
     state
         .leading
@@ -238,11 +239,11 @@ fn basis<'a>(task: &TaskName, state: &'a State) -> Option<&'a Basis> {
         .filter(|basis| basis.plan == plan.id && state.settings.rules.keep(Rule::PlanKeepsBasis))
 }
 
-fn present_review(task: &TaskName, state: &State) -> Review {
+fn present_review(task: &TaskName, state: &State) -> ReviewSettings {
     state.tasks.view().spec(task).map(|spec| spec.run.review.clone()).unwrap_or_default()
 }
 
-fn record_basis(task: &TaskName, basis: Basis, state: &mut State) {
+fn record_basis(task: &TaskName, basis: PlanBasis, state: &mut State) {
     state.recorder.write([PLAN_BASIS.put(task, &basis)]);
     state.leading.entry(task).plan_basis = Some(basis);
 }

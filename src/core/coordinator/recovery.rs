@@ -27,18 +27,20 @@ use crate::cluster::member::MemberState;
 use crate::definition::spec::Executor;
 use crate::delegation::calls::ExecutorProcess;
 use crate::delegation::exits::Exit;
-use crate::delegation::{self, Inherited};
+use crate::delegation::{DelegationRules, InheritedRun};
 use crate::hold::Hold;
 use crate::journal::{self, EndedProcesses, Journal, JournalEntry};
 use crate::records::applied::Remains;
 use crate::records::tasks::StoredTasks;
-use crate::records::{self, Cancellation, Owner, RunRequest, SteppedDown, Values, history};
-use crate::records::{CANCELLATION, DRAINED, RUN_REQUEST, STEPPED_DOWN};
-use crate::rollout::Progress;
+use crate::records::{
+    self, CANCELLATION, Cancellation, DRAINED, Owner, RUN_REQUEST, RunRequest, STEPPED_DOWN, SteppedDown, Values,
+    history,
+};
+use crate::rollout::ChainProgress;
 use crate::roster::ModuleCopies;
 use crate::rules::Rule;
 use crate::task::report::{RunEvent, RunResult};
-use crate::task::{self, Accepted, RunId, SavedHistory, TaskName, Trigger};
+use crate::task::{Accepted, FormerRunWait, RunId, SavedHistory, TaskName, Trigger};
 use crate::workspace::Workspace;
 
 /// Limit of remembered processes that have ended.
@@ -46,7 +48,7 @@ const ENDED_MAX: usize = 64;
 
 /// The stored data about the tasks, decoded.
 #[derive(Debug)]
-pub struct Stored {
+pub struct RecoveredData {
     /// The tasks.
     pub tasks: StoredTasks,
     /// Their events.
@@ -66,13 +68,13 @@ pub struct Stored {
     after_restore: AfterRestore,
     drained: BTreeSet<MemberId>,
     pause: StoredPause,
-    progress: BTreeMap<TaskName, Progress>,
+    progress: BTreeMap<TaskName, ChainProgress>,
     unable: BTreeSet<MemberId>,
     resignations: BTreeMap<MemberId, records::Resignations>,
     leading: LeaderState,
 }
 
-impl Stored {
+impl RecoveredData {
     /// Decodes the values of `records::OF_COORDINATOR`. With many tasks this takes long, so it is no input.
     pub fn decode(values: &Values) -> Self {
         let mut undecodable = BTreeMap::new();
@@ -148,12 +150,12 @@ impl Recovery {
     pub(super) fn take_over(
         &mut self,
         epoch: Epoch,
-        stored: Stored,
+        stored: RecoveredData,
         executors: BTreeMap<MemberId, Executor>,
         runs: &mut Runs,
         state: &mut State,
     ) {
-        let Stored { mut histories, journal, requests, cancellations, drained, .. } = stored;
+        let RecoveredData { mut histories, journal, requests, cancellations, drained, .. } = stored;
         let at = state.time.moment();
         state.is_recovered = true;
         state.is_outdated = true;
@@ -242,12 +244,12 @@ impl Recovery {
     }
 
     /// Takes over the journal. Returns the runs that may still be alive.
-    fn note_former_runs(&mut self, epoch: Epoch, journal: Journal, state: &mut State) -> Vec<task::Unfinished> {
+    fn note_former_runs(&mut self, epoch: Epoch, journal: Journal, state: &mut State) -> Vec<FormerRunWait> {
         let over_for = |epoch| self.leaderships.over_for(epoch, self.since);
         let unfinished = journal::unfinished(&journal, &self.released, &self.ended, epoch, over_for).into_iter();
         let unfinished = unfinished.map(|journal::Unfinished { task, wait, text }| {
             debug!(task = task.as_str(), ?wait, "{text}");
-            task::Unfinished { task, until: self.since + wait, text }
+            FormerRunWait { task, until: self.since + wait, text }
         });
         let mut unfinished: Vec<_> = unfinished.collect();
         let ends: BTreeMap<&TaskName, Duration> = unfinished.iter().map(|it| (&it.task, it.until)).collect();
@@ -292,9 +294,8 @@ impl Recovery {
         let FormerRun { run: entered, until } = self.former.get(task)?;
         let id = entered.run;
         let executor = entered.agent.clone();
-        let inherited = Inherited { run: id, executor, boot: entered.placed.as_ref()?.boot, until: *until };
-        let is_it =
-            inherited.may_be_adopted(delegation::Rules::default(), run, &from.id, from.boot, state.time.now.mono);
+        let inherited = InheritedRun { run: id, executor, boot: entered.placed.as_ref()?.boot, until: *until };
+        let is_it = inherited.may_be_adopted(DelegationRules::default(), run, &from.id, from.boot, state.time.now.mono);
         let is_its_own = state.roster.has(task) && state.leading.get(task).is_some_and(|it| it.lacks_former_end);
         let can_go_on = is_its_own
             && !is_inspection(entered)
@@ -558,7 +559,7 @@ mod tests {
     fn any_record_of_a_task_that_cannot_be_decoded_holds_the_task() {
         let of_task = |it: &&records::Register| it.owner != Owner::Cluster && it.encoding != records::Encoding::Own;
         for register in records::OF_COORDINATOR.iter().filter(of_task).chain([&records::TASK.register]) {
-            let stored = Stored::decode(&Values::from([(register.key("web"), vec![0xff; 3])]));
+            let stored = RecoveredData::decode(&Values::from([(register.key("web"), vec![0xff; 3])]));
             assert_eq!(stored.leading.get("web").unwrap().undecodable.as_ref(), Some(&register.key("web")));
         }
     }

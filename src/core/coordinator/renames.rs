@@ -14,9 +14,9 @@ use super::definitions;
 use super::state::State;
 use crate::definition::TaskSpec;
 use crate::definition::spec::{Condition, Services};
-use crate::hold::{Change, Hold, Reason, dismiss_command};
+use crate::hold::{Hold, HoldChange, Reason, dismiss_command};
 use crate::records::{FormerTask, RENAME, Rename};
-use crate::revision::Cause;
+use crate::revision::RevisionCause;
 use crate::roster::{Task, TaskRevision, plain_variables};
 use crate::rules::{Rule, Rules};
 use crate::task::report::RunResult;
@@ -190,10 +190,10 @@ pub(super) fn note_state_gone(former: &TaskName, to: Option<&TaskName>, cx: &mut
     if let Some(to) = to {
         let lost = state.tasks.view().holds_of(former).iter().filter(|hold| hold.reason == Reason::LostApply);
         for hold in lost.map(|hold| Hold { command: dismiss_command(to), ..hold.clone() }).collect::<Vec<_>>() {
-            state.change_holds(to, &Change::Place(hold));
+            state.change_holds(to, &HoldChange::Place(hold));
         }
     }
-    state.change_holds(former, &Change::Dismiss);
+    state.change_holds(former, &HoldChange::Dismiss);
     for (task, mut rename) in state.leading.renames() {
         let before = rename.from.clone();
         // A state under a name that no task has, such as a mistyped one, may still be that of the suspect.
@@ -212,11 +212,11 @@ fn hold_or_release(task: &TaskName, mut rename: Rename, state: &mut State) {
     if rename.from.is_empty() {
         state.leading.entry(task).rename = None;
         state.recorder.write([RENAME.delete(task)]);
-        state.change_holds(task, &Change::Release(Reason::Renamed));
+        state.change_holds(task, &HoldChange::Release(Reason::Renamed));
     } else {
         rename.is_held = true;
         state.recorder.write([RENAME.put(task, &rename)]);
-        state.change_holds(task, &Change::Place(hold(task, &rename.from, state)));
+        state.change_holds(task, &HoldChange::Place(hold(task, &rename.from, state)));
         state.leading.entry(task).rename = Some(rename);
     }
     state.tasks.obstacles().lift(task, ObstacleKind::RenameCheck);
@@ -234,7 +234,7 @@ fn hold(task: &TaskName, from: &[FormerTask], state: &State) -> Hold {
         String::new()
     };
     let last = state.roster.entry(former).revisions.last().map(|last| last.cause);
-    let deployed = if matches!(last, Some(Cause::Deploy | Cause::Rollback)) {
+    let deployed = if matches!(last, Some(RevisionCause::Deploy | RevisionCause::Rollback)) {
         format!(" The last deployment or roll-back of '{former}' does not pass to it: it runs its own definition.")
     } else {
         String::new()
@@ -252,7 +252,7 @@ mod tests {
     use super::*;
     use crate::definition::consul_query::ServiceQuery;
     use crate::definition::spec::{NamedService, TerraformWork, Work};
-    use crate::revision::{Digest, Package, Packed};
+    use crate::revision::{Digest, Package, PackedModule};
     use crate::roster::Providers;
 
     fn revision(name: &str, module: &str, contents: &str, tenant: &str) -> TaskRevision {
@@ -262,7 +262,7 @@ mod tests {
         let packages =
             BTreeMap::from([(name.to_owned(), Package { digest: Digest::of(&contents), ..Package::default() })]);
         let revision = TaskRevision::new(&TaskSpec::new(name, Work::Terraform(work)), &Providers::default());
-        revision.with_module(None, Some(&Packed { packages, ..Packed::default() }))
+        revision.with_module(None, Some(&PackedModule { packages, ..PackedModule::default() }))
     }
 
     #[test]

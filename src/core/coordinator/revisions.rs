@@ -17,7 +17,7 @@ use crate::definition::TaskSpec;
 use crate::definition::spec::Work;
 use crate::delegation::calls::Reply;
 use crate::records::REVISION_CONTENT;
-use crate::revision::{Deploying, ModuleSnapshot, Order, RevisionId};
+use crate::revision::{Deploying, ModuleSnapshot, RevisionId, RevisionOrder};
 use crate::roster::{
     Adoption, Leader, ModuleCopy, Reconciler, RevisionOutcome, Roster, Standing, Task, TaskId, TaskRevision, ToRead,
     UntilReload,
@@ -264,7 +264,7 @@ pub(super) fn check_files_are_loaded(task: &TaskName, run: RunId, fit: RunFit, s
 }
 
 /// What a run is told about its module. `None`: it uses the files of its agent.
-pub(super) fn order(task: &TaskName, run: RunId, state: &mut State) -> Option<(Order, Arc<TaskRevision>)> {
+pub(super) fn order(task: &TaskName, run: RunId, state: &mut State) -> Option<(RevisionOrder, Arc<TaskRevision>)> {
     let used = state.leading.revisions.used.get(&run)?;
     let revision = used.revision.clone();
     let deploying = used.deploying;
@@ -274,9 +274,9 @@ pub(super) fn order(task: &TaskName, run: RunId, state: &mut State) -> Option<(O
     note_number(run, is_kept.then_some(revision.number), state);
     let current = state.roster.entry(task).current().and_then(|current| current.module.as_deref().cloned());
     let order = if module.is_validated {
-        Order { stored: Some(module), draft: None, is_kept, deploying }
+        RevisionOrder { stored: Some(module), draft: None, is_kept, deploying }
     } else {
-        Order { stored: current.filter(|it| it.is_validated), draft: Some(module), is_kept, deploying }
+        RevisionOrder { stored: current.filter(|it| it.is_validated), draft: Some(module), is_kept, deploying }
     };
     Some((order, revision))
 }

@@ -10,12 +10,17 @@ use crate::definition::TaskSpec;
 use crate::journal::Journal;
 use crate::rollout::chain::{ChainError, Chains};
 use crate::rollout::wait::Question;
-use crate::rollout::{Order, Outputs, Progress, Targets};
+use crate::rollout::{ChainProgress, Order, Outputs, Targets};
 use crate::rules::Rule;
 use crate::task::{ObstacleKind, RunKind, TaskName};
 
 /// Restores the chains and targets from the registers. Each run without an end holds its targets until `recovery` closes it.
-pub(super) fn take_over(mut stored: BTreeMap<TaskName, Progress>, journal: &Journal, epoch: Epoch, state: &mut State) {
+pub(super) fn take_over(
+    mut stored: BTreeMap<TaskName, ChainProgress>,
+    journal: &Journal,
+    epoch: Epoch,
+    state: &mut State,
+) {
     let rules = state.settings.rules;
     let time = state.time;
     let mut targets = Targets::default();

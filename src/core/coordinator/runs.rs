@@ -18,7 +18,7 @@ use crate::commit::ProposeError;
 use crate::delegation::calls::{Call, ExecutorProcess, Reply, RunEnd, WireOutcome};
 use crate::delegation::exits::Receipt;
 use crate::journal::{self, Begun, JournalEntry, Placed, RunInputs};
-use crate::records::plans::Basis;
+use crate::records::plans::PlanBasis;
 use crate::records::{self, Owner, PLAN};
 use crate::task::{Outcome, RunId, RunKind, Start, TaskName, Trigger, speculative};
 
@@ -36,7 +36,7 @@ pub(super) struct Attempt {
     pub(super) kind: RunKind,
     pub(super) grace: Duration,
     /// What its plan is made for. `None`: a former leader has started it.
-    pub(super) basis: Option<Basis>,
+    pub(super) basis: Option<PlanBasis>,
     /// What this agent tells the voters if the attempt succeeds and it cannot store that (O16).
     pub(super) success: Option<Success>,
     /// `None`: this agent executes it under its own lease.
@@ -64,12 +64,12 @@ struct Cancel {
 pub(super) struct Runs {
     attempts: BTreeMap<RunId, Attempt>,
     cancels: BTreeMap<RunId, Cancel>,
-    ending: Vec<Ending>,
+    ending: Vec<EndingAttempt>,
 }
 
 /// An attempt whose end is being stored.
 #[derive(Debug)]
-struct Ending {
+struct EndingAttempt {
     run: RunId,
     /// This agent has executed it.
     is_here: bool,
@@ -418,7 +418,7 @@ impl Runs {
         }
         let has_succeeded = is_ours && attempt.is_entered && outcome == Outcome::Success;
         let success = if has_succeeded { attempt.success } else { None };
-        self.ending.push(Ending { run, is_here: attempt.executor.is_none(), success });
+        self.ending.push(EndingAttempt { run, is_here: attempt.executor.is_none(), success });
         let log = attempt.log_end(&outcome, state);
         let receipt = if is_ours { Receipt::Stored } else { missing_receipt(run, state) };
         let receipt = attempt.executor.is_none().then_some(receipt);

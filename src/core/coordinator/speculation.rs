@@ -1,8 +1,8 @@
 //! Decides which plans are [speculative](crate::task::speculative), and gives each a slot.
 
-use super::callers::{Progress, Purpose, start_trial_in};
+use super::callers::{Purpose, RequestProgress, start_trial_in};
 use super::context::Context;
-use super::deployments::Step;
+use super::deployments::DeploymentStep;
 use super::state::State;
 use super::{ChangeError, DeployOptions, Request};
 use crate::cluster::Feature;
@@ -30,8 +30,14 @@ pub(super) fn free_slot(task: &TaskName, cx: &Context<'_>) -> Option<TaskName> {
 }
 
 /// Starts a speculative plan, unless all of the task's speculative slots are taken.
-pub(super) fn start(submission: Submission, step: Step, cx: &mut Context<'_>) -> Result<Progress, ChangeError> {
-    let Some(slot) = free_slot(&submission.spec.name, cx) else { return Ok(Progress::Busy(submission.spec.name)) };
+pub(super) fn start(
+    submission: Submission,
+    step: DeploymentStep,
+    cx: &mut Context<'_>,
+) -> Result<RequestProgress, ChangeError> {
+    let Some(slot) = free_slot(&submission.spec.name, cx) else {
+        return Ok(RequestProgress::Busy(submission.spec.name));
+    };
     start_trial_in(slot, submission.spec.clone(), Some(submission), Purpose::Deploy(step), cx)
 }
 

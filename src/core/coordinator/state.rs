@@ -16,7 +16,7 @@ use crate::cluster::view::MemberChange;
 use crate::cluster::{Feature, View};
 use crate::definition::spec::Work;
 use crate::definition::{Query, TaskSpec};
-use crate::hold::{Change, Hold, Reason};
+use crate::hold::{Hold, HoldChange, Reason};
 use crate::journal::JournalEntry;
 use crate::records::plans::PlanView;
 use crate::records::{self, Owner};
@@ -334,21 +334,21 @@ impl State {
     // Holds.
 
     /// Changes the holds of a task, and writes them.
-    pub(super) fn change_holds(&mut self, task: &TaskName, change: &Change) {
+    pub(super) fn change_holds(&mut self, task: &TaskName, change: &HoldChange) {
         let mut change = change.clone();
-        if let Change::Place(hold) = &mut change
+        if let HoldChange::Place(hold) = &mut change
             && let Some(lost) = super::detached_runs::as_lost_apply(task, hold, self)
         {
             *hold = lost;
         }
-        if let Change::Place(hold @ Hold { reason: Reason::LostApply, .. }) = &mut change {
+        if let HoldChange::Place(hold @ Hold { reason: Reason::LostApply, .. }) = &mut change {
             hold.blocks |= self.roster.task(task).is_some_and(|spec| spec.run.holds_lost_apply);
         }
         let mut holds = self.tasks.view().holds_of(task).to_vec();
-        if change == Change::Dismiss && holds.iter().any(|hold| hold.reason == Reason::StateNotFound) {
+        if change == HoldChange::Dismiss && holds.iter().any(|hold| hold.reason == Reason::StateNotFound) {
             super::workspaces::handle_dismissal(task, self);
         }
-        if matches!(change, Change::Dismiss | Change::Release(Reason::OutdatedFiles))
+        if matches!(change, HoldChange::Dismiss | HoldChange::Release(Reason::OutdatedFiles))
             && holds.iter().any(|hold| hold.reason == Reason::OutdatedFiles)
         {
             self.roster.touch(task);
@@ -356,7 +356,7 @@ impl State {
         if self.leading.is_undecodable(task) || !change.clone().apply(&mut holds, self.time.wall.timestamp_millis()) {
             return;
         }
-        if let Change::Place(hold) = change {
+        if let HoldChange::Place(hold) = change {
             let how = if hold.blocks { "held" } else { "marked" };
             warn!(task = task.as_str(), reason = hold.reason.as_str(), "the task is {how}: {}", hold.line());
         } else {
@@ -370,7 +370,7 @@ impl State {
     pub(super) fn note_lost_apply(&mut self, task: &TaskName, run: RunId, agent: &MemberId) {
         if !self.settings.keeps_states && self.roster.task(task).is_some_and(|spec| spec.module().is_some()) {
             super::workspaces::note_lost_run(task, self);
-            self.change_holds(task, &Change::Place(Hold::lost_apply(task, run, agent)));
+            self.change_holds(task, &HoldChange::Place(Hold::lost_apply(task, run, agent)));
         }
     }
 

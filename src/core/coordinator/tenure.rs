@@ -10,7 +10,7 @@ use quorate_proto::identity::AgentRole;
 use quorate_proto::{Epoch, MemberId};
 use tracing::{error, info, warn};
 
-use super::ability::{AbilityReport, Decision};
+use super::ability::{AbilityDecision, AbilityReport};
 use super::recorder::Held;
 use super::runs::Runs;
 use super::state::State;
@@ -272,21 +272,21 @@ impl Tenure {
         });
         for decision in state.abilities.decide(&view, time.now.mono) {
             match decision {
-                Decision::Mark(member) => {
+                AbilityDecision::Mark(member) => {
                     warn!(%member, "a member cannot do the work of the tasks, so others lead before it");
                     state.recorder.write([UNABLE.put(member.as_str(), &time.wall.timestamp())]);
                 }
-                Decision::Unmark(member) => {
+                AbilityDecision::Unmark(member) => {
                     info!(%member, "a member has its place among the candidates for the leadership again");
                     state.recorder.write([UNABLE.delete(member.as_str())]);
                 }
-                Decision::StoreResignations(record) => {
+                AbilityDecision::StoreResignations(record) => {
                     state.recorder.write([RESIGNATIONS.put(view.observer.as_str(), &record)]);
                 }
-                Decision::ForgetResignations(member) => {
+                AbilityDecision::ForgetResignations(member) => {
                     state.recorder.write([RESIGNATIONS.delete(member.as_str())]);
                 }
-                Decision::HandOver(successor) => {
+                AbilityDecision::HandOver(successor) => {
                     let why = format!("this agent cannot do the work of the tasks, and {successor} can");
                     state
                         .recorder

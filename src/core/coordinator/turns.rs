@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use super::callers::{self, Progress};
+use super::callers::{self, RequestProgress};
 use super::context::Context;
 use super::{CallId, ChangeError, Request, changes, speculation};
 use crate::roster::Source;
@@ -28,7 +28,7 @@ pub(super) struct Queued {
 pub(super) fn serve(caller: CallId, request: Request, cx: &mut Context<'_>) {
     cx.force = false;
     match changes::serve(request.clone(), cx) {
-        Ok(Progress::Busy(task)) => {
+        Ok(RequestProgress::Busy(task)) => {
             let deadline = cx.state.time.now.mono + WAIT_MAX;
             cx.state.leading.callers.queued.push(Queued { caller, deadline, task, request });
         }

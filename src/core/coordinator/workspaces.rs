@@ -8,7 +8,7 @@ use super::state::State;
 use crate::cluster::Feature;
 use crate::cluster::settings::LeadershipMode;
 use crate::definition::TaskSpec;
-use crate::hold::{Change, Hold, Reason};
+use crate::hold::{Hold, HoldChange, Reason};
 use crate::records::{self, WORKSPACE};
 use crate::rules::Rule;
 use crate::task::report::RunResult;
@@ -25,7 +25,7 @@ pub(super) fn take_over(
 ) {
     state.leading.workspaces = stored.into_iter().map(|(task, workspace)| (task, workspace.into())).collect();
     holds.retain(|task, holds| {
-        if Change::Release(Reason::StateNotFound).apply(holds, 0) {
+        if HoldChange::Release(Reason::StateNotFound).apply(holds, 0) {
             state.recorder.write([records::holds(task, holds)]);
         }
         !holds.is_empty()
@@ -72,7 +72,7 @@ pub(super) fn keep_from_run(
         keep(task, known, state);
     } else {
         keep(task, sent, state);
-        state.change_holds(task, &Change::Release(Reason::StateNotFound));
+        state.change_holds(task, &HoldChange::Release(Reason::StateNotFound));
     }
     Ok(())
 }

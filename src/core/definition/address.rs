@@ -26,7 +26,7 @@ pub fn hide_credentials(text: &str) -> String {
     let hide = |word: &str| {
         let address = word.trim_end().trim_end_matches(['"', '\'', ':', ',', '.']);
         let mut shown = word.to_owned();
-        let Credentials { user, parameters } = Credentials::of(address);
+        let AddressCredentials { user, parameters } = AddressCredentials::of(address);
         for range in user.into_iter().chain(parameters).rev() {
             // A part that is hidden already ends at its blank.
             if !HIDDEN.split(' ').any(|half| word[range.clone()].ends_with(half)) {
@@ -40,14 +40,14 @@ pub fn hide_credentials(text: &str) -> String {
 
 /// Where an address has credentials.
 #[derive(Debug, Default)]
-pub struct Credentials {
+pub struct AddressCredentials {
     /// The user with the password. With HTTP also a user alone, which is then a token.
     pub user: Option<Range<usize>>,
     /// The values of parameters.
     pub parameters: Vec<Range<usize>>,
 }
 
-impl Credentials {
+impl AddressCredentials {
     /// Looks at an address, which need not be a valid URL. A local path has no credentials.
     pub fn of(address: &str) -> Self {
         if address.starts_with(['/', '.']) || address.starts_with("file://") {

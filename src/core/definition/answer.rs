@@ -7,7 +7,7 @@ use super::{Data, Instance};
 
 /// The answer to a query, with the hashes that all its tasks need.
 #[derive(Debug, Clone)]
-pub(crate) struct Answer {
+pub(crate) struct QueryAnswer {
     pub(crate) data: Arc<Data>,
     /// The hashed name and the hashed contents of each instance.
     pub(crate) hashes: Vec<(u64, u64)>,
@@ -15,7 +15,7 @@ pub(crate) struct Answer {
     pub(crate) digest: u64,
 }
 
-impl Answer {
+impl QueryAnswer {
     /// A change mostly concerns few of many instances. So those at both ends keep their hashes from the answer `before`.
     pub(crate) fn new(data: Arc<Data>, before: Option<&Self>) -> Self {
         let (old, known) = before.map(|it| (it.data.instances(), it.hashes.as_slice())).unwrap_or_default();

@@ -43,7 +43,7 @@ use std::str::FromStr;
 use chrono::{DateTime, FixedOffset, Offset as _, TimeZone};
 
 use calendar::Calendar;
-pub use doubt::{Doubt, doubts, with_second_first};
+pub use doubt::{ScheduleWarning, doubts, with_second_first};
 pub use field::weekdays_that_cts_misreads;
 pub use upcoming::Upcoming;
 pub use zone::Zone;

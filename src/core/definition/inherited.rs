@@ -30,9 +30,9 @@ pub enum GlobalDefault {
 /// Like a position in a file, this says where values come from and is no part of the definition. It is not stored, and
 /// all values of this type are equal.
 #[derive(Debug, Clone, Default, Eq)]
-pub struct Inherited(pub BTreeSet<GlobalDefault>);
+pub struct InheritedDefaults(pub BTreeSet<GlobalDefault>);
 
-impl PartialEq for Inherited {
+impl PartialEq for InheritedDefaults {
     fn eq(&self, _: &Self) -> bool {
         true
     }

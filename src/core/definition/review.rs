@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 /// The review settings of a task. The default is no review, and is not stored.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Review {
+pub struct ReviewSettings {
     /// When a person must approve.
     #[serde(skip_serializing_if = "Approval::is_never")]
     pub approval: Approval,
@@ -16,7 +16,7 @@ pub struct Review {
     pub policy: Vec<String>,
 }
 
-impl Review {
+impl ReviewSettings {
     /// Whether there is any review.
     pub fn is_on(&self) -> bool {
         *self != Self::default()
@@ -87,8 +87,8 @@ mod tests {
 
     #[test]
     fn empty_settings_are_not_stored() {
-        assert_eq!(serde_json::to_string(&Review::default()).unwrap(), "{}");
-        let review: Review = serde_json::from_str(r#"{"approval":"destroy"}"#).unwrap();
+        assert_eq!(serde_json::to_string(&ReviewSettings::default()).unwrap(), "{}");
+        let review: ReviewSettings = serde_json::from_str(r#"{"approval":"destroy"}"#).unwrap();
         assert!(review.is_on() && review.approval == Approval::Destroy && review.policy.is_empty());
     }
 }

@@ -6,9 +6,9 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::drift::Drift;
-use super::inherited::Inherited;
+use super::inherited::InheritedDefaults;
 use super::retry_later::RetryLater;
-use super::review::Review;
+use super::review::ReviewSettings;
 use super::run_on::RunOn;
 use crate::definition::Rollout;
 
@@ -38,8 +38,8 @@ pub struct RunOptions {
     #[serde(skip_serializing_if = "is_false")]
     pub revokes_secrets: bool,
     /// The review of its plans before they are applied.
-    #[serde(skip_serializing_if = "Review::is_off")]
-    pub review: Review,
+    #[serde(skip_serializing_if = "ReviewSettings::is_off")]
+    pub review: ReviewSettings,
     /// The settings of its drift checks; `None`: there are none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub drift: Option<Drift>,
@@ -60,7 +60,7 @@ pub struct RunOptions {
     pub warn_behind: Option<std::time::Duration>,
     /// The global defaults that its block leaves in force. Known only for a task of this agent's configuration.
     #[serde(skip)]
-    pub inherited: Inherited,
+    pub inherited: InheritedDefaults,
     /// Each trigger of its condition applies, also with unchanged inputs, as in CTS.
     #[serde(skip_serializing_if = "is_false")]
     pub applies_unchanged: bool,

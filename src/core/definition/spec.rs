@@ -9,9 +9,9 @@ use serde::{Deserialize, Serialize};
 
 use super::consul_query::{CatalogQuery, KvQuery, RegexpQuery, ServiceQuery};
 pub use super::drift::Drift;
-pub use super::inherited::{GlobalDefault, Inherited};
+pub use super::inherited::{GlobalDefault, InheritedDefaults};
 pub use super::retry_later::RetryLater;
-pub use super::review::{Approval, Review};
+pub use super::review::{Approval, ReviewSettings};
 pub use super::run_on::{Executor, Executors, RunOn};
 pub use super::run_options::{HIDDEN, Inherit, Limits, RunAs, RunEnv, RunOptions};
 use crate::definition::{InventoryQuery, Query, SourceId};

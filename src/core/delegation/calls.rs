@@ -5,7 +5,7 @@ use std::time::Duration;
 use quorate_proto::bincode_derive::{Decode, Encode};
 use quorate_proto::{BootNonce, Epoch, MemberId};
 
-use super::Attempt;
+use super::RemoteAttempt;
 use super::exits::DetachedRun;
 use crate::definition::Fingerprint;
 use crate::revision::RevisionId;
@@ -50,8 +50,8 @@ pub struct RunQuery {
 
 impl ExecutorProcess {
     /// An attempt of a run that this process executes.
-    pub fn attempt(&self, run: RunId, number: u32) -> Attempt {
-        Attempt { run, number, executor: self.id.clone(), boot: self.boot }
+    pub fn attempt(&self, run: RunId, number: u32) -> RemoteAttempt {
+        RemoteAttempt { run, number, executor: self.id.clone(), boot: self.boot }
     }
 }
 
@@ -137,7 +137,7 @@ pub enum Call {
     Ended { from: ExecutorProcess, run: RunId, attempt: u32, end: RunEnd },
     /// Executor: this is the next part of the log of this run, from byte `at` to byte `next`.
     Log { from: ExecutorProcess, run: RunId, at: u64, next: u64, text: String },
-    /// Executor: store this plan, which waits for a person. The plan is [`crate::records::plans::Record`], encoded.
+    /// Executor: store this plan, which waits for a person. The plan is [`crate::records::plans::PlanRecord`], encoded.
     KeepPlan { from: ExecutorProcess, run: RunId, plan: Vec<u8> },
     /// Executor: the waiting plan was applied or replaced.
     ForgetPlan { from: ExecutorProcess, run: RunId },
@@ -162,7 +162,7 @@ pub enum Call {
     Changes { from: ExecutorProcess, run: RunId, changes: ResourceChanges },
     /// Executor: store where the state of this run lives. The record is a `workspace::Workspace`, encoded.
     KeepWorkspace { from: ExecutorProcess, run: RunId, workspace: Vec<u8> },
-    /// Follower: these are my files, a [`crate::roster::Report`] as JSON. The answer describes what has counted.
+    /// Follower: these are my files, a [`crate::roster::FilesReport`] as JSON. The answer describes what has counted.
     Files { report: Vec<u8> },
     /// Executor: the apply has succeeded. These are the outputs of its module, as JSON. Store them with the end.
     Outputs { from: ExecutorProcess, run: RunId, outputs: Vec<u8> },
@@ -190,7 +190,7 @@ pub enum Reply {
     Refused(String),
     /// This agent does not lead.
     NotLeading,
-    /// To the calls about revisions: the description as JSON, and the encoded [`crate::revision::Content`].
+    /// To the calls about revisions: the description as JSON, and the encoded [`crate::revision::RevisionContent`].
     Revision(Option<Vec<u8>>, Option<Vec<u8>>),
     /// This other task owns the URL that [`Call::KeepWorkspace`] claims. Agents that do not know this reply claim none.
     UrlOwnedBy(String),

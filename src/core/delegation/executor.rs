@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use quorate_proto::Epoch;
 
-use super::rules::{Rule, Rules};
+use super::rules::{DelegationRule, DelegationRules};
 use crate::cluster::Lease;
 use crate::cluster::Now;
 use crate::task::{RunId, TaskName};
 
 /// The answer of a leader to an executor.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct Answer {
+pub struct LeaderAnswer {
     /// The epoch of the leader.
     pub epoch: Epoch,
     /// The rest of its lease. The executor may start something within this time.
@@ -41,7 +41,7 @@ pub enum RunDecision {
 
 /// The executor's decision about a run that a leader delegates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Taken {
+pub enum AssignmentDecision {
     /// The run is new and will be executed.
     New,
     /// The run is already known: only the answer was lost.
@@ -67,7 +67,7 @@ struct DelegatedRun {
 /// The delegated runs of this executor.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct DelegatedRuns {
-    rules: Rules,
+    rules: DelegationRules,
     keep: Duration,
     /// The newest epoch that this member has heard of.
     newest: Epoch,
@@ -76,25 +76,25 @@ pub struct DelegatedRuns {
 
 impl DelegatedRuns {
     /// Without any runs. `keep`: see [`super::DelegationTiming`]; a leader may use a shorter time.
-    pub fn new(rules: Rules, keep: Duration) -> Self {
+    pub fn new(rules: DelegationRules, keep: Duration) -> Self {
         Self { rules, keep, newest: Epoch::default(), held: BTreeMap::new() }
     }
 
     /// A leader delegates this attempt of a run. Nothing of it may start before the first answer to a question about
     /// it.
-    pub fn assigned(&mut self, task: &str, run: RunId, attempt: u32, epoch: Epoch) -> Taken {
+    pub fn assigned(&mut self, task: &str, run: RunId, attempt: u32, epoch: Epoch) -> AssignmentDecision {
         if self.is_late(epoch, self.newest) {
-            return Taken::Late;
+            return AssignmentDecision::Late;
         }
         self.newest = self.newest.max(epoch);
         if self.held.get(&run).is_some_and(|held| held.attempt == attempt) {
-            return Taken::Known;
+            return AssignmentDecision::Known;
         }
         if let Some(other) = self.of_task(task) {
-            return Taken::Busy(other);
+            return AssignmentDecision::Busy(other);
         }
         self.held.insert(run, DelegatedRun { task: task.into(), attempt, epoch, lease: None, stopped: false });
-        Taken::New
+        AssignmentDecision::New
     }
 
     /// The run of this task, if there is one.
@@ -104,7 +104,7 @@ impl DelegatedRuns {
 
     /// D7: former leaders have no authority any more.
     fn is_late(&self, epoch: Epoch, newest: Epoch) -> bool {
-        epoch < newest && self.rules.keep(Rule::NewestLeaderOnly)
+        epoch < newest && self.rules.keep(DelegationRule::NewestLeaderOnly)
     }
 
     /// An agent leads under this epoch. Returns the runs of earlier leaders that have not begun. Nobody waits for them
@@ -123,12 +123,12 @@ impl DelegatedRuns {
     /// the question. Attempts that were assigned later, also of the same runs, stay as they are.
     pub fn handle_answer(
         &mut self,
-        answer: &Answer,
+        answer: &LeaderAnswer,
         about: &[(RunId, u32)],
         asked: Now,
         now: Now,
     ) -> Vec<(RunId, RunDecision)> {
-        let from = if self.rules.keep(Rule::CountFromAsking) { asked } else { now };
+        let from = if self.rules.keep(DelegationRule::CountFromAsking) { asked } else { now };
         let mut verdicts = Vec::new();
         if self.is_late(answer.epoch, self.newest) {
             return verdicts;
@@ -137,7 +137,7 @@ impl DelegatedRuns {
         for (run, attempt) in about.iter().filter(|(run, _)| !answer.undecided.contains(run)) {
             let held = self.held.get_mut(run).filter(|held| !held.stopped && held.attempt == *attempt);
             let Some(held) = held else { continue };
-            if answer.runs.contains(run) || !self.rules.keep(Rule::NamedRunsOnly) {
+            if answer.runs.contains(run) || !self.rules.keep(DelegationRule::NamedRunsOnly) {
                 let lease = Lease::delegated(answer.epoch, from, answer.left, self.keep.min(answer.keep));
                 let adopted = answer.epoch > held.epoch;
                 held.epoch = answer.epoch;
@@ -202,14 +202,14 @@ mod tests {
         Now { mono: Duration::from_millis(ms), boot: Duration::from_millis(ms) }
     }
 
-    fn answer(epoch: u64, left_ms: u64, runs: &[RunId]) -> Answer {
+    fn answer(epoch: u64, left_ms: u64, runs: &[RunId]) -> LeaderAnswer {
         let left = Duration::from_millis(left_ms);
-        Answer { epoch: Epoch(epoch), left, keep: KEEP, runs: runs.to_vec(), undecided: Vec::new() }
+        LeaderAnswer { epoch: Epoch(epoch), left, keep: KEEP, runs: runs.to_vec(), undecided: Vec::new() }
     }
 
     fn holding() -> DelegatedRuns {
-        let mut delegated = DelegatedRuns::new(Rules::default(), KEEP);
-        assert_eq!(delegated.assigned("fw", RUN, 0, Epoch(5)), Taken::New);
+        let mut delegated = DelegatedRuns::new(DelegationRules::default(), KEEP);
+        assert_eq!(delegated.assigned("fw", RUN, 0, Epoch(5)), AssignmentDecision::New);
         delegated
     }
 
@@ -230,24 +230,24 @@ mod tests {
     fn an_assignment_of_a_former_leader_does_not_start() {
         let mut delegated = holding();
         let begun = RunId::from_u128(2);
-        assert_eq!(delegated.assigned("other", begun, 0, Epoch(5)), Taken::New);
+        assert_eq!(delegated.assigned("other", begun, 0, Epoch(5)), AssignmentDecision::New);
         delegated.handle_answer(&answer(5, 1000, &[begun]), &[(begun, 0)], at(0), at(1));
         assert!(delegated.handle_leader(Epoch(5)).is_empty());
         assert_eq!(delegated.handle_leader(Epoch(6)), [RUN], "a started run may be taken over");
         assert!(delegated.is_stopped(RUN) && !delegated.is_stopped(begun));
         let third = RunId::from_u128(3);
-        assert_eq!(delegated.assigned("third", third, 0, Epoch(5)), Taken::Late);
-        assert_eq!(delegated.assigned("third", third, 0, Epoch(6)), Taken::New);
+        assert_eq!(delegated.assigned("third", third, 0, Epoch(5)), AssignmentDecision::Late);
+        assert_eq!(delegated.assigned("third", third, 0, Epoch(6)), AssignmentDecision::New);
     }
 
     #[test]
     fn a_run_is_taken_once_and_its_next_attempt_after_its_end() {
         let mut delegated = holding();
-        assert_eq!(delegated.assigned("fw", RUN, 0, Epoch(5)), Taken::Known);
-        assert_eq!(delegated.assigned("fw", RUN, 1, Epoch(5)), Taken::Busy(RUN));
-        assert_eq!(delegated.assigned("fw", RunId::from_u128(9), 0, Epoch(5)), Taken::Busy(RUN));
+        assert_eq!(delegated.assigned("fw", RUN, 0, Epoch(5)), AssignmentDecision::Known);
+        assert_eq!(delegated.assigned("fw", RUN, 1, Epoch(5)), AssignmentDecision::Busy(RUN));
+        assert_eq!(delegated.assigned("fw", RunId::from_u128(9), 0, Epoch(5)), AssignmentDecision::Busy(RUN));
         delegated.forget(RUN);
-        assert_eq!(delegated.assigned("fw", RUN, 1, Epoch(5)), Taken::New);
+        assert_eq!(delegated.assigned("fw", RUN, 1, Epoch(5)), AssignmentDecision::New);
         delegated.handle_answer(&answer(5, 1000, &[RUN]), &[(RUN, 0)], at(0), at(1));
         assert_eq!(delegated.lease(RUN), None, "a late answer was about the attempt before");
     }
@@ -256,7 +256,7 @@ mod tests {
     fn the_shorter_keep_counts() {
         for (leader, expected) in [(KEEP / 2, KEEP / 2), (KEEP * 2, KEEP)] {
             let mut delegated = holding();
-            let answer = Answer { keep: leader, ..answer(5, 1000, &[RUN]) };
+            let answer = LeaderAnswer { keep: leader, ..answer(5, 1000, &[RUN]) };
             delegated.handle_answer(&answer, &[(RUN, 0)], at(0), at(1));
             let until = delegated.lease(RUN).unwrap().keeps_until().mono;
             assert!(until <= at(1000).mono + expected && until > at(900).mono + expected.mul_f64(0.9), "{until:?}");
@@ -271,7 +271,7 @@ mod tests {
             "it has not begun"
         );
         delegated.handle_answer(&answer(5, 1000, &[RUN]), &[(RUN, 0)], at(0), at(1));
-        let later = Answer { undecided: vec![RUN], ..answer(5, 1000, &[]) };
+        let later = LeaderAnswer { undecided: vec![RUN], ..answer(5, 1000, &[]) };
         assert_eq!(delegated.handle_answer(&later, &[(RUN, 0)], at(2), at(3)), [], "nor before it is decided");
         assert_eq!(
             delegated.handle_answer(&answer(5, 1000, &[]), &[(RUN, 0)], at(2), at(3)),

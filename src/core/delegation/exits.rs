@@ -52,7 +52,7 @@ pub enum Receipt {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Stage {
+enum ExitStage {
     Attached,
     Detached,
     Ended(Option<Success>),
@@ -63,7 +63,7 @@ struct Tracked {
     task: TaskName,
     attempt: u32,
     epoch: Epoch,
-    stage: Stage,
+    stage: ExitStage,
     last_exit: Option<Now>,
     /// The number of its unsaved states and holds that have not reached a leader.
     undelivered: usize,
@@ -79,7 +79,7 @@ impl Exits {
     /// Tracks an attempt that this agent is about to execute.
     pub fn begin(&mut self, task: &TaskName, run: RunId, attempt: u32, epoch: Epoch) {
         let tracked =
-            Tracked { task: task.clone(), attempt, epoch, stage: Stage::Attached, last_exit: None, undelivered: 0 };
+            Tracked { task: task.clone(), attempt, epoch, stage: ExitStage::Attached, last_exit: None, undelivered: 0 };
         self.runs.insert(run, tracked);
     }
 
@@ -91,8 +91,8 @@ impl Exits {
     /// Starts to report the runs that have lost their leader.
     pub fn detach(&mut self, is_detached: impl Fn(RunId) -> bool) {
         for (run, tracked) in &mut self.runs {
-            if tracked.stage == Stage::Attached && is_detached(*run) {
-                tracked.stage = Stage::Detached;
+            if tracked.stage == ExitStage::Attached && is_detached(*run) {
+                tracked.stage = ExitStage::Detached;
             }
         }
     }
@@ -103,7 +103,7 @@ impl Exits {
         let Some(tracked) = self.runs.get_mut(&run).filter(|it| it.attempt == attempt) else { return };
         match receipt {
             Receipt::Stored => drop(self.runs.remove(&run)),
-            Receipt::Missing(success) => tracked.stage = Stage::Ended(success),
+            Receipt::Missing(success) => tracked.stage = ExitStage::Ended(success),
         }
     }
 
@@ -125,7 +125,7 @@ impl Exits {
 
     /// The next report. Empty: none is needed.
     pub fn report(&self, now: Now) -> Vec<DetachedRun> {
-        let detached = self.runs.iter().filter(|(_, it)| it.stage != Stage::Attached);
+        let detached = self.runs.iter().filter(|(_, it)| it.stage != ExitStage::Attached);
         detached
             .map(|(run, it)| DetachedRun { task: it.task.clone(), run: *run, epoch: it.epoch, exit: it.exit(now) })
             .collect()
@@ -134,13 +134,13 @@ impl Exits {
     /// Forgets the exits in a report that a leader has acknowledged.
     pub fn acknowledge(&mut self, report: &[DetachedRun]) {
         let exited: BTreeSet<RunId> = report.iter().filter(|it| it.exit.is_some()).map(|it| it.run).collect();
-        self.runs.retain(|run, it| !(exited.contains(run) && matches!(it.stage, Stage::Ended(_))));
+        self.runs.retain(|run, it| !(exited.contains(run) && matches!(it.stage, ExitStage::Ended(_))));
     }
 }
 
 impl Tracked {
     fn exit(&self, now: Now) -> Option<Exit> {
-        let Stage::Ended(success) = self.stage else { return None };
+        let ExitStage::Ended(success) = self.stage else { return None };
         (self.undelivered == 0).then(|| Exit {
             ago: self.last_exit.map(|at| now.since(at)),
             has_succeeded: success.is_some(),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_proto::{BootNonce, MemberId};
 
-use super::rules::{Rule, Rules};
+use super::rules::{DelegationRule, DelegationRules};
 use crate::task::{RunId, TaskName};
 
 /// A run that another member executes.
@@ -27,7 +27,7 @@ pub struct Assignment {
 
 /// One attempt of a run, as named by the process that executes it.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct Attempt {
+pub struct RemoteAttempt {
     /// The id of the run.
     pub run: RunId,
     /// The number of the attempt.
@@ -48,7 +48,7 @@ pub struct RunsAnswer {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-enum Step {
+enum DelegationPhase {
     /// Nothing of it is in the journal.
     Assigned,
     /// It is being written to the journal. It has no authority yet.
@@ -60,7 +60,7 @@ enum Step {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct TrackedAssignment {
     assignment: Assignment,
-    step: Step,
+    step: DelegationPhase,
     /// It gets no more authority.
     withdrawn: bool,
 }
@@ -68,31 +68,34 @@ struct TrackedAssignment {
 /// The delegated runs of one leadership. Times are on the monotonic clock, as for a grantor (R12): slow is safe.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
 pub struct Delegations {
-    rules: Rules,
+    rules: DelegationRules,
     held: BTreeMap<RunId, TrackedAssignment>,
 }
 
 impl Delegations {
     /// Without any runs.
-    pub fn new(rules: Rules) -> Self {
+    pub fn new(rules: DelegationRules) -> Self {
         Self { rules, held: BTreeMap::new() }
     }
 
     /// Delegates a run to a member. Returns false, and changes nothing, while another run of the task is not over (D6).
     pub fn assign(&mut self, assignment: Assignment) -> bool {
-        if self.rules.keep(Rule::OneAssignment) && self.has_task(&assignment.task) {
+        if self.rules.keep(DelegationRule::OneAssignment) && self.has_task(&assignment.task) {
             return false;
         }
-        self.held.insert(assignment.run, TrackedAssignment { assignment, step: Step::Assigned, withdrawn: false });
+        self.held.insert(
+            assignment.run,
+            TrackedAssignment { assignment, step: DelegationPhase::Assigned, withdrawn: false },
+        );
         true
     }
 
     /// Whether this attempt may now be written to the journal (D1). False: the run was withdrawn, is another process's,
     /// or is being written already.
-    pub fn enter(&mut self, it: &Attempt) -> bool {
-        let is_it = self.of(it).is_some_and(|held| !held.withdrawn && held.step == Step::Assigned);
+    pub fn enter(&mut self, it: &RemoteAttempt) -> bool {
+        let is_it = self.of(it).is_some_and(|held| !held.withdrawn && held.step == DelegationPhase::Assigned);
         if is_it && let Some(held) = self.held.get_mut(&it.run) {
-            held.step = Step::Entering;
+            held.step = DelegationPhase::Entering;
         }
         is_it
     }
@@ -105,7 +108,7 @@ impl Delegations {
             self.held.remove(&run);
             return false;
         }
-        held.step = Step::Begun(now);
+        held.step = DelegationPhase::Begun(now);
         self.extend(run, lasts, now);
         true
     }
@@ -121,7 +124,7 @@ impl Delegations {
         if !self.assign(assignment) {
             return false;
         }
-        self.held.entry(run).and_modify(|held| held.step = Step::Begun(now));
+        self.held.entry(run).and_modify(|held| held.step = DelegationPhase::Begun(now));
         self.extend(run, lasts, now);
         true
     }
@@ -130,31 +133,33 @@ impl Delegations {
     /// (D5).
     pub fn answer<'a>(
         &mut self,
-        asked: impl IntoIterator<Item = &'a Attempt>,
+        asked: impl IntoIterator<Item = &'a RemoteAttempt>,
         lasts: Duration,
         now: Duration,
     ) -> RunsAnswer {
         let mut answer = RunsAnswer::default();
         for it in asked {
             match self.of(it) {
-                Some(TrackedAssignment { step: Step::Begun(_), withdrawn: false, .. }) => {
+                Some(TrackedAssignment { step: DelegationPhase::Begun(_), withdrawn: false, .. }) => {
                     self.extend(it.run, lasts, now);
                     answer.go_on.push(it.run);
                 }
-                Some(TrackedAssignment { step: Step::Assigned | Step::Entering, .. }) => answer.undecided.push(it.run),
-                Some(TrackedAssignment { step: Step::Begun(_), .. }) | None => {}
+                Some(TrackedAssignment { step: DelegationPhase::Assigned | DelegationPhase::Entering, .. }) => {
+                    answer.undecided.push(it.run);
+                }
+                Some(TrackedAssignment { step: DelegationPhase::Begun(_), .. }) | None => {}
             }
         }
         answer
     }
 
     fn extend(&mut self, run: RunId, lasts: Duration, now: Duration) {
-        if let Some(TrackedAssignment { step: Step::Begun(until), .. }) = self.held.get_mut(&run) {
+        if let Some(TrackedAssignment { step: DelegationPhase::Begun(until), .. }) = self.held.get_mut(&run) {
             *until = (*until).max(now.saturating_add(lasts));
         }
     }
 
-    fn of(&self, it: &Attempt) -> Option<&TrackedAssignment> {
+    fn of(&self, it: &RemoteAttempt) -> Option<&TrackedAssignment> {
         self.held.get(&it.run).filter(
             |TrackedAssignment { assignment: Assignment { attempt, executor, boot, .. }, .. }| {
                 *attempt == it.number && *executor == it.executor && *boot == it.boot
@@ -167,7 +172,7 @@ impl Delegations {
     pub fn withdraw(&mut self, run: RunId) -> bool {
         let Some(held) = self.held.get_mut(&run) else { return false };
         held.withdrawn = true;
-        if held.step == Step::Assigned {
+        if held.step == DelegationPhase::Assigned {
             self.held.remove(&run);
             return true;
         }
@@ -175,7 +180,7 @@ impl Delegations {
     }
 
     /// The executor reports that nothing of this attempt is left (D6). Returns whether the run belongs to this leader.
-    pub fn ended(&mut self, it: &Attempt) -> bool {
+    pub fn ended(&mut self, it: &RemoteAttempt) -> bool {
         let is_it = self.of(it).is_some();
         if is_it {
             self.held.remove(&it.run);
@@ -216,7 +221,7 @@ impl Delegations {
 
     /// Runs that have no authority yet.
     pub fn not_begun(&self) -> impl Iterator<Item = &Assignment> {
-        self.held.values().filter(|held| !matches!(held.step, Step::Begun(_))).map(|held| &held.assignment)
+        self.held.values().filter(|held| !matches!(held.step, DelegationPhase::Begun(_))).map(|held| &held.assignment)
     }
 
     /// All delegated runs.
@@ -231,10 +236,10 @@ impl Delegations {
 }
 
 /// When nothing of the run can be alive any more, if no answer extends it.
-fn surely_over(held: &TrackedAssignment, rules: Rules) -> Option<Duration> {
-    let Step::Begun(until) = held.step else { return None };
-    let wait = if rules.keep(Rule::WaitForAuthority) { held.assignment.wait } else { Duration::ZERO };
-    if !rules.keep(Rule::WaitForAuthority) && held.withdrawn {
+fn surely_over(held: &TrackedAssignment, rules: DelegationRules) -> Option<Duration> {
+    let DelegationPhase::Begun(until) = held.step else { return None };
+    let wait = if rules.keep(DelegationRule::WaitForAuthority) { held.assignment.wait } else { Duration::ZERO };
+    if !rules.keep(DelegationRule::WaitForAuthority) && held.withdrawn {
         return Some(Duration::ZERO);
     }
     Some(until.saturating_add(wait))
@@ -258,15 +263,15 @@ mod tests {
     }
 
     /// The attempt, as its executor names it.
-    fn named(it: &Assignment) -> Attempt {
-        Attempt { run: it.run, number: it.attempt, executor: it.executor.clone(), boot: it.boot }
+    fn named(it: &Assignment) -> RemoteAttempt {
+        RemoteAttempt { run: it.run, number: it.attempt, executor: it.executor.clone(), boot: it.boot }
     }
 
-    fn renew(delegations: &mut Delegations, it: &Attempt, now: Duration) -> bool {
+    fn renew(delegations: &mut Delegations, it: &RemoteAttempt, now: Duration) -> bool {
         delegations.answer([it], LASTS, now).go_on == [it.run]
     }
 
-    fn begun() -> (Delegations, Attempt) {
+    fn begun() -> (Delegations, RemoteAttempt) {
         let (mut delegations, fw) = (Delegations::default(), assignment("fw", 1, 1));
         let it = named(&fw);
         assert!(delegations.assign(fw) && delegations.enter(&it));
@@ -281,9 +286,9 @@ mod tests {
         let (mut delegations, it) = begun();
         assert!(!delegations.assign(assignment("fw", 2, 1)));
         assert!(delegations.assign(assignment("other", 3, 1)));
-        let other = Attempt { boot: BootNonce([9; 16]), ..it.clone() };
+        let other = RemoteAttempt { boot: BootNonce([9; 16]), ..it.clone() };
         assert!(!delegations.ended(&other), "another process does not speak for it");
-        let before = Attempt { number: 0, ..it.clone() };
+        let before = RemoteAttempt { number: 0, ..it.clone() };
         assert!(!delegations.ended(&before), "a word about the attempt before comes late");
         assert!(delegations.has_task("fw") && delegations.ended(&it));
         assert!(!delegations.ended(&it) && !delegations.has_task("fw"));

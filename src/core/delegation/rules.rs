@@ -2,7 +2,7 @@
 
 /// A rule that the model can remove.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Rule {
+pub enum DelegationRule {
     /// D2: counted from asking, not from the receipt of the answer.
     CountFromAsking,
     /// D3: no authority without a live lease.
@@ -23,25 +23,25 @@ pub enum Rule {
 
 /// The rules in force.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
-pub struct Rules {
+pub struct DelegationRules {
     #[cfg(any(test, feature = "testing"))]
-    removed: Option<Rule>,
+    removed: Option<DelegationRule>,
 }
 
-impl Rules {
+impl DelegationRules {
     /// All rules except one. Only in builds for the model.
     #[cfg(any(test, feature = "testing"))]
-    pub fn without(rule: Rule) -> Self {
+    pub fn without(rule: DelegationRule) -> Self {
         Self { removed: Some(rule) }
     }
 
     /// Whether the rule is in force: `true` in every build that users get.
-    pub fn keep(self, rule: Rule) -> bool {
+    pub fn keep(self, rule: DelegationRule) -> bool {
         #[cfg(any(test, feature = "testing"))]
         return self.removed != Some(rule);
         #[cfg(not(any(test, feature = "testing")))]
         {
-            let _: (Self, Rule) = (self, rule);
+            let _: (Self, DelegationRule) = (self, rule);
             true
         }
     }

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use quorate_proto::MemberId;
 use quorate_proto::seal::{Fingerprint, Key, RING_MAX, Ring};
 
-use super::{Agreed, Report};
+use super::{Agreed, KeyringReport};
 
 /// A change that an operator asks for.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Change {
+pub enum KeyringChange {
     /// All agents also open with this key.
     Install(Key),
     /// All agents seal with this key of the ring.
@@ -18,7 +18,7 @@ pub enum Change {
     Remove(Fingerprint),
 }
 
-impl Change {
+impl KeyringChange {
     /// The key in question.
     pub fn key(&self) -> Fingerprint {
         match self {
@@ -28,7 +28,7 @@ impl Change {
     }
 
     /// Whether an agent has carried it out.
-    pub fn is_seen_in(&self, report: &Report) -> bool {
+    pub fn is_seen_in(&self, report: &KeyringReport) -> bool {
         match self {
             Self::Install(key) => report.has(Fingerprint::of(key)),
             Self::Use(print) => report.seals_with(*print),
@@ -41,7 +41,7 @@ impl Change {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MemberKeyState {
     /// It is present and has reported its keys.
-    Reported(Report),
+    Reported(KeyringReport),
     /// It is present and has not reported its keys, for this reason.
     Silent(String),
     /// It is down, or has left: only its return matters.
@@ -53,7 +53,7 @@ pub type MemberKeyStates = BTreeMap<MemberId, MemberKeyState>;
 
 /// The decision about a change.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Outcome {
+pub struct KeyringDecision {
     /// The next agreed keys. `None`: the keys are as wanted already.
     pub next: Option<Agreed>,
     /// Warnings for the operator, one sentence each.
@@ -62,7 +62,7 @@ pub struct Outcome {
 
 /// Why a change is refused. Nothing changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Refusal {
+pub enum KeyringRefusal {
     /// There is no such key.
     #[error("no key of the ring has the fingerprint {0}; `quorate keyring list` shows them")]
     Unknown(String),
@@ -88,54 +88,59 @@ pub enum Refusal {
 }
 
 /// The key whose fingerprint begins like this, four digits at least.
-pub fn find(ring: &Ring, text: &str) -> Result<Fingerprint, Refusal> {
+pub fn find(ring: &Ring, text: &str) -> Result<Fingerprint, KeyringRefusal> {
     let wanted = text.trim().to_ascii_lowercase();
     let mut found = ring.fingerprints().filter(|print| wanted.len() >= 4 && print.to_string().starts_with(&wanted));
     match (found.next(), found.next()) {
         (Some(print), None) => Ok(print),
-        (Some(_), Some(_)) => Err(Refusal::Ambiguous(wanted)),
-        (None, _) => Err(Refusal::Unknown(wanted)),
+        (Some(_), Some(_)) => Err(KeyringRefusal::Ambiguous(wanted)),
+        (None, _) => Err(KeyringRefusal::Unknown(wanted)),
     }
 }
 
 /// Decides about a change. `force`: allow it also when present members are not ready.
-pub fn decide(now: &Agreed, change: &Change, members: &MemberKeyStates, force: bool) -> Result<Outcome, Refusal> {
+pub fn decide(
+    now: &Agreed,
+    change: &KeyringChange,
+    members: &MemberKeyStates,
+    force: bool,
+) -> Result<KeyringDecision, KeyringRefusal> {
     let key = change.key();
     let known = now.ring.contains(key);
-    let settled = Outcome { next: None, warnings: Vec::new() };
+    let settled = KeyringDecision { next: None, warnings: Vec::new() };
     match change {
-        Change::Install(_) if known => Ok(settled),
-        Change::Install(new) => {
+        KeyringChange::Install(_) if known => Ok(settled),
+        KeyringChange::Install(new) => {
             let keys = now.ring.keys().cloned().chain([new.clone()]);
-            let ring = Ring::new(keys).map_err(|_| Refusal::Full)?;
-            Ok(Outcome { next: Some(now.next(ring, None)), warnings: old_agents(members) })
+            let ring = Ring::new(keys).map_err(|_| KeyringRefusal::Full)?;
+            Ok(KeyringDecision { next: Some(now.next(ring, None)), warnings: old_agents(members) })
         }
-        Change::Use(_) | Change::Remove(_) if !known => {
+        KeyringChange::Use(_) | KeyringChange::Remove(_) if !known => {
             // To remove a removed key again is no mistake, but to use it is one.
-            let is_removed = matches!(change, Change::Remove(_)) && now.removed.contains(&key);
-            if is_removed { Ok(settled) } else { Err(Refusal::Unknown(key.to_string())) }
+            let is_removed = matches!(change, KeyringChange::Remove(_)) && now.removed.contains(&key);
+            if is_removed { Ok(settled) } else { Err(KeyringRefusal::Unknown(key.to_string())) }
         }
-        Change::Use(_) if now.ring.primary() == key => Ok(settled),
-        Change::Use(_) => {
+        KeyringChange::Use(_) if now.ring.primary() == key => Ok(settled),
+        KeyringChange::Use(_) => {
             let what = "not every available member has the key yet";
             let then = "Try again in a moment, or use -force: such a member continues with the old key as long as that \
                         is in the ring";
-            let lacking = |report: &Report| (!report.has(key)).then(|| "does not have it".to_owned());
+            let lacking = |report: &KeyringReport| (!report.has(key)).then(|| "does not have it".to_owned());
             let mut warnings = ready(members, force, what, then, lacking)?;
             let comes_back = "is away: it can come back with the old key as long as that is in the ring";
             warnings.extend(away(members).map(|id| format!("{id} {comes_back}")));
             let first = now.ring.key(key).cloned();
             let rest = now.ring.fingerprints().zip(now.ring.keys()).filter(|(print, _)| *print != key);
             let keys = first.into_iter().chain(rest.map(|(_, other)| other.clone()));
-            let ring = Ring::new(keys).map_err(|_| Refusal::Full)?;
-            Ok(Outcome { next: Some(now.next(ring, None)), warnings })
+            let ring = Ring::new(keys).map_err(|_| KeyringRefusal::Full)?;
+            Ok(KeyringDecision { next: Some(now.next(ring, None)), warnings })
         }
-        Change::Remove(_) if now.ring.primary() == key => Err(Refusal::Primary(key)),
-        Change::Remove(_) => {
+        KeyringChange::Remove(_) if now.ring.primary() == key => Err(KeyringRefusal::Primary(key)),
+        KeyringChange::Remove(_) => {
             let what = "not every available member encrypts with another key yet";
             let then =
                 "Try again in a moment, or use -force: such a member is cut off until its file has a key of the ring";
-            let clinging = |report: &Report| {
+            let clinging = |report: &KeyringReport| {
                 let lacks = !report.has(now.ring.primary());
                 (report.seals_with(key) || lacks).then(|| "still encrypts with this one".to_owned())
             };
@@ -144,8 +149,8 @@ pub fn decide(now: &Agreed, change: &Change, members: &MemberKeyStates, force: b
                            encrypt_file has the current key";
             warnings.extend(away(members).map(|id| format!("{id} {cut_off}")));
             let rest = now.ring.fingerprints().zip(now.ring.keys()).filter(|(print, _)| *print != key);
-            let ring = Ring::new(rest.map(|(_, other)| other.clone())).map_err(|_| Refusal::Primary(key))?;
-            Ok(Outcome { next: Some(now.next(ring, Some(key))), warnings })
+            let ring = Ring::new(rest.map(|(_, other)| other.clone())).map_err(|_| KeyringRefusal::Primary(key))?;
+            Ok(KeyringDecision { next: Some(now.next(ring, Some(key))), warnings })
         }
     }
 }
@@ -156,15 +161,15 @@ fn ready(
     force: bool,
     what: &'static str,
     then: &'static str,
-    fault: impl Fn(&Report) -> Option<String>,
-) -> Result<Vec<String>, Refusal> {
+    fault: impl Fn(&KeyringReport) -> Option<String>,
+) -> Result<Vec<String>, KeyringRefusal> {
     let unready = members.iter().filter_map(|(id, standing)| match standing {
         MemberKeyState::Reported(report) => fault(report).map(|why| format!("{id} {why}")),
         MemberKeyState::Silent(why) => Some(format!("{id} does not report its keys ({why})")),
         MemberKeyState::Away => None,
     });
     let who: Vec<String> = unready.collect();
-    if who.is_empty() || force { Ok(who) } else { Err(Refusal::NotReady { what, who, then }) }
+    if who.is_empty() || force { Ok(who) } else { Err(KeyringRefusal::NotReady { what, who, then }) }
 }
 
 fn away(members: &MemberKeyStates) -> impl Iterator<Item = &MemberId> {

@@ -2,7 +2,7 @@
 
 use quorate_proto::seal::{Fingerprint, Key, RING_MAX, Ring};
 
-use super::{Agreed, FirstSeen, Report};
+use super::{Agreed, FirstSeen, KeyringReport};
 
 /// The keys with which this agent encrypts and decrypts its traffic.
 #[derive(Debug, Clone)]
@@ -95,7 +95,7 @@ impl OwnKeys {
     }
 
     /// A report for people and other agents.
-    pub fn report(&self) -> Report {
-        Report::new(self.agreed.as_ref().map_or(0, |agreed| agreed.revision), &self.ring)
+    pub fn report(&self) -> KeyringReport {
+        KeyringReport::new(self.agreed.as_ref().map_or(0, |agreed| agreed.revision), &self.ring)
     }
 }

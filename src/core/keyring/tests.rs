@@ -29,14 +29,14 @@ fn id(n: usize) -> MemberId {
 }
 
 fn told(keys: &[u8]) -> MemberKeyState {
-    MemberKeyState::Reported(Report::new(1, &ring(keys)))
+    MemberKeyState::Reported(KeyringReport::new(1, &ring(keys)))
 }
 
 fn members(all: &[MemberKeyState]) -> MemberKeyStates {
     all.iter().cloned().enumerate().map(|(n, standing)| (id(n), standing)).collect()
 }
 
-fn keys_after(now: &Agreed, change: &Change, all: &[MemberKeyState], force: bool) -> Option<Vec<Fingerprint>> {
+fn keys_after(now: &Agreed, change: &KeyringChange, all: &[MemberKeyState], force: bool) -> Option<Vec<Fingerprint>> {
     let outcome = decide(now, change, &members(all), force).unwrap();
     outcome.next.map(|next| next.ring.fingerprints().collect())
 }
@@ -78,19 +78,19 @@ fn a_removed_key_of_the_configuration_stays_removed_after_any_number_of_rotation
 fn a_rotation_goes_through_its_three_steps() {
     let now = agreed(0, &[1], &[]);
     let old = [told(&[1]), told(&[1])];
-    assert_eq!(keys_after(&now, &Change::Install(key(2)), &old, false), Some(vec![print(1), print(2)]));
+    assert_eq!(keys_after(&now, &KeyringChange::Install(key(2)), &old, false), Some(vec![print(1), print(2)]));
     let now = agreed(1, &[1, 2], &[]);
     let both = [told(&[1, 2]), told(&[1, 2])];
-    assert_eq!(keys_after(&now, &Change::Use(print(2)), &both, false), Some(vec![print(2), print(1)]));
+    assert_eq!(keys_after(&now, &KeyringChange::Use(print(2)), &both, false), Some(vec![print(2), print(1)]));
     let now = agreed(2, &[2, 1], &[]);
     let new = [told(&[2, 1]), told(&[2, 1])];
-    let outcome = decide(&now, &Change::Remove(print(1)), &members(&new), false).unwrap();
+    let outcome = decide(&now, &KeyringChange::Remove(print(1)), &members(&new), false).unwrap();
     assert_eq!(outcome.next, Some(agreed(3, &[2], &[1])));
     // It is no mistake to ask for a change that is already made.
     for (now, change) in [
-        (agreed(1, &[1, 2], &[]), Change::Install(key(2))),
-        (agreed(2, &[2, 1], &[]), Change::Use(print(2))),
-        (agreed(3, &[2], &[1]), Change::Remove(print(1))),
+        (agreed(1, &[1, 2], &[]), KeyringChange::Install(key(2))),
+        (agreed(2, &[2, 1], &[]), KeyringChange::Use(print(2))),
+        (agreed(3, &[2], &[1]), KeyringChange::Remove(print(1))),
     ] {
         assert_eq!(keys_after(&now, &change, &[], false), None);
     }
@@ -99,7 +99,7 @@ fn a_rotation_goes_through_its_three_steps() {
 #[test]
 fn a_key_is_used_only_when_all_present_members_have_it() {
     let now = agreed(1, &[1, 2], &[]);
-    let wants = Change::Use(print(2));
+    let wants = KeyringChange::Use(print(2));
     for lacking in [told(&[1]), MemberKeyState::Silent("old".to_owned())] {
         let all = [told(&[1, 2]), lacking];
         let why = decide(&now, &wants, &members(&all), false).unwrap_err();
@@ -113,13 +113,16 @@ fn a_key_is_used_only_when_all_present_members_have_it() {
 #[test]
 fn a_key_is_removed_only_when_no_present_member_seals_with_it() {
     let now = agreed(2, &[2, 1], &[]);
-    let wants = Change::Remove(print(1));
+    let wants = KeyringChange::Remove(print(1));
     let why = decide(&now, &wants, &members(&[told(&[2, 1]), told(&[1, 2])]), false).unwrap_err();
     assert!(why.to_string().contains("a1 still encrypts"), "{why}");
-    assert_eq!(decide(&now, &Change::Remove(print(2)), &members(&[]), true), Err(Refusal::Primary(print(2))));
     assert_eq!(
-        decide(&now, &Change::Remove(print(3)), &members(&[]), true),
-        Err(Refusal::Unknown(print(3).to_string()))
+        decide(&now, &KeyringChange::Remove(print(2)), &members(&[]), true),
+        Err(KeyringRefusal::Primary(print(2)))
+    );
+    assert_eq!(
+        decide(&now, &KeyringChange::Remove(print(3)), &members(&[]), true),
+        Err(KeyringRefusal::Unknown(print(3).to_string()))
     );
     let outcome = decide(&now, &wants, &members(&[told(&[2, 1]), MemberKeyState::Away]), false).unwrap();
     assert!(outcome.warnings[0].contains("a1 is away") && outcome.warnings[0].contains("encrypt_file"));
@@ -128,7 +131,7 @@ fn a_key_is_removed_only_when_no_present_member_seals_with_it() {
 #[test]
 fn a_ring_holds_eight_keys() {
     let now = agreed(1, &[1, 2, 3, 4, 5, 6, 7, 8], &[]);
-    assert_eq!(decide(&now, &Change::Install(key(9)), &members(&[]), true), Err(Refusal::Full));
+    assert_eq!(decide(&now, &KeyringChange::Install(key(9)), &members(&[]), true), Err(KeyringRefusal::Full));
 }
 
 #[test]
@@ -137,8 +140,8 @@ fn a_key_is_found_by_the_beginning_of_its_fingerprint() {
     let text = print(2).to_string();
     assert_eq!(find(&ring, &text), Ok(print(2)));
     assert_eq!(find(&ring, &format!(" {} ", text[..6].to_uppercase())), Ok(print(2)));
-    assert_eq!(find(&ring, &text[..3]), Err(Refusal::Unknown(text[..3].to_owned())));
-    assert!(matches!(find(&ring, "zzzz"), Err(Refusal::Unknown(_))));
+    assert_eq!(find(&ring, &text[..3]), Err(KeyringRefusal::Unknown(text[..3].to_owned())));
+    assert!(matches!(find(&ring, "zzzz"), Err(KeyringRefusal::Unknown(_))));
 }
 
 #[test]
@@ -174,7 +177,7 @@ fn a_file_with_nothing_but_new_keys_counts_until_something_else_is_agreed() {
     // The next change starts from this key.
     let base = own.base(Some(agreed(5, &[2, 1], &[])));
     assert_eq!(base, agreed(5, &[7], &[2, 1]));
-    let next = decide(&base, &Change::Install(key(8)), &members(&[]), false).unwrap().next.unwrap();
+    let next = decide(&base, &KeyringChange::Install(key(8)), &members(&[]), false).unwrap().next.unwrap();
     assert_eq!((next.revision, next.ring.clone()), (6, ring(&[7, 8])));
     assert!(own.apply(next.clone()));
     assert_eq!(own.base(Some(next.clone())), next);
@@ -304,12 +307,14 @@ impl World {
         };
         let kind = self.rng.random_range(0..3_usize);
         let change = match kind {
-            0 => Change::Install(key(self.next_key)),
-            1 => Change::Use(any),
-            _ if may_remove => Change::Remove(any),
+            0 => KeyringChange::Install(key(self.next_key)),
+            1 => KeyringChange::Use(any),
+            _ if may_remove => KeyringChange::Remove(any),
             _ => return,
         };
-        let Ok(Outcome { next: Some(next), .. }) = decide(&now, &change, &self.key_states(), false) else { return };
+        let Ok(KeyringDecision { next: Some(next), .. }) = decide(&now, &change, &self.key_states(), false) else {
+            return;
+        };
         if kind == 0 {
             self.next_key += 1;
         }

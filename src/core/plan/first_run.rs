@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::{Resource, TerraformPlan};
+use super::{PlannedResource, TerraformPlan};
 
 /// The resources that a plan deletes and does not replace.
 pub fn deleted(plan: &TerraformPlan) -> BTreeSet<&str> {
@@ -22,7 +22,7 @@ pub fn moved<'a>(plan: &'a TerraformPlan, paths: &[(String, String)]) -> BTreeSe
     })
 }
 
-fn addresses(plan: &TerraformPlan, is_wanted: impl Fn(&Resource) -> bool) -> BTreeSet<&str> {
+fn addresses(plan: &TerraformPlan, is_wanted: impl Fn(&PlannedResource) -> bool) -> BTreeSet<&str> {
     plan.managed().filter(|resource| is_wanted(resource)).map(|resource| resource.address.as_str()).collect()
 }
 

@@ -71,14 +71,14 @@ fn a_plan_that_only_changes_the_state_is_counted_and_listed() {
         ResourceChange::moved("a.old", "a.new"),
     ];
     assert_eq!(changes, expected);
-    assert_eq!(Summary::of(&changes).to_string(), "1 moved, 1 imported, 1 forgotten");
+    assert_eq!(ChangeSummary::of(&changes).to_string(), "1 moved, 1 imported, 1 forgotten");
 }
 
 #[test]
 fn a_resource_that_is_moved_and_replaced_counts_for_each() {
     let change = json!({"actions": ["create", "delete"]});
     let plan = json!({"resource_changes": [{"address": "a.b", "previous_address": "a.a", "change": change}]});
-    assert_eq!(Summary::of(&read(&plan).changes()).to_string(), "+1 ~0 -1, 1 moved");
+    assert_eq!(ChangeSummary::of(&read(&plan).changes()).to_string(), "+1 ~0 -1, 1 moved");
 }
 
 #[test]
@@ -109,13 +109,16 @@ fn a_plan_is_counted_as_terraform_counts_and_its_secrets_are_not_shown() {
     });
     let shown = read(&plan).redacted();
     let changes = json!(shown);
-    assert_eq!(shown.summary(), Summary { add: 2, change: 1, destroy: 1, outputs: 2, ..Summary::default() });
+    assert_eq!(
+        shown.summary(),
+        ChangeSummary { add: 2, change: 1, destroy: 1, outputs: 2, ..ChangeSummary::default() }
+    );
     assert_eq!(shown.summary().to_string(), "+2 ~1 -1");
     let text = changes.to_string();
     assert!(!text.contains("hunter"), "{text}");
     let first = &changes["resource_changes"][0];
     assert_eq!(first["change"]["after"], json!({"password": HIDDEN, "list": ["plain", {"key": HIDDEN}], "size": 3}));
     assert_eq!(changes["resource_changes"].as_array().map(Vec::len), Some(3));
-    assert_eq!(Summary { outputs: 1, ..Summary::default() }.to_string(), "+0 ~0 -0, 1 output");
+    assert_eq!(ChangeSummary { outputs: 1, ..ChangeSummary::default() }.to_string(), "+0 ~0 -0, 1 output");
     assert!(TerraformPlan::from_json("Error: no").is_err());
 }

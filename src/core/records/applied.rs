@@ -19,7 +19,7 @@ use super::{
     APPLIED, BASELINE, INPUT_HASHES, LAST_APPLY, LastApply, PROGRESS, SEEN, SYNC, SyncRecord, Undecodable, Values,
 };
 use crate::cluster::{ClusterVersion, Feature};
-use crate::rollout::Progress;
+use crate::rollout::ChainProgress;
 use crate::task::{SavedHistory, SeenByQuery, TaskName};
 
 /// The largest value with whole instances. A write that the cluster refuses would stop all later ones.
@@ -78,7 +78,7 @@ pub(crate) fn read_sync(
 }
 
 /// The progress of each task in a chain.
-pub(crate) fn read_progress(values: &Values, undecodable: &mut Undecodable) -> BTreeMap<TaskName, Progress> {
+pub(crate) fn read_progress(values: &Values, undecodable: &mut Undecodable) -> BTreeMap<TaskName, ChainProgress> {
     PROGRESS.decode_all(values, undecodable)
 }
 
@@ -131,7 +131,7 @@ pub(crate) fn forget_whole_inputs(task: &str, version: &ClusterVersion) -> Optio
 }
 
 /// The write of a task's progress in its chain, without the instances if they are too many. `None`: it has left the chain.
-pub(crate) fn progress(task: &str, progress: Option<&Progress>) -> Entry {
+pub(crate) fn progress(task: &str, progress: Option<&ChainProgress>) -> Entry {
     let Some(progress) = progress else { return PROGRESS.delete(task) };
     let whole = PROGRESS.put(task, progress);
     if fits(&whole) { whole } else { PROGRESS.put(task, &progress.without_instances()) }

@@ -29,14 +29,14 @@ const OLDER_NAMES_MAX: usize = 200;
 
 /// The value of `history/<task>`. It is written from references.
 #[derive(Serialize, Deserialize)]
-struct Newest<Event> {
-    history: Summary,
+struct HistoryHead<Event> {
+    history: HistorySummary,
     events: Vec<Event>,
 }
 
 /// What `history/<task>` has besides events.
 #[derive(Serialize, Deserialize)]
-struct Summary {
+struct HistorySummary {
     count: u64,
     #[serde(default, skip_serializing_if = "is_default")]
     last_success: Option<Fingerprint>,
@@ -84,13 +84,13 @@ pub fn entries(task: &str, kept: &SavedHistory, written: &mut Written, version: 
 fn events(task: &str, kept: &SavedHistory, stored: u64) -> Vec<Entry> {
     let older = kept.count.saturating_sub(1) / NEWEST_MAX * NEWEST_MAX;
     let recent = usize::try_from(kept.count - older).unwrap_or(1);
-    let history = Summary {
+    let history = HistorySummary {
         count: kept.count,
         last_success: kept.last_success.fingerprint,
         drift: kept.drift.clone(),
         unknown: kept.unknown.clone(),
     };
-    let newest = Newest { history, events: kept.events.iter().take(recent).collect() };
+    let newest = HistoryHead { history, events: kept.events.iter().take(recent).collect() };
     let mut entries = vec![Entry::new(HISTORY.key(task), Some(json::encode(&newest)))];
     if older > 0 && stored <= older {
         let mut events: Vec<RunEvent> = kept.events.iter().skip(recent).cloned().collect();
@@ -116,7 +116,7 @@ pub fn read(
     let mut histories = BTreeMap::new();
     let mut written = BTreeMap::new();
     for (task, value) in HISTORY.each(values) {
-        let kept = if let Some(Newest { history, events }) = json::decode::<Newest<RunEvent>>(value) {
+        let kept = if let Some(HistoryHead { history, events }) = json::decode::<HistoryHead<RunEvent>>(value) {
             written.insert(task.into(), Written::Events(history.count));
             let older = if history.count > NEWEST_MAX { older.remove(task).unwrap_or_default() } else { Vec::new() };
             // The registers are read one after the other, so these events may have joined the older ones meanwhile.

@@ -1,6 +1,6 @@
 //! The stored form of plans that wait for a person.
 //!
-//! A reviewed run ([`crate::definition::spec::Review`]) that stops at its plan stores it in `plan/<task>`: Terraform's file,
+//! A reviewed run ([`crate::definition::spec::ReviewSettings`]) that stops at its plan stores it in `plan/<task>`: Terraform's file,
 //! its text, and a summary of the changes. `approval/<task>` has the decision and who made it. The next run applies an
 //! approved plan; then its registers are deleted. A new plan replaces the old one, whatever was decided about that.
 
@@ -14,20 +14,20 @@ use tracing::warn;
 
 use super::{APPROVAL, PLAN, PLAN_BASIS, Values};
 use crate::definition::Fingerprint;
-use crate::definition::review::Review;
+use crate::definition::review::ReviewSettings;
 use crate::parts::{Manifest, PartSet};
 use crate::plan::TerraformPlan;
+pub use crate::task::resource_changes::ChangeSummary;
 use crate::task::resource_changes::ResourceChange;
-pub use crate::task::resource_changes::Summary;
 use crate::task::{Obstacle, ObstacleKind, RunId, TaskName};
 
-/// A run gets this as [`Record::fingerprint`] of an approved plan whose [`Basis`] has changed. It fits no inputs.
+/// A run gets this as [`PlanRecord::fingerprint`] of an approved plan whose [`PlanBasis`] has changed. It fits no inputs.
 pub const OUTDATED: Fingerprint = [0; 32];
 
 /// A plan in its stored form.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[bincode(crate = "quorate_proto::bincode_derive")]
-pub struct Record {
+pub struct PlanRecord {
     /// The run that made the plan. It is the id of the plan.
     pub run: RunId,
     /// The agent that made it.
@@ -38,7 +38,7 @@ pub struct Record {
     pub made: i64,
     /// The trigger of the run.
     pub trigger: String,
-    /// [`Summary`]: add, change, destroy, outputs.
+    /// [`ChangeSummary`]: add, change, destroy, outputs.
     pub counts: [u64; 4],
     /// The fingerprint of its inputs, if known.
     pub fingerprint: Option<Fingerprint>,
@@ -50,11 +50,11 @@ pub struct Record {
     pub file: Vec<u8>,
 }
 
-impl Record {
+impl PlanRecord {
     /// What it changes. Moves, imports and forgotten resources are only in `changes`.
-    pub fn summary(&self) -> Summary {
+    pub fn summary(&self) -> ChangeSummary {
         let [add, change, destroy, outputs] = self.counts;
-        Summary { add, change, destroy, outputs, ..Summary::of(&self.resources()) }
+        ChangeSummary { add, change, destroy, outputs, ..ChangeSummary::of(&self.resources()) }
     }
 
     /// What the plan does to each resource.
@@ -68,7 +68,7 @@ impl Record {
     }
 
     /// The plan without its contents. A decision about another plan does not count.
-    pub fn shown(&self, decision: Option<Decision>) -> PlanView {
+    pub fn shown(&self, decision: Option<ApprovalDecision>) -> PlanView {
         let id = self.run;
         PlanView {
             id,
@@ -84,7 +84,7 @@ impl Record {
 
 /// The decision about a plan, in the stored form.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Decision {
+pub struct ApprovalDecision {
     /// The id of the plan.
     pub plan: RunId,
     /// True: approved; false: rejected.
@@ -97,11 +97,11 @@ pub struct Decision {
 
 /// What the leader knows about the making of a plan, in the stored form.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Basis {
+pub struct PlanBasis {
     /// The id of the plan. An older leader replaces a plan and leaves this record.
     pub plan: RunId,
     /// The review that it has passed.
-    pub review: Review,
+    pub review: ReviewSettings,
     /// [`Inputs::hash`](crate::task::Inputs::hash) of its run, if that is known.
     pub inputs: Option<Fingerprint>,
     /// [`Inputs::data_hash`](crate::task::Inputs::data_hash) of its run, if that is known.
@@ -128,14 +128,14 @@ pub struct PlanView {
     /// The trigger of that run.
     pub trigger: String,
     /// A summary of its changes.
-    pub summary: Summary,
+    pub summary: ChangeSummary,
     /// The decision; `None`: it still waits.
-    pub decision: Option<Decision>,
+    pub decision: Option<ApprovalDecision>,
 }
 
 impl PlanView {
     /// What it is to its task, unless it is approved.
-    pub fn obstacle(&self, task: &str, basis: Option<&Basis>) -> Option<Obstacle> {
+    pub fn obstacle(&self, task: &str, basis: Option<&PlanBasis>) -> Option<Obstacle> {
         let summary = self.summary;
         // Only the check of a first run lets a plan wait that needs no approval.
         let is_of_first_run = basis.is_some_and(|it| it.plan == self.id && !it.review.approval.holds(summary.destroy));
@@ -154,8 +154,8 @@ impl PlanView {
                     format!("a plan ({summary}) waits for approval"),
                 ))
             }
-            Some(Decision { approved: true, .. }) => None,
-            Some(Decision { by, .. }) => {
+            Some(ApprovalDecision { approved: true, .. }) => None,
+            Some(ApprovalDecision { by, .. }) => {
                 Some(ObstacleKind::Rejected.by_person(
                     format!("quorate task run {task}"),
                     format!("the plan ({summary}) was rejected by {by}"),
@@ -182,7 +182,7 @@ pub struct PlanDetail {
 }
 
 /// The entries that store a new plan. It has no decision yet.
-pub fn keep(task: &str, record: &Record) -> Vec<Entry> {
+pub fn keep(task: &str, record: &PlanRecord) -> Vec<Entry> {
     [PLAN.put(task, record), APPROVAL.delete(task)]
         .into_iter()
         .chain(record.parts().map(|parts| parts.keep()))
@@ -196,7 +196,7 @@ pub fn forget(task: &str) -> Vec<Entry> {
 
 /// All plans among these values, by task.
 pub fn all(values: &Values) -> BTreeMap<TaskName, PlanView> {
-    let mut decisions: BTreeMap<&str, Option<Decision>> = APPROVAL.each(values).collect();
+    let mut decisions: BTreeMap<&str, Option<ApprovalDecision>> = APPROVAL.each(values).collect();
     let mut plans = BTreeMap::new();
     for (task, record) in PLAN.each(values) {
         let decision = decisions.remove(task);
@@ -214,8 +214,8 @@ pub fn all(values: &Values) -> BTreeMap<TaskName, PlanView> {
 
 /// A plan for tests.
 #[cfg(any(test, feature = "testing"))]
-pub fn sample(run: u128) -> Record {
-    Record {
+pub fn sample(run: u128) -> PlanRecord {
+    PlanRecord {
         run: RunId::from_u128(run),
         agent: "a1".to_owned(),
         epoch: 7,
@@ -241,7 +241,7 @@ mod tests {
         assert_eq!(PLAN.decode(entries[0].value.as_ref().unwrap()), Some(record.clone()));
         assert_eq!((PLAN.decode(b"odd"), APPROVAL.decode(b"odd")), (None, None));
         let decision =
-            |plan: u128| Decision { plan: RunId::from_u128(plan), approved: true, by: "b".to_owned(), at: 9 };
+            |plan: u128| ApprovalDecision { plan: RunId::from_u128(plan), approved: true, by: "b".to_owned(), at: 9 };
         let kept = APPROVAL.put("web", &decision(1));
         let read = APPROVAL.decode(kept.value.as_ref().unwrap());
         assert_eq!(record.shown(read).decision, Some(decision(1)));

@@ -11,7 +11,7 @@ use crate::extensible::{UnknownFields, is_default};
 use crate::task::report::RunResult;
 use crate::task::stale_runs::StaleRuns;
 use crate::task::sync::{SyncState, Timestamp, Warning};
-use crate::task::{Desired, Difference, RevisionKey, RunId, SavedHistory};
+use crate::task::{Desired, RevisionKey, RunId, SavedHistory, SyncDifference};
 
 /// The stored form. Fields without a comment are those of [`SyncState`].
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -99,7 +99,7 @@ impl SyncRecord {
             chain_instances: success.chain_instances,
             tick: None,
         });
-        let difference = if self.needs_run { Difference::Unknown } else { Difference::Inputs };
+        let difference = if self.needs_run { SyncDifference::Unknown } else { SyncDifference::Inputs };
         history.attempts.includes_manual_edit = self.is_state_edited;
         history.attempts.stale = self.stale;
         history.sync = SyncState {

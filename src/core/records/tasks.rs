@@ -9,7 +9,7 @@ use super::legacy;
 pub use super::legacy::tasks::{DefinitionMatch, PartialTask};
 use super::{REPORTERS, REVISION_CONTENT, Register, TASK, TASK_REVISION, Undecodable, Values, joined};
 use crate::revision::Digest;
-use crate::roster::{Comparison, Offers, Record, Reporters, Roster, Task, TaskRevision, TasksByName};
+use crate::roster::{FilesComparison, Offers, Reporters, Roster, Task, TaskRecord, TaskRevision, TasksByName};
 use crate::task::TaskName;
 
 /// What [`StoredTasks::read`] needs.
@@ -67,7 +67,7 @@ impl StoredTasks {
         self.reporters = Reporters::default();
     }
 
-    /// [`Record::due_since`] of each task.
+    /// [`TaskRecord::due_since`] of each task.
     pub fn due_since(&self) -> impl Iterator<Item = (TaskName, Option<i64>)> {
         let partial = self.partial.iter().filter_map(|(name, task)| Some((name, task.record.as_ref()?)));
         let whole = self.whole.iter().map(|(name, task)| (name, &task.record));
@@ -82,7 +82,7 @@ impl StoredTasks {
 
     /// [`Roster::compare_files`] for a follower's [`Self::roster`]. That has completed the partial tasks with the follower's
     /// own files, so these are compared with their stored hashes.
-    pub fn compare_files(&self, roster: &Roster, me: &str) -> Comparison {
+    pub fn compare_files(&self, roster: &Roster, me: &str) -> FilesComparison {
         let mut comparison = roster.compare_files(me);
         for (name, task) in &self.partial {
             comparison.definitions.remove(name);
@@ -94,7 +94,7 @@ impl StoredTasks {
 }
 
 /// Revisions and layers belong to the identity of a task, not to its name.
-fn prefix(name: &str, record: &Record) -> String {
+fn prefix(name: &str, record: &TaskRecord) -> String {
     format!("{name}/{}", record.id)
 }
 

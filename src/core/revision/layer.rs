@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{Content, ModuleSnapshot};
+use super::{ModuleSnapshot, RevisionContent};
 use crate::ids::TaskName;
 
 /// One stored set of the files of a module.
@@ -17,7 +17,7 @@ pub struct Layer {
     pub key: String,
     /// Its content, until it is stored.
     #[serde(skip)]
-    pub unstored: Option<Arc<Content>>,
+    pub unstored: Option<Arc<RevisionContent>>,
     /// It has only the local packages of a draft.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_local: bool,
@@ -28,18 +28,21 @@ pub struct Layer {
 
 impl Layer {
     /// A layer that is not stored yet. It has no variables, so revisions that differ only in those share it.
-    pub fn new(content: Content) -> Self {
-        let Content { manifest, lock, packages, .. } = content;
-        Self { unstored: Some(Arc::new(Content { manifest, lock, packages, ..Content::default() })), ..Self::default() }
+    pub fn new(content: RevisionContent) -> Self {
+        let RevisionContent { manifest, lock, packages, .. } = content;
+        Self {
+            unstored: Some(Arc::new(RevisionContent { manifest, lock, packages, ..RevisionContent::default() })),
+            ..Self::default()
+        }
     }
 
     /// The content of a task's module. Later layers replace what earlier ones have.
     pub fn stack<'a>(
-        layers: impl Iterator<Item = (&'a Self, Content)>,
+        layers: impl Iterator<Item = (&'a Self, RevisionContent)>,
         task: &str,
         module: &ModuleSnapshot,
-    ) -> Content {
-        let mut all = Content::default();
+    ) -> RevisionContent {
+        let mut all = RevisionContent::default();
         for (layer, mut content) in layers {
             if let Some(former) = &layer.moved_from {
                 let renamed =

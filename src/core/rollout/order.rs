@@ -20,17 +20,17 @@ use quorate_proto::Epoch;
 
 pub use self::choice::HeldBack;
 use self::choice::{Choice, Chooser};
-use self::place::{Place, places};
+use self::place::{ChainPosition, places};
 use super::Outputs;
 use super::instances::{IdSet, InstanceId, Instances};
-use super::progress::{self, Attempt, Basis, Effect, Entry, Progress};
-use crate::definition::{Answer, Data, Instance, Query, TaskSpec};
+use super::progress::{self, ChainAttempt, ChainProgress, Effect, ListedInstance, Provenance};
+use crate::definition::{Data, Instance, Query, QueryAnswer, TaskSpec};
 use crate::extensible::UnknownFields;
 use crate::ids::{RunId, TaskName};
 use crate::rules::Rules;
 
 /// The newest answer to each query.
-type Answers = BTreeMap<Query, Answer>;
+type AnswersByQuery = BTreeMap<Query, QueryAnswer>;
 
 /// The tasks that are in a chain or export outputs, as one leader knows them.
 #[derive(Debug, Default)]
@@ -53,8 +53,8 @@ pub struct Order {
 /// One task.
 #[derive(Debug, Default)]
 struct Link {
-    place: Place,
-    progress: Progress,
+    place: ChainPosition,
+    progress: ChainProgress,
     /// Those of `progress`.
     certain: IdSet,
     possible: IdSet,
@@ -64,14 +64,14 @@ struct Link {
     /// The successes of earlier tasks that have triggered it.
     announced: BTreeMap<TaskName, RunId>,
     /// Of the attempts that this leader has begun: the present one, the last that has ended, and the last success.
-    running: Option<Taken>,
-    ended: Option<Taken>,
-    succeeded: Option<Taken>,
+    running: Option<InputTimes>,
+    ended: Option<InputTimes>,
+    succeeded: Option<InputTimes>,
 }
 
 /// When an attempt got its inputs, and how current they were.
 #[derive(Debug, Clone, Copy)]
-struct Taken {
+struct InputTimes {
     at: Duration,
     /// The time of the oldest change of the source that was held back.
     lags_since: Option<Duration>,
@@ -79,7 +79,7 @@ struct Taken {
 
 /// The inputs of a task were chosen again.
 #[derive(Debug, Default)]
-pub struct Changed {
+pub struct ChangedInputs {
     /// The task.
     pub task: TaskName,
     /// The queries for which it gets another answer than before.
@@ -94,12 +94,12 @@ pub struct Changed {
 
 impl Order {
     /// What the leader of `epoch` finds. Records from before the epoch `restored` are those of a snapshot.
-    pub fn new(stored: BTreeMap<TaskName, Progress>, epoch: Epoch, restored: Epoch, rules: Rules) -> Self {
-        let link = |(task, progress): (TaskName, Progress)| {
+    pub fn new(stored: BTreeMap<TaskName, ChainProgress>, epoch: Epoch, restored: Epoch, rules: Rules) -> Self {
+        let link = |(task, progress): (TaskName, ChainProgress)| {
             let announced = progress.begun_after().clone();
             let is_restored = progress.epoch < restored.0;
             let mut link = Link { progress, announced, ..Link::default() };
-            link.update(if is_restored { Progress::distrust } else { |_: &mut Progress| () });
+            link.update(if is_restored { ChainProgress::distrust } else { |_: &mut ChainProgress| () });
             (task, link)
         };
         Self { rules, epoch, links: stored.into_iter().map(link).collect(), ..Self::default() }
@@ -148,14 +148,14 @@ impl Order {
     /// An attempt starts with the chosen instances. One that destroys the resources has none.
     pub fn begin(&mut self, task: &TaskName, run: RunId, destroys: bool) {
         let Some(link) = self.links.get_mut(task) else { return };
-        link.running = Some(Taken { at: self.now, lags_since: link.choice.as_ref().and_then(Choice::lags_since) });
+        link.running = Some(InputTimes { at: self.now, lags_since: link.choice.as_ref().and_then(Choice::lags_since) });
         let link = &self.links[task];
         let instances = match &link.choice {
             Some(choice) if !destroys => choice.listed.clone(),
             _ => Vec::new(),
         };
         let serves = self.successes(&link.place.after);
-        let attempt = Attempt { run, instances, serves, outputs: None, unknown: UnknownFields::default() };
+        let attempt = ChainAttempt { run, instances, serves, outputs: None, unknown: UnknownFields::default() };
         self.update(task, |progress| progress.begin(attempt));
     }
 
@@ -186,11 +186,11 @@ impl Order {
     /// may have applied an instance.
     pub(crate) fn choose<Had: Fn(&Instance) -> bool>(
         &mut self,
-        answers: &Answers,
+        answers: &AnswersByQuery,
         is_failing: &dyn Fn(&Query) -> bool,
         had: impl Fn(&TaskName) -> Option<Had>,
         now: Duration,
-    ) -> Vec<Changed> {
+    ) -> Vec<ChangedInputs> {
         let is_due = |link: &Link| link.choice.as_ref().and_then(|it| it.expires).is_some_and(|at| at <= now);
         self.outdated.extend(self.links.iter().filter(|(_, link)| is_due(link)).map(|(task, _)| task.clone()));
         self.now = now;
@@ -198,7 +198,7 @@ impl Order {
             self.read(answers);
         }
         for task in self.outdated.clone() {
-            let new = self.links.get(&task).filter(|link| link.progress.basis == Basis::New);
+            let new = self.links.get(&task).filter(|link| link.progress.basis == Provenance::New);
             if let Some((present, had)) = new.and_then(|it| it.place.listed(&self.present).zip(had(&task))) {
                 let possible = progress::collect(progress::entries(&present).filter(|it| had(it.instance)));
                 self.update(&task, |progress| progress.join(possible));
@@ -209,7 +209,7 @@ impl Order {
             let chooser =
                 Chooser { links: &self.links, answers, present: &self.present, is_failing, rules: self.rules, now };
             let found = self.links.get(&task).map(|link| (chooser.choose(link), self.successes(&link.place.after)));
-            let mut changed = Changed { task, ..Changed::default() };
+            let mut changed = ChangedInputs { task, ..ChangedInputs::default() };
             if let Some((link, (choice, successes))) = self.links.get_mut(&changed.task).zip(found) {
                 if let Some((choice, before)) = choice.as_ref().zip(link.choice.as_ref()) {
                     (changed.queries, changed.has_other_instances) = choice.differences(before);
@@ -231,14 +231,14 @@ impl Order {
     }
 
     /// The next record to write. Without a value it is deleted.
-    pub fn poll_unsaved(&mut self) -> Option<(TaskName, Option<&Progress>)> {
+    pub fn poll_unsaved(&mut self) -> Option<(TaskName, Option<&ChainProgress>)> {
         let task = self.unsaved.pop_first()?;
         let progress = self.links.get(&task).map(|link| &link.progress);
         Some((task, progress))
     }
 
     /// The answer that a task gets in place of that of the source.
-    pub(crate) fn answer(&self, task: &str, query: &Query) -> Option<&Answer> {
+    pub(crate) fn answer(&self, task: &str, query: &Query) -> Option<&QueryAnswer> {
         self.links.get(task)?.choice.as_ref()?.answers.get(query)
     }
 
@@ -254,9 +254,9 @@ impl Order {
 
     /// The instances that a task may have, and whether it certainly has each with its status. `None`: no success is known.
     pub fn applied(&self, task: &str, is_wanted: impl Fn(&Instance) -> bool) -> Option<Vec<(&Instance, bool)>> {
-        let link = self.links.get(task).filter(|link| link.progress.basis == Basis::Success)?;
+        let link = self.links.get(task).filter(|link| link.progress.basis == Provenance::Success)?;
         let wanted: Vec<_> = link.progress.possible().filter(|it| is_wanted(it.instance)).collect();
-        let is_certain = |entry: &Entry<'_>| {
+        let is_certain = |entry: &ListedInstance<'_>| {
             let mut forms = wanted.iter().filter(|it| it.id == entry.id);
             link.certain.contains(&entry.id) && forms.all(|it| it.instance.status == entry.instance.status)
         };
@@ -300,9 +300,9 @@ impl Order {
     pub fn waits_for(&self, task: &str) -> Option<&TaskName> {
         let link = self.links.get(task).filter(|link| link.is_unknown())?;
         let is_awaited = |name: &&TaskName| match self.links.get(*name).map(|earlier| earlier.progress.basis) {
-            Some(Basis::Success) => false,
-            Some(Basis::Joined | Basis::Restored) => link.place.earlier.contains(*name),
-            Some(Basis::New) | None => true,
+            Some(Provenance::Success) => false,
+            Some(Provenance::Joined | Provenance::Restored) => link.place.earlier.contains(*name),
+            Some(Provenance::New) | None => true,
         };
         link.place.after.union(&link.place.earlier).find(is_awaited)
     }
@@ -328,7 +328,7 @@ impl Order {
 
     /// The tasks of which others need to know more: their outputs, or their instances.
     pub fn unreported(&self) -> BTreeSet<TaskName> {
-        let lacks_instances = |link: &Link| !link.place.later.is_empty() && link.progress.basis != Basis::Success;
+        let lacks_instances = |link: &Link| !link.place.later.is_empty() && link.progress.basis != Provenance::Success;
         let lacking = self.links.iter().filter(|(_, link)| link.lacks_outputs() || lacks_instances(link));
         lacking.filter(|(_, link)| !link.place.dependents.is_empty()).map(|(task, _)| task.clone()).collect()
     }
@@ -351,7 +351,7 @@ impl Order {
     }
 
     /// Brings `present` up to date.
-    fn read(&mut self, answers: &Answers) {
+    fn read(&mut self, answers: &AnswersByQuery) {
         for query in self.links.values().flat_map(|link| &link.place.queries) {
             let Some(Data::Services(list)) = answers.get(query).map(|answer| &*answer.data) else {
                 self.present.remove(query);
@@ -368,7 +368,7 @@ impl Order {
         tasks.iter().filter_map(|task| Some((task.clone(), self.links.get(task)?.progress.success?))).collect()
     }
 
-    fn update(&mut self, task: &TaskName, change: impl FnOnce(&mut Progress)) {
+    fn update(&mut self, task: &TaskName, change: impl FnOnce(&mut ChainProgress)) {
         let Some(link) = self.links.get_mut(task) else { return };
         link.progress.epoch = self.epoch.0;
         link.update(change);
@@ -379,7 +379,7 @@ impl Order {
 }
 
 impl Link {
-    fn update(&mut self, change: impl FnOnce(&mut Progress)) {
+    fn update(&mut self, change: impl FnOnce(&mut ChainProgress)) {
         change(&mut self.progress);
         (self.certain, self.possible) = self.progress.bounds();
     }
@@ -392,11 +392,11 @@ impl Link {
     }
 
     fn may_have(&self, id: InstanceId) -> bool {
-        self.possible.contains(&id) || self.progress.basis == Basis::Restored
+        self.possible.contains(&id) || self.progress.basis == Provenance::Restored
     }
 
     fn is_unknown(&self) -> bool {
-        matches!(self.progress.basis, Basis::New | Basis::Restored)
+        matches!(self.progress.basis, Provenance::New | Provenance::Restored)
     }
 
     fn lacks_outputs(&self) -> bool {

@@ -25,7 +25,7 @@ pub(super) type Listed = Vec<(Query, Instances)>;
 
 /// One instance of a [`Listed`].
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Entry<'a> {
+pub(super) struct ListedInstance<'a> {
     pub(super) query: &'a Query,
     pub(super) id: InstanceId,
     pub(super) instance: &'a Instance,
@@ -34,10 +34,10 @@ pub(super) struct Entry<'a> {
 /// The instances and outputs that one task has applied. The derived form is the plain one of `stored.rs`.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, remote = "Self")]
-pub struct Progress {
+pub struct ChainProgress {
     /// The epoch of the leader that has written it.
     pub(super) epoch: u64,
-    pub(super) basis: Basis,
+    pub(super) basis: Provenance,
     /// Its newest successful apply.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) success: Option<RunId>,
@@ -51,7 +51,7 @@ pub struct Progress {
     possible: Listed,
     /// The attempt whose end is not known.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) attempt: Option<Attempt>,
+    pub(super) attempt: Option<ChainAttempt>,
     #[serde(flatten)]
     unknown: UnknownFields,
 }
@@ -59,7 +59,7 @@ pub struct Progress {
 /// Where the knowledge about the instances of a task comes from.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(super) enum Basis {
+pub(super) enum Provenance {
     /// The task has never succeeded. Its state may have come from elsewhere, with any instances.
     #[default]
     New,
@@ -72,7 +72,7 @@ pub(super) enum Basis {
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(super) struct Attempt {
+pub(super) struct ChainAttempt {
     pub(super) run: RunId,
     pub(super) instances: Listed,
     pub(super) serves: BTreeMap<TaskName, RunId>,
@@ -97,7 +97,7 @@ pub enum Effect {
     None,
 }
 
-impl Progress {
+impl ChainProgress {
     /// The instances that the task certainly has, and those that it may have.
     pub(super) fn bounds(&self) -> (IdSet, IdSet) {
         let mut certain = Arc::clone(&self.certain);
@@ -115,7 +115,7 @@ impl Progress {
     }
 
     /// The instances that it may have, the newest form of each first.
-    pub(super) fn possible(&self) -> impl Iterator<Item = Entry<'_>> {
+    pub(super) fn possible(&self) -> impl Iterator<Item = ListedInstance<'_>> {
         self.attempt.iter().flat_map(|attempt| entries(&attempt.instances)).chain(entries(&self.possible))
     }
 
@@ -132,17 +132,17 @@ impl Progress {
     }
 
     pub(super) fn join(&mut self, present: Listed) {
-        self.basis = Basis::Joined;
+        self.basis = Provenance::Joined;
         self.possible = present;
     }
 
     pub(super) fn distrust(&mut self) {
         self.end(Effect::Partial);
-        self.basis = Basis::Restored;
+        self.basis = Provenance::Restored;
         self.certain = IdSet::default();
     }
 
-    pub(super) fn begin(&mut self, attempt: Attempt) {
+    pub(super) fn begin(&mut self, attempt: ChainAttempt) {
         self.end(Effect::Partial);
         self.attempt = Some(attempt);
     }
@@ -158,7 +158,7 @@ impl Progress {
             self.outputs = attempt.outputs;
         }
         if matches!(effect, Effect::Applied | Effect::Confirmed) {
-            self.basis = Basis::Success;
+            self.basis = Provenance::Success;
             self.certain = ids(&attempt.instances);
             self.possible = attempt.instances;
         }
@@ -170,16 +170,22 @@ impl Progress {
     /// What is stored if the instances do not fit into a register. The next leader then goes on as after a restore.
     #[must_use]
     pub fn without_instances(&self) -> Self {
-        Self { basis: Basis::Restored, certain: IdSet::default(), possible: Vec::new(), attempt: None, ..self.clone() }
+        Self {
+            basis: Provenance::Restored,
+            certain: IdSet::default(),
+            possible: Vec::new(),
+            attempt: None,
+            ..self.clone()
+        }
     }
 }
 
-pub(super) fn entries(listed: &Listed) -> impl Iterator<Item = Entry<'_>> {
-    listed.iter().flat_map(|(query, all)| all.iter().map(move |(id, instance)| Entry { query, id, instance }))
+pub(super) fn entries(listed: &Listed) -> impl Iterator<Item = ListedInstance<'_>> {
+    listed.iter().flat_map(|(query, all)| all.iter().map(move |(id, instance)| ListedInstance { query, id, instance }))
 }
 
 /// Copies the first form of each instance, once for each status that it has had.
-pub(super) fn collect<'a>(entries: impl Iterator<Item = Entry<'a>>) -> Listed {
+pub(super) fn collect<'a>(entries: impl Iterator<Item = ListedInstance<'a>>) -> Listed {
     let mut seen = BTreeSet::new();
     let mut merged = BTreeMap::<&Query, Vec<Instance>>::new();
     for entry in entries.filter(|it| seen.insert((it.id, it.query, &it.instance.status))) {

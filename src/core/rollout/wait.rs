@@ -22,7 +22,7 @@ mod selection;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use self::freshness::Freshness;
+use self::freshness::QueryFreshness;
 pub use self::instance::InstanceName;
 use self::instance::{Departures, Identified};
 pub use self::lookup::Candidates;
@@ -130,7 +130,7 @@ pub struct Facts<'a> {
 
 /// How far one task has come.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Stage {
+pub enum WaitStage {
     /// Its source has not answered since the wait began.
     Reading,
     /// Its source does not list the instance as passing.
@@ -149,9 +149,9 @@ pub enum Stage {
 
 /// The answer to a question.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Status {
+pub struct WaitStatus {
     /// The tasks that the goal concerns, earlier ones first.
-    pub tasks: Vec<(TaskName, Stage)>,
+    pub tasks: Vec<(TaskName, WaitStage)>,
     /// A source or a task has the instance, or had it lately.
     pub is_seen: bool,
     /// Advice about a name that matches nothing.
@@ -167,16 +167,16 @@ pub enum Hint {
     Mistake(Mistake),
 }
 
-impl Status {
+impl WaitStatus {
     /// Whether the caller may go on.
     pub fn is_done(&self) -> bool {
-        self.tasks.iter().all(|(_, stage)| *stage == Stage::Done)
+        self.tasks.iter().all(|(_, stage)| *stage == WaitStage::Done)
     }
 }
 
 /// Where an instance is, with regard to one task.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Location {
+pub struct InstanceLocation {
     /// The task.
     pub task: TaskName,
     /// Whether it has the instance.
@@ -188,14 +188,14 @@ pub struct Location {
 /// The waits that one leader knows.
 #[derive(Debug, Default)]
 pub struct Waits {
-    open: BTreeMap<String, Wait>,
-    freshness: Freshness,
+    open: BTreeMap<String, ActiveWait>,
+    freshness: QueryFreshness,
     departures: Departures,
     pods: PodIndex,
 }
 
 #[derive(Debug)]
-struct Wait {
+struct ActiveWait {
     question: Question,
     last_asked: Duration,
     /// Only answers to requests from this time on count.
@@ -253,7 +253,7 @@ impl Waits {
         tasks: &[Facts<'_>],
         candidates: &Candidates<'_>,
         now: Duration,
-    ) -> Result<Status, WaitError> {
+    ) -> Result<WaitStatus, WaitError> {
         let identified = match name {
             Some(name) => name.identify(tasks, &self.departures, &question.roles)?,
             None => Identified::default(),
@@ -280,9 +280,9 @@ impl Waits {
             } else if self.freshness.require(&task.queries, wait.since, now) {
                 wait.judge(task, self.freshness.last_change(&task.queries), now)
             } else {
-                Some(Stage::Reading)
+                Some(WaitStage::Reading)
             };
-            if stage == Some(Stage::Done) {
+            if stage == Some(WaitStage::Done) {
                 wait.done.entry(task.spec.name.clone()).or_insert(now);
             } else {
                 wait.done.remove(&task.spec.name);
@@ -292,14 +292,14 @@ impl Waits {
 
         let mut hint = None;
         if let Some(name) = name
-            && stages.iter().all(|(_, stage)| *stage != Stage::Reading)
+            && stages.iter().all(|(_, stage)| *stage != WaitStage::Reading)
         {
             name.check_unique(tasks, !is_added, &question.roles)?;
             if !identified.is_seen() {
                 hint = self.check_unmatched(name, question, candidates)?;
             }
         }
-        let status = Status { tasks: stages, is_seen: identified.is_seen() || question.was_seen, hint };
+        let status = WaitStatus { tasks: stages, is_seen: identified.is_seen() || question.was_seen, hint };
         if !status.is_done() {
             self.open.insert(question.id.clone(), wait);
         }
@@ -312,10 +312,10 @@ impl Waits {
         name: &InstanceName,
         tasks: &[Facts<'_>],
         roles: &ScopedRoles,
-    ) -> Result<Vec<Location>, WaitError> {
+    ) -> Result<Vec<InstanceLocation>, WaitError> {
         let identified = name.identify(tasks, &self.departures, roles)?;
         name.check_unique(tasks, true, roles)?;
-        let location = |task: &Facts<'_>| Location {
+        let location = |task: &Facts<'_>| InstanceLocation {
             task: task.spec.name.clone(),
             presence: task.presence,
             is_listed: !task.listed.is_empty(),
@@ -324,13 +324,13 @@ impl Waits {
     }
 
     /// Takes the wait of a question out of the open ones, or begins it.
-    fn resume(&mut self, question: &Question, is_listed: bool, now: Duration) -> Result<Wait, WaitError> {
+    fn resume(&mut self, question: &Question, is_listed: bool, now: Duration) -> Result<ActiveWait, WaitError> {
         self.open.retain(|_, wait| now < wait.last_asked + IDLE_MAX);
         let question = Question { was_seen: false, ..question.clone() };
         match self.open.remove(&question.id) {
-            Some(wait) if wait.question == question => Ok(Wait { last_asked: now, ..wait }),
+            Some(wait) if wait.question == question => Ok(ActiveWait { last_asked: now, ..wait }),
             _ if self.open.len() >= WAITS_MAX => Err(WaitError::TooMany),
-            _ => Ok(Wait {
+            _ => Ok(ActiveWait {
                 question,
                 last_asked: now,
                 since: now,
@@ -342,20 +342,20 @@ impl Waits {
     }
 }
 
-impl Wait {
+impl ActiveWait {
     /// The stage of a task whose answers are fresh, and last `changed` at this time. `None`: the goal does not concern it.
-    fn judge(&mut self, task: &Facts<'_>, changed: Option<Duration>, now: Duration) -> Option<Stage> {
+    fn judge(&mut self, task: &Facts<'_>, changed: Option<Duration>, now: Duration) -> Option<WaitStage> {
         let is_done = match self.question.goal {
             Goal::Applied => self.has_applied(task, changed, now),
             _ if !has_instances(task.spec) => return None,
-            Goal::Added(_) if task.listed.is_empty() => return (!self.was_listed).then_some(Stage::NotListed),
-            Goal::Added(_) if task.listed.iter().any(|it| it.status != PASSING) => return Some(Stage::NotListed),
+            Goal::Added(_) if task.listed.is_empty() => return (!self.was_listed).then_some(WaitStage::NotListed),
+            Goal::Added(_) if task.listed.iter().any(|it| it.status != PASSING) => return Some(WaitStage::NotListed),
             Goal::Added(_) => task.presence == Presence::Present,
-            Goal::Removed(_) if !task.listed.is_empty() => return Some(Stage::StillListed),
+            Goal::Removed(_) if !task.listed.is_empty() => return Some(WaitStage::StillListed),
             Goal::Removed(_) => task.presence == Presence::Absent,
         };
-        let open = if task.lacks_trigger { Stage::Untriggered } else { Stage::Applying };
-        Some(if is_done && !task.is_in_doubt { Stage::Done } else { open })
+        let open = if task.lacks_trigger { WaitStage::Untriggered } else { WaitStage::Applying };
+        Some(if is_done && !task.is_in_doubt { WaitStage::Done } else { open })
     }
 
     /// Whether a task has applied the answers that were the first fresh ones, or newer ones.
@@ -368,10 +368,10 @@ impl Wait {
     }
 
     /// The stage of a task that watches nothing. It must have run after the tasks before it were done.
-    fn judge_follower(&self, task: &Facts<'_>, stages: &[(TaskName, Stage)]) -> Option<Stage> {
+    fn judge_follower(&self, task: &Facts<'_>, stages: &[(TaskName, WaitStage)]) -> Option<WaitStage> {
         let earlier = || stages.iter().filter(|(name, _)| task.spec.run.rollout.after.contains(name));
-        if earlier().any(|(_, stage)| *stage != Stage::Done) {
-            return Some(Stage::Following);
+        if earlier().any(|(_, stage)| *stage != WaitStage::Done) {
+            return Some(WaitStage::Following);
         }
         let due = match earlier().filter_map(|(name, _)| self.done.get(name)).max() {
             Some(due) => *due,
@@ -380,6 +380,6 @@ impl Wait {
         };
         let was_done = self.done.get(&task.spec.name).is_some_and(|at| *at >= due);
         let is_done = was_done || task.is_current || task.inputs_taken_at > Some(due);
-        Some(if is_done && !task.is_in_doubt { Stage::Done } else { Stage::Applying })
+        Some(if is_done && !task.is_in_doubt { WaitStage::Done } else { WaitStage::Applying })
     }
 }

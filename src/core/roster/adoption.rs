@@ -1,6 +1,6 @@
 //! The state machine that decides when config files take effect. `docs/revisions.md` has its rules.
 //!
-//! [`Adoption::handle`] takes an [`Event`] about one task, and [`Subject::decide`] answers with a [`Decision`]. Both only
+//! [`Adoption::handle`] takes an [`Event`] about one task, and [`AdoptionContext::decide`] answers with a [`Decision`]. Both only
 //! read the [`Roster`]; the [`Reconciler`](super::Reconciler) carries the decisions out.
 //!
 //! The state that must survive a failover is the [`Offers`] in each task's record. Only this module can record a
@@ -15,9 +15,9 @@ mod reports;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-pub use self::decision::{Decision, Effect, Ignored};
+pub use self::decision::{AdoptionEffect, Decision, Ignored};
 pub use self::offers::{Agents, Files, Offers, Standing};
-pub use self::reports::{Report, Reporters};
+pub use self::reports::{FilesReport, Reporters};
 use super::task_revision::Differences;
 use super::{Leader, ModuleCopy, Roster, Task, TaskRevision};
 use crate::definition::TaskSpec;
@@ -34,7 +34,7 @@ pub struct Adoption {
 #[derive(Debug)]
 pub(super) enum Event<'a> {
     /// A follower reported its files.
-    Reported(&'a Report, Standing),
+    Reported(&'a FilesReport, Standing),
     /// The leader read its own files.
     LeaderRead(Standing),
     /// The leader hashed its block and module code, which lets a later edit be told from other changes.
@@ -54,7 +54,7 @@ pub(super) enum Event<'a> {
 }
 
 /// One task as the state machine sees it: what is stored, the leader's files, and the agents.
-pub(super) struct Subject<'a> {
+pub(super) struct AdoptionContext<'a> {
     name: &'a TaskName,
     task: Arc<Task>,
     roster: &'a Roster,
@@ -63,8 +63,8 @@ pub(super) struct Subject<'a> {
 
 impl Adoption {
     /// Takes an event, and returns the state to store in the task's record. `None`: the event is no news.
-    pub(super) fn handle(&mut self, event: Event<'_>, subject: &Subject<'_>) -> Option<Offers> {
-        let Subject { name, task, roster, leader } = subject;
+    pub(super) fn handle(&mut self, event: Event<'_>, subject: &AdoptionContext<'_>) -> Option<Offers> {
+        let AdoptionContext { name, task, roster, leader } = subject;
         let agents = &leader.agents;
         let mut offers = task.record.offers.clone();
         match event {
@@ -100,8 +100,8 @@ impl Adoption {
 
     /// Updates the keys, variables and files in which the leader's `files` are outdated. An edit takes an item off the
     /// list. Returns whether edits have emptied it.
-    fn update_outdated(&mut self, files: &Files, subject: &Subject<'_>) -> bool {
-        let Subject { name, task, .. } = subject;
+    fn update_outdated(&mut self, files: &Files, subject: &AdoptionContext<'_>) -> bool {
+        let AdoptionContext { name, task, .. } = subject;
         if task.record.offers.is_counted(files) {
             self.outdated.remove(*name);
             return false;
@@ -153,13 +153,13 @@ impl Adoption {
     }
 }
 
-impl<'a> Subject<'a> {
+impl<'a> AdoptionContext<'a> {
     pub(super) fn new(name: &'a TaskName, roster: &'a Roster, leader: &'a Leader) -> Self {
         Self { name, task: roster.entry(name), roster, leader }
     }
 
     /// The task's files in a report, unless they are already known or the follower must reload first.
-    fn reported_change(&self, report: &Report, standing: Standing) -> Option<Files> {
+    fn reported_change(&self, report: &FilesReport, standing: Standing) -> Option<Files> {
         if report.unloaded.contains(self.name) {
             return None;
         }

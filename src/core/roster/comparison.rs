@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Files, Report, Roster, Task, plain_variables};
+use super::{Files, FilesReport, Roster, Task, plain_variables};
 use crate::definition::TaskSpec;
 use crate::definition::spec::Work;
 use crate::revision::{Digest, Package};
@@ -35,9 +35,9 @@ impl Differs {
 
 /// The result of comparing one agent's files with all stored tasks.
 #[derive(Debug, Clone, Default)]
-pub struct Comparison {
+pub struct FilesComparison {
     /// What a follower tells the leader. The sender adds its data directory and the sequence number.
-    pub report: Report,
+    pub report: FilesReport,
     /// The tasks that the configuration defines differently.
     pub definitions: BTreeMap<TaskName, Differs>,
     /// The tasks whose module, variables or version constraints differ from their revision.
@@ -46,8 +46,8 @@ pub struct Comparison {
 
 impl Roster {
     /// Compares the loaded configuration and the last readings of the modules with the stored tasks. `me`: this agent.
-    pub fn compare_files(&self, me: &str) -> Comparison {
-        let mut report = Report { agent: me.to_owned(), ..Report::default() };
+    pub fn compare_files(&self, me: &str) -> FilesComparison {
+        let mut report = FilesReport { agent: me.to_owned(), ..FilesReport::default() };
         let mut modules = BTreeSet::new();
         for name in self.names() {
             let task = self.entry(&name);
@@ -65,10 +65,10 @@ impl Roster {
                 report.tasks.insert(name, files);
             }
         }
-        Comparison { report, definitions: self.differences(), modules }
+        FilesComparison { report, definitions: self.differences(), modules }
     }
 
-    /// Only [`Comparison::definitions`], which needs no reading of modules.
+    /// Only [`FilesComparison::definitions`], which needs no reading of modules.
     pub fn differences(&self) -> BTreeMap<TaskName, Differs> {
         let mut differences = BTreeMap::new();
         let unstored = Task::default();

@@ -1,14 +1,14 @@
 //! Completes the revision of a task that an earlier release has stored only in part, with what the task last ran with.
 
 use super::adoption::Event;
-use super::{Leader, Offers, Reconciler, Record, Roster, Standing, TaskRevision, plain_variables};
+use super::{Leader, Offers, Reconciler, Roster, Standing, TaskRecord, TaskRevision, plain_variables};
 use crate::definition::TaskSpec;
-use crate::revision::{Content, ModuleSnapshot};
+use crate::revision::{ModuleSnapshot, RevisionContent};
 use crate::task::TaskName;
 
 impl Reconciler<'_> {
     /// Gives a revision without a module the module and the variables that its last run has left on its agent.
-    pub fn adopt_last_module(&mut self, name: &TaskName, module: ModuleSnapshot, content: Content) {
+    pub fn adopt_last_module(&mut self, name: &TaskName, module: ModuleSnapshot, content: RevisionContent) {
         let Some(wanted) = self.roster.revision(name).filter(|wanted| wanted.module.is_none()) else { return };
         let revision = TaskRevision::clone(wanted).with_source_of(&module, Some(&content.variables));
         self.roster.correct_revision(revision.completed(module, content), self.leader);
@@ -61,7 +61,7 @@ impl Roster {
     }
 
     /// Keeps what the former leader has `stored` about its definition, so that the agent that has it can recognise it.
-    pub fn keep_former_origin(&mut self, name: &TaskName, stored: &Record, leader: &Leader) {
+    pub fn keep_former_origin(&mut self, name: &TaskName, stored: &TaskRecord, leader: &Leader) {
         self.edit(name, leader.origin.at, |task| {
             task.record.origin = stored.origin.clone();
             task.record.module.clone_from(&stored.module);

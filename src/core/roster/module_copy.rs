@@ -10,7 +10,7 @@ use std::sync::Arc;
 use super::Task;
 use super::supplied::module_directory;
 use crate::definition::TaskSpec;
-use crate::revision::{Digest, Package, Packed};
+use crate::revision::{Digest, Package, PackedModule};
 use crate::task::TaskName;
 
 /// The hashes of a task's block and variable files, as this agent has loaded them.
@@ -87,7 +87,7 @@ pub struct ModuleCopy {
     /// The code hashes as release 0.4 recorded them, with all backups and dotfiles.
     pub former_code_digests: BTreeMap<String, Digest>,
     /// Their files. A leader reads them if [`Self::differs_from`] says so.
-    pub packed: Option<Arc<Packed>>,
+    pub packed: Option<Arc<PackedModule>>,
     /// The configuration that was loaded when the reading began.
     pub config: Option<LoadedConfig>,
     /// The task's block or variable files have changed on the disk since then, so nothing may use this reading.

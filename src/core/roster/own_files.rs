@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::module_copy::{LoadedConfig, ModuleCopies, ModuleCopy, ToRead};
 use super::supplied::{Machine, module_directory, portable};
 use super::task_revision::PROVIDERS_PART;
-use super::{Files, Origin, SettingDigests, Task};
+use super::{Files, SettingDigests, Task, TaskOrigin};
 use crate::definition::TaskSpec;
 use crate::revision::Digest;
 use crate::task::TaskName;
@@ -99,9 +99,9 @@ impl OwnFiles {
             return self.spec(name);
         }
         match &task.record.origin {
-            Origin::Files { .. } if task.record.deleted => None,
-            Origin::Files { .. } => self.spec(name),
-            Origin::Api { .. } => task.newest().filter(|it| !it.has_sent_module()).map(|it| &it.spec),
+            TaskOrigin::Files { .. } if task.record.deleted => None,
+            TaskOrigin::Files { .. } => self.spec(name),
+            TaskOrigin::Api { .. } => task.newest().filter(|it| !it.has_sent_module()).map(|it| &it.spec),
         }
     }
 

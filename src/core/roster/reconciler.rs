@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use tracing::warn;
 
-use super::adoption::{Event, Subject};
+use super::adoption::{AdoptionContext, Event};
 use super::submissions::Submitted;
 use super::{
-    Adoption, Decision, Effect, Files, Ignored, Leader, ModuleCopies, Origin, Report, Roster, RosterError, Secrets,
-    Standing, Submission, Task,
+    Adoption, AdoptionEffect, Decision, Files, FilesReport, Ignored, Leader, ModuleCopies, Roster, RosterError,
+    Secrets, Standing, Submission, Task, TaskOrigin,
 };
 use crate::definition::TaskSpec;
 use crate::task::TaskName;
@@ -28,7 +28,7 @@ impl<'a> Reconciler<'a> {
     }
 
     /// Records the files that a follower has reported, and adopts those that have waited only for this agent.
-    pub fn note_report(&mut self, report: &Report, standing: Standing) {
+    pub fn note_report(&mut self, report: &FilesReport, standing: Standing) {
         let names: BTreeSet<TaskName> = self.roster.tasks.keys().chain(report.tasks.keys()).cloned().collect();
         for name in &names {
             self.note_reported_task(name, report, standing);
@@ -36,7 +36,7 @@ impl<'a> Reconciler<'a> {
     }
 
     /// Does [`Self::note_report`] for one task.
-    pub fn note_reported_task(&mut self, name: &TaskName, report: &Report, standing: Standing) -> Decision {
+    pub fn note_reported_task(&mut self, name: &TaskName, report: &FilesReport, standing: Standing) -> Decision {
         if self.feed(name, Event::Reported(report, standing)) {
             self.settle(name, &report.agent)
         } else {
@@ -145,8 +145,8 @@ impl<'a> Reconciler<'a> {
         self.feed(name, Event::Reset);
     }
 
-    fn subject<'b>(&'b self, name: &'b TaskName) -> Subject<'b> {
-        Subject::new(name, self.roster, self.leader)
+    fn subject<'b>(&'b self, name: &'b TaskName) -> AdoptionContext<'b> {
+        AdoptionContext::new(name, self.roster, self.leader)
     }
 
     /// Gives the state machine an event and stores its next state. Returns whether the event was news.
@@ -156,7 +156,7 @@ impl<'a> Reconciler<'a> {
 
     /// Like [`Self::feed`], with another change of the task in the same edit.
     fn feed_and_edit(&mut self, name: &TaskName, event: Event<'_>, change: impl FnOnce(&mut Task)) -> bool {
-        let Some(offers) = self.adoption.handle(event, &Subject::new(name, self.roster, self.leader)) else {
+        let Some(offers) = self.adoption.handle(event, &AdoptionContext::new(name, self.roster, self.leader)) else {
             return false;
         };
         self.roster.edit(name, self.leader.origin.at, |task| {
@@ -180,21 +180,21 @@ impl<'a> Reconciler<'a> {
     fn apply(&mut self, name: &TaskName, decision: &Decision) {
         let Decision::Adopt(files, effect) = decision.clone() else { return };
         match effect {
-            Effect::Revise { revision, with_definition } => {
+            AdoptionEffect::Revise { revision, with_definition } => {
                 self.roster.add(*revision, self.leader);
                 self.mark_adopted(name, files, with_definition);
             }
-            Effect::Remove => {
+            AdoptionEffect::Remove => {
                 self.feed_and_edit(name, Event::Removed(files), Task::delete);
             }
-            Effect::KeepOverride => {
+            AdoptionEffect::KeepOverride => {
                 self.feed(name, Event::TookEffect(files));
                 self.feed(name, Event::CodeHashed);
             }
         }
     }
 
-    /// Records that the newest revision was made of these files of the leader. `with_definition`: see [`Effect::Revise`].
+    /// Records that the newest revision was made of these files of the leader. `with_definition`: see [`AdoptionEffect::Revise`].
     fn mark_adopted(&mut self, name: &TaskName, mut files: Files, with_definition: bool) {
         let own = if with_definition { self.roster.own.spec(name).cloned() } else { None };
         // The revision keeps the packages that this agent is missing.
@@ -209,7 +209,7 @@ impl<'a> Reconciler<'a> {
                 record.directory = None;
                 let (_, supplied) = Secrets::split(&own);
                 record.secrets.0.retain(|name, _| !supplied.0.contains_key(name));
-            } else if let (Origin::Api { shadow, .. }, None) = (&mut record.origin, definition) {
+            } else if let (TaskOrigin::Api { shadow, .. }, None) = (&mut record.origin, definition) {
                 *shadow = None;
             }
         });

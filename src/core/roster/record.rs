@@ -28,9 +28,9 @@ impl std::fmt::Display for TaskId {
 
 /// The stored record of one task: JSON in the register `task/<name>`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Record {
+pub struct TaskRecord {
     /// The origin of its definition.
-    pub origin: Origin,
+    pub origin: TaskOrigin,
     /// The flag set at run time, if it was.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub enabled: Option<bool>,
@@ -39,13 +39,13 @@ pub struct Record {
     pub enabled_at: Option<i64>,
     /// Its schedule, if it has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub schedule: Option<Schedule>,
+    pub schedule: Option<StoredSchedule>,
     /// The task does not exist. The record stays so that unchanged files do not bring it back.
     #[serde(default)]
     pub deleted: bool,
     /// The last change at run time. Older agents ignore it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub changed: Option<Changed>,
+    pub changed: Option<RuntimeChange>,
     /// The module of a task of the files; empty for a command. Older agents leave it out.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub module: Option<String>,
@@ -75,11 +75,11 @@ pub struct Record {
     pub unknown: UnknownFields,
 }
 
-impl Default for Record {
+impl Default for TaskRecord {
     /// The record of a name without a task.
     fn default() -> Self {
         Self {
-            origin: Origin::Files { hash: Hash::new(), enabled: true },
+            origin: TaskOrigin::Files { hash: Hash::new(), enabled: true },
             enabled: None,
             enabled_at: None,
             schedule: None,
@@ -100,7 +100,7 @@ impl Default for Record {
 
 /// The schedule of a task, and since when the task has it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Schedule {
+pub struct StoredSchedule {
     /// The times.
     pub cron: String,
     /// Their time zone, if one is named.
@@ -110,7 +110,7 @@ pub struct Schedule {
     pub since: i64,
 }
 
-impl Schedule {
+impl StoredSchedule {
     pub(super) fn of(spec: &TaskSpec, at: i64) -> Option<Self> {
         let Condition::Schedule { cron, timezone } = &spec.condition else { return None };
         Some(Self { cron: cron.clone(), timezone: timezone.clone(), since: at })
@@ -119,7 +119,7 @@ impl Schedule {
 
 /// The last change of a task at run time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Changed {
+pub struct RuntimeChange {
     /// `created`, `enabled`, `disabled` or `deleted`.
     pub what: String,
     /// The author of the change.
@@ -131,7 +131,7 @@ pub struct Changed {
 /// The origin of a task's definition.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Origin {
+pub enum TaskOrigin {
     /// The configuration files.
     Files {
         /// The hash of the definition.
@@ -151,12 +151,12 @@ pub enum Origin {
     },
 }
 
-impl Record {
+impl TaskRecord {
     /// The enabled flag that applies.
     pub fn is_enabled(&self) -> bool {
         self.enabled.unwrap_or(match &self.origin {
-            Origin::Files { enabled, .. } => *enabled,
-            Origin::Api { spec, .. } => spec.enabled,
+            TaskOrigin::Files { enabled, .. } => *enabled,
+            TaskOrigin::Api { spec, .. } => spec.enabled,
         })
     }
 
@@ -169,15 +169,15 @@ impl Record {
     /// Records that the task has this definition of the files. If their `enabled` has changed, it replaces the flag that
     /// was set at run time.
     pub(crate) fn follow_files(&mut self, spec: &TaskSpec) {
-        if !matches!(&self.origin, Origin::Files { enabled, .. } if *enabled == spec.enabled) {
+        if !matches!(&self.origin, TaskOrigin::Files { enabled, .. } if *enabled == spec.enabled) {
             self.enabled = None;
             self.enabled_at = None;
             self.schedule = None;
             self.changed = None;
         }
         // Agents of the release that wrote this hash know no other one.
-        if !matches!(&self.origin, Origin::Files { hash, .. } if is_hash_of(hash, spec)) {
-            self.origin = Origin::Files { hash: hash(spec), enabled: spec.enabled };
+        if !matches!(&self.origin, TaskOrigin::Files { hash, .. } if is_hash_of(hash, spec)) {
+            self.origin = TaskOrigin::Files { hash: hash(spec), enabled: spec.enabled };
         }
         self.module = Some(spec.module().unwrap_or_default().to_owned());
     }
@@ -185,24 +185,24 @@ impl Record {
     /// Records the schedule of this definition with `at` as its start, unless the task has that schedule already.
     pub(super) fn follow_schedule(&mut self, spec: &TaskSpec, at: i64) {
         let since = self.schedule.as_ref().map_or(at, |schedule| schedule.since);
-        if Schedule::of(spec, since) != self.schedule {
-            self.schedule = Schedule::of(spec, at);
+        if StoredSchedule::of(spec, since) != self.schedule {
+            self.schedule = StoredSchedule::of(spec, at);
         }
     }
 
     /// The hash of its definition, if that comes from the files.
     pub(crate) fn files_hash(&self) -> Option<&Hash> {
         match &self.origin {
-            Origin::Files { hash, .. } => Some(hash),
-            Origin::Api { .. } => None,
+            TaskOrigin::Files { hash, .. } => Some(hash),
+            TaskOrigin::Api { .. } => None,
         }
     }
 
     /// Its position among the tasks that the API has created.
     pub(super) fn order(&self) -> Option<u64> {
         match &self.origin {
-            Origin::Api { order, .. } => Some(*order),
-            Origin::Files { .. } => None,
+            TaskOrigin::Api { order, .. } => Some(*order),
+            TaskOrigin::Files { .. } => None,
         }
     }
 }

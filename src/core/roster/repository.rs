@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Roster, Submission, Task, TaskRevision};
 use crate::extensible::is_default;
-use crate::revision::Cause;
+use crate::revision::RevisionCause;
 
 /// Identifies the directory of `task deploy -task-dir` across checkouts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,10 +24,13 @@ impl Task {
     pub fn rolled_back_revision(&self) -> Option<&Arc<TaskRevision>> {
         self.newest()?;
         let is_deployed = |it: &TaskRevision| {
-            !matches!(it.cause, Cause::Rollback | Cause::Upgrade) || it.number == self.record.redeployed
+            !matches!(it.cause, RevisionCause::Rollback | RevisionCause::Upgrade) || it.number == self.record.redeployed
         };
         let deployed = self.revisions.iter().rfind(|it| is_deployed(it))?;
-        self.revisions.iter().any(|it| it.cause == Cause::Rollback && it.number > deployed.number).then_some(deployed)
+        self.revisions
+            .iter()
+            .any(|it| it.cause == RevisionCause::Rollback && it.number > deployed.number)
+            .then_some(deployed)
     }
 
     /// Whether the task is deployed from a repository that has not caught up with a rollback.

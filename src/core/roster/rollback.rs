@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Origin, Roster, Task, TaskRevision};
-use crate::revision::Cause;
+use super::{Roster, Task, TaskOrigin, TaskRevision};
+use crate::revision::RevisionCause;
 use crate::task::TaskName;
 
 /// The best result that an apply of a revision has had.
@@ -47,7 +47,7 @@ impl Task {
     pub fn rollback_target(&self) -> Option<&Arc<TaskRevision>> {
         let newest = self.newest()?;
         let is_unapplied = self.outcome(newest.number).is_some_and(|outcome| outcome != RevisionOutcome::Succeeded);
-        if newest.cause == Cause::Rollback && newest.rejection.is_none() && is_unapplied {
+        if newest.cause == RevisionCause::Rollback && newest.rejection.is_none() && is_unapplied {
             return self.last_success_before_failed(newest).or(Some(newest));
         }
         // Files that appear during a run make revisions, but a person wants to undo the last edit.
@@ -92,21 +92,22 @@ impl Task {
 
     /// Whether a roll-back stands, and the files of the agents still have something else.
     pub fn files_are_rolled_back(&self) -> bool {
-        self.last_change().is_some_and(|change| change.cause == Cause::Rollback) && self.overrides_files()
+        self.last_change().is_some_and(|change| change.cause == RevisionCause::Rollback) && self.overrides_files()
     }
 
     /// Whether a deployment or a roll-back has given the task something else than the files that last counted.
     pub(super) fn overrides_files(&self) -> bool {
-        let is_by_person = self.last_change().is_some_and(|it| matches!(it.cause, Cause::Deploy | Cause::Rollback));
+        let is_by_person =
+            self.last_change().is_some_and(|it| matches!(it.cause, RevisionCause::Deploy | RevisionCause::Rollback));
         let offers = &self.record.offers;
         match (self.newest(), &self.record.origin) {
-            (Some(newest), Origin::Files { enabled, .. }) if is_by_person => {
+            (Some(newest), TaskOrigin::Files { enabled, .. }) if is_by_person => {
                 // A change of `enabled` in the files makes no revision.
                 let mut revision = TaskRevision::clone(newest);
                 revision.spec.enabled = *enabled;
                 revision.has_sent_module() || revision.sent_program.is_some() || !offers.is_counted(&revision.files())
             }
-            (Some(newest), Origin::Api { .. }) if is_by_person && !newest.has_sent_module() => {
+            (Some(newest), TaskOrigin::Api { .. }) if is_by_person && !newest.has_sent_module() => {
                 let mut files = newest.files();
                 files.definition = offers.counted().definition;
                 !offers.is_counted(&files)
@@ -118,7 +119,7 @@ impl Task {
     /// The newest revision, apart from upgrades, which may only have moved pins.
     fn last_change(&self) -> Option<&Arc<TaskRevision>> {
         self.newest()?;
-        self.revisions.iter().rfind(|revision| revision.cause != Cause::Upgrade)
+        self.revisions.iter().rfind(|revision| revision.cause != RevisionCause::Upgrade)
     }
 }
 

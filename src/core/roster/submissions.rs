@@ -6,11 +6,11 @@ use quorate_proto::message::VALUE_MAX;
 
 use super::supplied::program_of;
 use super::{
-    Changed, Files, Leader, ModuleCopy, Origin, Record, Rejection, Roster, RosterError, Secrets, Task, TaskDirectory,
-    TaskId, TaskRevision, ToRead, hash,
+    Files, Leader, ModuleCopy, Rejection, Roster, RosterError, RuntimeChange, Secrets, Task, TaskDirectory, TaskId,
+    TaskOrigin, TaskRecord, TaskRevision, ToRead, hash,
 };
 use crate::definition::{Fingerprint, TaskSpec};
-use crate::revision::{Cause, Digest, Packed};
+use crate::revision::{Digest, PackedModule, RevisionCause};
 use crate::rules::Rule;
 use crate::task::TaskName;
 
@@ -25,7 +25,7 @@ pub enum Source {
         /// The definition.
         spec: Box<TaskSpec>,
         /// Its local module. `None`: the leader reads it from its own disk.
-        module: Option<Arc<Packed>>,
+        module: Option<Arc<PackedModule>>,
     },
     /// The files of the leader.
     Files,
@@ -59,7 +59,7 @@ pub struct Submission {
 
 /// How a stored submission relates to the leader's files.
 pub(super) enum Submitted {
-    /// It was made of these files. `with_definition`: see [`super::Effect::Revise`].
+    /// It was made of these files. `with_definition`: see [`super::AdoptionEffect::Revise`].
     FromFiles { files: Files, with_definition: bool },
     /// It is newer than the files, so an edit that no run has noticed yet must not undo it.
     OverFiles,
@@ -131,7 +131,7 @@ impl Submission {
 
 impl Roster {
     /// Builds the next revision of a task from a definition and its `local` packages. It keeps the pins that still apply.
-    pub(super) fn draft(&self, spec: &TaskSpec, local: Option<&Packed>, leader: &Leader) -> TaskRevision {
+    pub(super) fn draft(&self, spec: &TaskSpec, local: Option<&PackedModule>, leader: &Leader) -> TaskRevision {
         let task = self.entry(&spec.name);
         let revision = TaskRevision::new(spec, &self.own.machine().providers);
         if !leader.stores_modules {
@@ -155,7 +155,7 @@ impl Roster {
         revision.number = self.entry(&revision.spec.name).newest().map_or(1, |newest| newest.number + 1);
         revision.at = leader.origin.at;
         if revision.number == 1 {
-            revision.cause = Cause::First;
+            revision.cause = RevisionCause::First;
         }
         revision.set_origin(&leader.origin);
     }
@@ -176,8 +176,10 @@ impl Roster {
         self.edit(&revision.spec.name.clone(), leader.origin.at, |task| {
             if task.record.deleted {
                 let offers = std::mem::take(&mut task.record.offers);
-                *task =
-                    Task { record: Record { id, offers, deleted: false, ..Record::default() }, revisions: Vec::new() };
+                *task = Task {
+                    record: TaskRecord { id, offers, deleted: false, ..TaskRecord::default() },
+                    revisions: Vec::new(),
+                };
             }
             match task.newest().filter(|it| it.rejection.is_none() && it.digest() == revision.digest()) {
                 Some(_) => task.record.offers.end(),
@@ -208,7 +210,7 @@ impl Roster {
         let (mut revision, cause) = match &source {
             Source::Sent { spec, module } => {
                 self.note_sent(spec, record.deleted || !self.has(name), &mut record);
-                (self.draft(spec, module.as_deref(), leader), Cause::Deploy)
+                (self.draft(spec, module.as_deref(), leader), RevisionCause::Deploy)
             }
             Source::Files => {
                 let of_api = task.newest().filter(|it| !task.is_of_files() && !it.has_sent_module()).map(|it| &it.spec);
@@ -218,14 +220,14 @@ impl Roster {
                     record.secrets = Secrets::default();
                 }
                 files = Some(own);
-                (self.draft(spec, None, leader), Cause::Edit)
+                (self.draft(spec, None, leader), RevisionCause::Edit)
             }
             Source::Earlier(number) => {
                 task.wanted().ok_or_else(unknown)?;
                 let earlier = number.map_or_else(|| task.rollback_target(), |number| task.numbered(number));
                 let earlier =
                     earlier.filter(|it| it.rejection.is_none()).ok_or(RosterError::NoRevision(name.clone()))?;
-                (TaskRevision::clone(earlier), Cause::Rollback)
+                (TaskRevision::clone(earlier), RevisionCause::Rollback)
             }
             Source::Upgrade => {
                 let wanted = task.wanted().ok_or_else(unknown)?;
@@ -233,10 +235,10 @@ impl Roster {
                 let mut revision = spec.map_or_else(|| TaskRevision::clone(wanted), |it| self.draft(it, None, leader));
                 revision.reopen_pins();
                 files = spec.map(|_| own);
-                (revision, Cause::Upgrade)
+                (revision, RevisionCause::Upgrade)
             }
         };
-        if cause == Cause::Deploy || cause == Cause::Edit && self.own.spec(name).is_none() {
+        if cause == RevisionCause::Deploy || cause == RevisionCause::Edit && self.own.spec(name).is_none() {
             revision.sent_program = self.sent_program(&revision.spec);
         }
         if files.is_none()
@@ -291,15 +293,15 @@ impl Roster {
     }
 
     /// Notes the secrets of a definition that a request has, and that the API has created a new task.
-    fn note_sent(&self, sent: &TaskSpec, is_new: bool, record: &mut Record) {
+    fn note_sent(&self, sent: &TaskSpec, is_new: bool, record: &mut TaskRecord) {
         record.secrets.0.extend(Secrets::split(sent).1.0);
         if is_new {
             let order = self.tasks.values().filter_map(|it| it.record.order()).max().map_or(0, |newest| newest + 1);
             record.origin =
-                Origin::Api { order, spec: sent.clone().into(), shadow: self.own.spec(&sent.name).map(hash) };
+                TaskOrigin::Api { order, spec: sent.clone().into(), shadow: self.own.spec(&sent.name).map(hash) };
             record.enabled = None;
             record.enabled_at = None;
-        } else if let Origin::Api { spec, .. } = &mut record.origin {
+        } else if let TaskOrigin::Api { spec, .. } = &mut record.origin {
             **spec = TaskSpec { enabled: spec.enabled, ..sent.clone() };
         }
     }
@@ -341,12 +343,13 @@ impl Roster {
         if let Source::Sent { spec, .. } = source {
             self.note_sent(spec, is_new, &mut record);
         }
-        if matches!(record.origin, Origin::Api { .. }) && (has_other_directory || matches!(source, Source::Sent { .. }))
+        if matches!(record.origin, TaskOrigin::Api { .. })
+            && (has_other_directory || matches!(source, Source::Sent { .. }))
         {
             record.offers.reset_parts(&revision.files().parts);
         }
         if is_new {
-            record.changed = Some(Changed { what: "created".to_owned(), by: revision.by.clone(), at });
+            record.changed = Some(RuntimeChange { what: "created".to_owned(), by: revision.by.clone(), at });
         }
         self.edit(name, at, |task| task.record = record);
         if matches!(source, Source::Sent { .. }) {
@@ -399,7 +402,10 @@ impl Roster {
         if !self.is_known(to) {
             self.edit(to, at, |task| task.revisions = vec![former.clone()]);
         } else if let Some(revision) = self.revision(to).and_then(|wanted| wanted.with_pins_of(former)) {
-            self.add(TaskRevision { by: format!("state move from {from}"), cause: Cause::Edit, ..revision }, leader);
+            self.add(
+                TaskRevision { by: format!("state move from {from}"), cause: RevisionCause::Edit, ..revision },
+                leader,
+            );
             // A revision with other pins must not serve in its place.
             self.edit(to, at, |task| task.record.current = task.newest().map_or(0, |newest| newest.number));
         }
@@ -413,7 +419,7 @@ impl Roster {
             task.delete();
             if let Some(own) = own {
                 task.record.follow_files(&own);
-                task.record.changed = Some(Changed { what: "deleted".to_owned(), by, at });
+                task.record.changed = Some(RuntimeChange { what: "deleted".to_owned(), by, at });
             }
         });
         Ok(())
@@ -425,7 +431,7 @@ impl Roster {
         self.edit(name, at, |Task { record, .. }| {
             record.enabled = Some(enabled);
             record.enabled_at = Some(at);
-            record.changed = Some(Changed { what, by, at });
+            record.changed = Some(RuntimeChange { what, by, at });
         });
     }
 }

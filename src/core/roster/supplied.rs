@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::definition::TaskSpec;
 use crate::definition::spec::Work;
 use crate::extensible::is_default;
-use crate::revision::{Content, Definition, ModuleSnapshot};
+use crate::revision::{ModuleDefinition, ModuleSnapshot, RevisionContent};
 
 /// The settings of an agent that complete the definitions of its tasks.
 #[derive(Debug, Clone, Default)]
@@ -47,9 +47,9 @@ impl Providers {
     }
 
     /// Where the module and the providers of this task come from. `None`: it runs a command.
-    pub fn definition(&self, spec: &TaskSpec) -> Option<Definition> {
+    pub fn definition(&self, spec: &TaskSpec) -> Option<ModuleDefinition> {
         let Work::Terraform(work) = &spec.work else { return None };
-        Some(Definition {
+        Some(ModuleDefinition {
             module: work.module.clone(),
             version: work.version.clone(),
             providers: self.of(spec).required,
@@ -106,7 +106,11 @@ pub fn plain_variables(spec: &TaskSpec) -> BTreeMap<String, String> {
 
 /// The definition with which a run calls this module, and its source at the place where the task has it. A leader of release
 /// 0.2 starts a run with the variables of its files, and has those of the revision in the `content`.
-pub fn pin(spec: &TaskSpec, module: &ModuleSnapshot, content: Option<&Content>) -> (TaskSpec, Definition) {
+pub fn pin(
+    spec: &TaskSpec,
+    module: &ModuleSnapshot,
+    content: Option<&RevisionContent>,
+) -> (TaskSpec, ModuleDefinition) {
     let mut spec = spec.clone();
     let mut pinned = module.definition.clone();
     if let Some((there, here)) = module.definition.directory().zip(module_directory(&spec)) {
@@ -117,7 +121,7 @@ pub fn pin(spec: &TaskSpec, module: &ModuleSnapshot, content: Option<&Content>) 
 }
 
 /// Replaces the source of the module, and the variables that are not sensitive.
-pub(crate) fn set_source(spec: &mut TaskSpec, source: &Definition, variables: Option<&BTreeMap<String, String>>) {
+pub(crate) fn set_source(spec: &mut TaskSpec, source: &ModuleDefinition, variables: Option<&BTreeMap<String, String>>) {
     let Work::Terraform(work) = &mut spec.work else { return };
     work.module.clone_from(&source.module);
     work.version.clone_from(&source.version);

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use super::RevisionOutcome;
-use super::record::{Origin, Record, TaskId};
+use super::record::{TaskId, TaskOrigin, TaskRecord};
 use super::supplied::plain_variables;
 use super::task_revision::TaskRevision;
-use crate::revision::{Cause, Digest};
+use crate::revision::{Digest, RevisionCause};
 
 /// The number of revisions that a task keeps.
 pub const REVISIONS_MAX: usize = 10;
@@ -17,7 +17,7 @@ pub const REVISIONS_MAX: usize = 10;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Task {
     /// Its record.
-    pub record: Record,
+    pub record: TaskRecord,
     /// Oldest first. The newest is the *candidate* if it is not the current one. A removed module keeps its last one.
     pub revisions: Vec<Arc<TaskRevision>>,
 }
@@ -56,7 +56,7 @@ impl Task {
 
     /// The newest revision that is neither a sent deployment nor a roll-back.
     pub(super) fn last_of_files(&self) -> Option<&Arc<TaskRevision>> {
-        self.revisions.iter().rfind(|it| !matches!(it.cause, Cause::Deploy | Cause::Rollback))
+        self.revisions.iter().rfind(|it| !matches!(it.cause, RevisionCause::Deploy | RevisionCause::Rollback))
     }
 
     /// Whether a later revision has replaced this package, source or set of variables. This reaches back further than the
@@ -68,7 +68,7 @@ impl Task {
 
     /// Whether the configuration files have created it.
     pub fn is_of_files(&self) -> bool {
-        matches!(self.record.origin, Origin::Files { .. })
+        matches!(self.record.origin, TaskOrigin::Files { .. })
     }
 
     /// Whether the change from `before` ends a conflict between the leader's files and the revision: the task has got a
@@ -131,8 +131,8 @@ impl Task {
             }
             revisions.push(current.clone());
         }
-        let Record { id, offers, .. } = std::mem::take(&mut self.record);
-        *self = Self { record: Record { id, offers, ..Record::default() }, revisions };
+        let TaskRecord { id, offers, .. } = std::mem::take(&mut self.record);
+        *self = Self { record: TaskRecord { id, offers, ..TaskRecord::default() }, revisions };
         self.record.offers.reset_parts(&[].into());
     }
 

@@ -11,7 +11,9 @@ use super::supplied::{Providers, Secrets, plain_variables, portable, set_source}
 use crate::definition::TaskSpec;
 use crate::definition::spec::Condition;
 use crate::extensible::{UnknownFields, is_default};
-use crate::revision::{Cause, Content, Digest, Layer, Listing, ModuleSnapshot, Origin, Packed, RevisionId};
+use crate::revision::{
+    Digest, FileHashes, Layer, ModuleSnapshot, PackedModule, RevisionCause, RevisionContent, RevisionId, RevisionOrigin,
+};
 
 /// The key of the settings of the providers among [`Files::parts`]. No package has it.
 pub(super) const PROVIDERS_PART: &str = "/providers";
@@ -42,7 +44,7 @@ pub struct TaskRevision {
     /// When, in seconds since 1970.
     pub at: i64,
     /// Why.
-    pub cause: Cause,
+    pub cause: RevisionCause,
     /// What its author has said about it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub message: Option<String>,
@@ -71,7 +73,7 @@ pub struct TaskRevision {
     pub layers: Vec<Layer>,
     /// The files of a local module, if they are known.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub listing: Listing,
+    pub listing: FileHashes,
     /// Why it has not become the current revision.
     #[serde(default, skip_serializing_if = "is_default")]
     pub rejection: Option<Rejection>,
@@ -100,7 +102,7 @@ impl TaskRevision {
             number: 1,
             by: String::new(),
             at: 0,
-            cause: Cause::First,
+            cause: RevisionCause::First,
             message: None,
             commit: None,
             change_id: None,
@@ -110,7 +112,7 @@ impl TaskRevision {
             providers: providers.of(spec),
             module: None,
             layers: Vec::new(),
-            listing: Listing::new(),
+            listing: FileHashes::new(),
             rejection: None,
             retried_rejection: None,
             unknown: UnknownFields::default(),
@@ -119,7 +121,7 @@ impl TaskRevision {
 
     /// Adds the module: these `local` packages, and each package and pin of `base` whose source is unchanged.
     #[must_use]
-    pub fn with_module(mut self, base: Option<&Self>, local: Option<&Packed>) -> Self {
+    pub fn with_module(mut self, base: Option<&Self>, local: Option<&PackedModule>) -> Self {
         let Some(definition) = self.providers.definition(&self.spec) else { return self };
         let base = base.and_then(|base| Some((base, base.module.as_deref()?)));
         let mut module = base.map(|(_, module)| module.clone()).unwrap_or_default();
@@ -138,7 +140,8 @@ impl TaskRevision {
             }
             if local.packages.contains_key(self.spec.name.as_str()) {
                 module.module_hash = local.module_hash;
-                self.listing = if local.listing.len() <= LISTING_MAX { local.listing.clone() } else { Listing::new() };
+                self.listing =
+                    if local.listing.len() <= LISTING_MAX { local.listing.clone() } else { FileHashes::new() };
             }
             module.packages.extend(local.packages.clone());
             self.layers.push(Layer { is_local: true, ..Layer::new(local.content.clone()) });
@@ -157,10 +160,10 @@ impl TaskRevision {
     }
 
     /// Notes in its module which leader has made it.
-    pub(super) fn set_origin(&mut self, origin: &Origin) {
+    pub(super) fn set_origin(&mut self, origin: &RevisionOrigin) {
         if let Some(module) = self.module.as_mut().map(Arc::make_mut) {
             module.number = self.number;
-            module.origin = Origin { cause: self.cause, ..origin.clone() };
+            module.origin = RevisionOrigin { cause: self.cause, ..origin.clone() };
         }
     }
 
@@ -178,7 +181,7 @@ impl TaskRevision {
         module.packages.retain(|key, package| package.path.is_some() || is_local && task == key);
         module.providers.clear();
         module.is_validated = false;
-        self.layers.push(Layer::new(Content { lock: Some(String::new()), ..Content::default() }));
+        self.layers.push(Layer::new(RevisionContent { lock: Some(String::new()), ..RevisionContent::default() }));
     }
 
     /// This revision with the provider versions and downloaded modules of a task that had another name. `None`: that task
@@ -208,17 +211,17 @@ impl TaskRevision {
 
     /// This revision with the module that a run has fetched and validated.
     #[must_use]
-    pub fn completed(&self, module: ModuleSnapshot, content: Content) -> Self {
+    pub fn completed(&self, module: ModuleSnapshot, content: RevisionContent) -> Self {
         let origin = self.module.as_ref().map_or(&module.origin, |draft| &draft.origin).clone();
         let module = Some(Arc::new(ModuleSnapshot { number: self.number, origin, ..module }));
         Self { module, layers: vec![Layer::new(content)], rejection: None, retried_rejection: None, ..self.clone() }
     }
 
     /// The files of its module, from the contents of its [`Self::layers`].
-    pub fn content(&self, contents: impl IntoIterator<Item = Content>) -> Content {
-        let Some(module) = &self.module else { return Content::default() };
+    pub fn content(&self, contents: impl IntoIterator<Item = RevisionContent>) -> RevisionContent {
+        let Some(module) = &self.module else { return RevisionContent::default() };
         let content = Layer::stack(self.layers.iter().zip(contents), &self.spec.name, module);
-        Content { id: module.id(), variables: plain_variables(&self.spec), ..content }
+        RevisionContent { id: module.id(), variables: plain_variables(&self.spec), ..content }
     }
 
     /// Whether a run must still fetch and validate its module.
@@ -238,7 +241,7 @@ impl TaskRevision {
 
     /// Whether nothing but files that appeared in its module during a run has made this revision.
     pub(super) fn differs_only_in_run_files(&self, before: &Self) -> bool {
-        self.cause == Cause::Edit
+        self.cause == RevisionCause::Edit
             && self.id() != before.id()
             && self.digest_without_run_files() == before.digest_without_run_files()
     }
@@ -332,8 +335,8 @@ impl TaskRevision {
 
     /// Hashes each key, variable and local package under the name that users know. With `lists_files`, each file of the
     /// task's own package has its own hash.
-    fn items(&self, lists_files: bool) -> Listing {
-        let mut items = Listing::from([("required_providers".to_owned(), Digest::of(&self.providers))]);
+    fn items(&self, lists_files: bool) -> FileHashes {
+        let mut items = FileHashes::from([("required_providers".to_owned(), Digest::of(&self.providers))]);
         add_items(&serde_json::to_value(portable(&self.spec)).unwrap_or_default(), &mut items);
         let Some(module) = &self.module else { return items };
         for (key, package) in module.packages.iter().filter(|(key, _)| !module.is_fetched(key, &self.spec.name)) {
@@ -348,7 +351,7 @@ impl TaskRevision {
 }
 
 /// Adds the hash of each key and variable in the JSON of a definition, under its name in the configuration.
-fn add_items(object: &Value, items: &mut Listing) {
+fn add_items(object: &Value, items: &mut FileHashes) {
     for (key, value) in object.as_object().into_iter().flatten() {
         match value {
             Value::Object(_) if GROUPS.contains(&key.as_str()) => add_items(value, items),

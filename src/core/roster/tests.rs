@@ -8,7 +8,7 @@ use super::*;
 use crate::definition::spec::{Condition, TerraformWork, Work};
 use crate::records::Values;
 use crate::records::tasks::{self, StoredTasks};
-use crate::revision::{Content, Digest, ModuleSnapshot};
+use crate::revision::{Digest, ModuleSnapshot, RevisionContent};
 
 fn command(name: &str, argument: &str) -> TaskSpec {
     TaskSpec::new(name, Work::Command { argv: vec!["/bin/render".to_owned(), argument.to_owned()] })
@@ -48,7 +48,7 @@ impl Cluster {
     }
 
     fn store(&mut self) -> &Values {
-        for Change { name, before } in self.roster.take_changes() {
+        for RosterChange { name, before } in self.roster.take_changes() {
             let mut task = Task::clone(&self.roster.entry(&name));
             for entry in tasks::write(&name, &before, &mut task, self.roster.stored()) {
                 self.values.remove(&entry.key);
@@ -88,8 +88,10 @@ impl Cluster {
         let mut module =
             ModuleSnapshot { is_validated: true, ..ModuleSnapshot::clone(revision.module.as_ref().unwrap()) };
         let version = module.providers.entry("null".to_owned()).or_insert(newest.to_owned()).clone();
-        self.roster
-            .validate(revision.completed(module, Content { lock: Some(version.clone()), ..Content::default() }), 0);
+        self.roster.validate(
+            revision.completed(module, RevisionContent { lock: Some(version.clone()), ..RevisionContent::default() }),
+            0,
+        );
         self.store();
         version
     }
@@ -288,7 +290,9 @@ fn a_task_of_cluster_version_6_has_the_variables_that_it_last_ran_with() {
     let roster = Roster::new(OwnFiles::new(vec![own], Machine::default()), Rules::default());
     let partial = stored.partial.get_mut("m").unwrap();
     assert!(partial.lacks_variables("m", roster.own()));
-    partial.set_content(&quorate_proto::codec::encode(&Content { variables, ..Content::default() }).unwrap());
+    partial.set_content(
+        &quorate_proto::codec::encode(&RevisionContent { variables, ..RevisionContent::default() }).unwrap(),
+    );
     let roster = stored.roster(&roster);
     let leader = Leader { stores_modules: true, ..Leader::default() };
     let upgrade = roster.plan(&"m".into(), Source::Upgrade, String::new(), &leader).unwrap();

@@ -5,7 +5,7 @@ use std::fmt;
 use quorate_proto::bincode_derive::{Decode, Encode};
 use quorate_proto::{ClusterId, Epoch, MemberId};
 
-use super::list::Summary;
+use super::list::StateSummary;
 use super::parts::PartSet;
 use super::token::Token;
 use crate::hold::Hold;
@@ -38,7 +38,7 @@ pub struct Leadership {
 /// The caller.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[bincode(crate = "quorate_proto::bincode_derive")]
-pub enum Caller {
+pub enum StateCaller {
     /// A run, known by its credential to the agent that started it.
     Run {
         /// From the credential, never from the request.
@@ -52,22 +52,22 @@ pub enum Caller {
     Agent(MemberId),
 }
 
-/// One request about the state of one task (or of all: [`Request::List`], its task is not read).
+/// One request about the state of one task (or of all: [`StateRequest::List`], its task is not read).
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[bincode(crate = "quorate_proto::bincode_derive")]
 pub struct StateCall {
     /// Name of the task.
     pub task: TaskName,
     /// The caller.
-    pub caller: Caller,
+    pub caller: StateCaller,
     /// The request.
-    pub request: Request,
+    pub request: StateRequest,
 }
 
 /// A request. The first five come from Terraform.
 #[derive(Clone, PartialEq, Eq, Encode, Decode)]
 #[bincode(crate = "quorate_proto::bincode_derive")]
-pub enum Request {
+pub enum StateRequest {
     /// The current content; for a person also an older one.
     Get {
         /// Number of the version; `None`: the current one.
@@ -155,11 +155,11 @@ pub enum Request {
 impl StateCall {
     /// A call that only a leader answers, at once and in every version: it refuses the empty name.
     pub fn probe() -> Self {
-        Self { task: TaskName::default(), caller: Caller::Operator, request: Request::Show }
+        Self { task: TaskName::default(), caller: StateCaller::Operator, request: StateRequest::Show }
     }
 }
 
-impl Request {
+impl StateRequest {
     /// The state that it carries, or the manifest of that.
     pub fn content(&self) -> Option<&[u8]> {
         match self {
@@ -180,7 +180,7 @@ impl Request {
     }
 }
 
-impl fmt::Debug for Request {
+impl fmt::Debug for StateRequest {
     /// Without contents: they hold secrets.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -222,9 +222,9 @@ pub enum StateAnswer {
     /// Done, and durable on a majority; or nothing had to be done.
     Done,
     /// The summary of one task.
-    Shown(Box<Summary>),
+    Shown(Box<StateSummary>),
     /// The summaries of all tasks, sorted by name.
-    Listed(Vec<Summary>),
+    Listed(Vec<StateSummary>),
     /// Another run has the lock. Nothing changed.
     Locked {
         /// The holder's lock info, as it sent it.

@@ -23,7 +23,7 @@ pub enum ContentError {
 
 /// What can be seen of the resources in a state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum ContentKind {
     /// Terraform has written it, and it has no resources and no outputs.
     Blank,
     /// OpenTofu has encrypted it. Lineage and serial are copies of encrypted ones and must not be changed. Early versions
@@ -35,7 +35,7 @@ pub enum Kind {
 
 /// Lineage, serial, size and hashes of a state.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Content {
+pub struct StateMetadata {
     /// Identifies the state through all its versions. Empty if Terraform could not read whether there was an earlier
     /// state.
     pub lineage: String,
@@ -48,10 +48,10 @@ pub struct Content {
     /// The BLAKE3 hash. Two contents with the same hash are the same.
     pub hash: [u8; 32],
     /// Its kind.
-    pub kind: Kind,
+    pub kind: ContentKind,
 }
 
-impl Kind {
+impl ContentKind {
     fn of(file: &StateFile<'_>) -> Self {
         if file.is_encrypted() {
             Self::Encrypted
@@ -63,7 +63,7 @@ impl Kind {
     }
 }
 
-impl Content {
+impl StateMetadata {
     /// Reads the head. Other fields are not looked at: they differ between versions of Terraform, and `OpenTofu` may have
     /// encrypted them.
     pub fn of(bytes: &[u8]) -> Result<Self, ContentError> {
@@ -73,10 +73,12 @@ impl Content {
     /// The same for a state that is already in a file, of any size.
     pub fn of_file(bytes: &[u8]) -> Result<Self, ContentError> {
         let head = StateFile::parse(bytes).map_err(|error| form(&error))?;
-        let kind = Kind::of(&head);
+        let kind = ContentKind::of(&head);
         let (lineage, serial) = match (head.lineage, head.serial) {
             (Some(lineage), Some(serial)) => (lineage, serial),
-            (lineage, serial) if kind == Kind::Encrypted => (lineage.unwrap_or_default(), serial.unwrap_or_default()),
+            (lineage, serial) if kind == ContentKind::Encrypted => {
+                (lineage.unwrap_or_default(), serial.unwrap_or_default())
+            }
             (None, _) => return Err(ContentError::Form("missing field `lineage`".to_owned())),
             (_, None) => return Err(ContentError::Form("missing field `serial`".to_owned())),
         };
@@ -153,14 +155,16 @@ mod tests {
 
     #[test]
     fn the_head_is_read_and_the_rest_left_alone() {
-        let content = Content::of(br#"{"version":4,"serial":3,"lineage":"l","resources":[{"a":[1,{}]}]}"#).unwrap();
+        let content =
+            StateMetadata::of(br#"{"version":4,"serial":3,"lineage":"l","resources":[{"a":[1,{}]}]}"#).unwrap();
         assert_eq!((content.lineage.as_str(), content.serial, content.size), ("l", 3, 65));
         assert_eq!(hex(&md5(b"")), "d41d8cd98f00b204e9800998ecf8427e");
     }
 
     #[test]
     fn an_encoding_is_named_and_no_value_is_quoted() {
-        let said = |bytes: &[u8]| check_encoding(bytes).and_then(|()| Content::of(bytes)).unwrap_err().to_string();
+        let said =
+            |bytes: &[u8]| check_encoding(bytes).and_then(|()| StateMetadata::of(bytes)).unwrap_err().to_string();
         assert!(said(b"\xef\xbb\xbf{}").contains("byte order mark"));
         assert!(said(b"\xff\xfe{\0}\0").contains("UTF-16"));
         assert!(said(b"{\"serial\":1,\"lineage\":\"l\",\"o\":\"\xe9\"}").contains("byte 31 is not UTF-8"));
@@ -182,26 +186,26 @@ mod tests {
             br#"{"serial":1,"lineage":"l"} x"#,
             b"\xff",
         ] {
-            assert!(matches!(Content::of(bad), Err(ContentError::Form(_))), "{}", String::from_utf8_lossy(bad));
+            assert!(matches!(StateMetadata::of(bad), Err(ContentError::Form(_))), "{}", String::from_utf8_lossy(bad));
         }
-        assert_eq!(Content::of(&vec![0; CONTENT_MAX + 1]), Err(ContentError::Size(CONTENT_MAX + 1)));
+        assert_eq!(StateMetadata::of(&vec![0; CONTENT_MAX + 1]), Err(ContentError::Size(CONTENT_MAX + 1)));
     }
 
     #[test]
     fn a_state_without_lineage_gets_one() {
         let bytes = br#"{"version":4,"serial":0,"lineage":"","resources":[{"n":1.0e400,"s":"\u00e9 }"}]}"#;
-        let content = Content::of(bytes).unwrap();
+        let content = StateMetadata::of(bytes).unwrap();
         assert_eq!((content.lineage.as_str(), content.serial), ("", 0));
         let lineage = lineage_of(content.hash);
         assert!(uuid::Uuid::parse_str(&lineage).is_ok() && lineage == lineage_of(content.hash));
         let expected = r#"{"resources":[{"n":1.0e400,"s":"\u00e9 }"}],"version":4,"lineage":"l\"","serial":7}"#;
         assert_eq!(String::from_utf8(renamed(bytes, "l\"", 7).unwrap()).unwrap(), expected);
-        assert_eq!(Content::of(expected.as_bytes()).unwrap().serial, 7);
+        assert_eq!(StateMetadata::of(expected.as_bytes()).unwrap().serial, 7);
     }
 
     #[test]
     fn deep_nesting_is_no_danger() {
         let deep = format!(r#"{{"serial":1,"lineage":"l","x":{}{}}}"#, "[".repeat(100_000), "]".repeat(100_000));
-        assert!(Content::of(deep.as_bytes()).is_ok());
+        assert!(StateMetadata::of(deep.as_bytes()).is_ok());
     }
 }

@@ -55,12 +55,12 @@ pub enum Denied {
 /// The runs of this agent that may send requests.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 #[bincode(crate = "quorate_proto::bincode_derive")]
-pub struct Credentials {
+pub struct StateCredentials {
     /// For each user name the hash of the password.
     runs: BTreeMap<String, ([u8; 32], StateAccess)>,
 }
 
-impl Credentials {
+impl StateCredentials {
     /// Creates the credential of a run. `secret`: 128 random bits, new for each run.
     pub fn open(&mut self, access: StateAccess, secret: [u8; 16]) -> Credential {
         let credential = Credential { username: hex(&access.token.run.into_bytes()), password: hex(&secret) };
@@ -99,7 +99,7 @@ mod tests {
 
     #[test]
     fn only_the_run_itself_gets_in_and_only_while_it_lives() {
-        let mut credentials = Credentials::default();
+        let mut credentials = StateCredentials::default();
         let access = StateAccess {
             task: "fw".into(),
             token: Token { epoch: Epoch(6), run: RunId::from_bytes([7; 16]) },

@@ -9,9 +9,9 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::LOCK_INFO_MAX;
-use super::call::{Caller, Fence, Leadership, Request, StateAnswer, StateCall};
-use super::content::{Content, Kind, lineage_of, renamed};
-use super::document::{Document, Lock, SetAside, Version, slot_key};
+use super::call::{Fence, Leadership, StateAnswer, StateCall, StateCaller, StateRequest};
+use super::content::{ContentKind, StateMetadata, lineage_of, renamed};
+use super::document::{Lock, SetAside, StateIndex, Version, slot_key};
 use super::file::StateFile;
 use super::list::summary;
 use super::orphans::Orphans;
@@ -28,25 +28,25 @@ const PROVISIONAL: &str = "QuorateProvisionalVersion";
 
 /// An answer that is sent when the `writes` are durable on a majority, or at once if there are none.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Decision {
+pub struct StateDecision {
     /// The answer.
     pub answer: StateAnswer,
     /// The writes, as one batch.
     pub writes: Vec<Entry>,
 }
 
-impl From<StateAnswer> for Decision {
+impl From<StateAnswer> for StateDecision {
     fn from(answer: StateAnswer) -> Self {
         Self { answer, writes: Vec::new() }
     }
 }
 
 /// The register whose value [`decide`] needs as `content`, if any.
-pub fn needs(call: &StateCall, document: &Document) -> Option<String> {
+pub fn needs(call: &StateCall, document: &StateIndex) -> Option<String> {
     let number = match call.request {
-        Request::Get { version } => version,
-        Request::Restore { version } => Some(version),
-        Request::Rescue { .. } => None,
+        StateRequest::Get { version } => version,
+        StateRequest::Restore { version } => Some(version),
+        StateRequest::Rescue { .. } => None,
         _ => return None,
     };
     document.version(number).map(|version| slot_key(&call.task, version.number))
@@ -56,12 +56,12 @@ pub fn needs(call: &StateCall, document: &Document) -> Option<String> {
 /// `now_ms`: Unix milliseconds, for people.
 pub fn decide(
     call: StateCall,
-    document: Document,
+    document: StateIndex,
     content: Option<Vec<u8>>,
     fence: Option<Fence>,
     leadership: &Leadership,
     now_ms: u64,
-) -> Decision {
+) -> StateDecision {
     let StateCall { task, caller, request } = call;
     if !is_task_name(&task) {
         return StateAnswer::Invalid(format!("{task:?} is not the name of a task")).into();
@@ -69,37 +69,39 @@ pub fn decide(
     let context = RequestContext { task: &task, document, fence, leadership, now_ms };
     let caller = context.of_now(caller);
     let outcome = match (caller, request) {
-        (Caller::Run { token, .. }, Request::Get { version: None }) => {
+        (StateCaller::Run { token, .. }, StateRequest::Get { version: None }) => {
             context.admit(token).and_then(|()| context.read_for_run(token, content))
         }
-        (Caller::Operator, Request::Get { version }) => context.read(version, content),
-        (Caller::Run { token, agent }, Request::Put { lock_id, content }) => {
+        (StateCaller::Operator, StateRequest::Get { version }) => context.read(version, content),
+        (StateCaller::Run { token, agent }, StateRequest::Put { lock_id, content }) => {
             context.put(token, agent, lock_id.as_deref(), content)
         }
-        (Caller::Run { token, .. }, Request::Delete { lock_id }) => context.delete(token, lock_id.as_deref()),
-        (Caller::Run { token, agent }, Request::Lock { info }) => context.lock(token, agent, info),
-        (Caller::Run { token, .. }, Request::Unlock { info }) => context.unlock(token, &info),
-        (Caller::Operator, Request::Push { content, force }) => context.push(content, force),
-        (Caller::Operator, Request::Restore { version }) => context.restore(version, content),
-        (Caller::Operator, Request::Dismiss) => context.dismiss(),
-        (Caller::Operator, Request::Remove { newest }) => context.remove(newest),
-        (Caller::Operator, Request::CheckNoRun) => context.at_rest().map(|()| StateAnswer::Done.into()),
-        (Caller::Agent(_), Request::SetAside(aside)) => context.set_aside(aside),
-        (Caller::Agent(_), Request::Rescue { aside, content: unsaved }) => context.rescue(&aside, unsaved, content),
-        (Caller::Run { token, .. }, Request::Settle) => context.settle(token),
-        (_, Request::Show) => Ok(StateAnswer::Shown(Box::new(summary(&task, &context.document))).into()),
+        (StateCaller::Run { token, .. }, StateRequest::Delete { lock_id }) => context.delete(token, lock_id.as_deref()),
+        (StateCaller::Run { token, agent }, StateRequest::Lock { info }) => context.lock(token, agent, info),
+        (StateCaller::Run { token, .. }, StateRequest::Unlock { info }) => context.unlock(token, &info),
+        (StateCaller::Operator, StateRequest::Push { content, force }) => context.push(content, force),
+        (StateCaller::Operator, StateRequest::Restore { version }) => context.restore(version, content),
+        (StateCaller::Operator, StateRequest::Dismiss) => context.dismiss(),
+        (StateCaller::Operator, StateRequest::Remove { newest }) => context.remove(newest),
+        (StateCaller::Operator, StateRequest::CheckNoRun) => context.at_rest().map(|()| StateAnswer::Done.into()),
+        (StateCaller::Agent(_), StateRequest::SetAside(aside)) => context.set_aside(aside),
+        (StateCaller::Agent(_), StateRequest::Rescue { aside, content: unsaved }) => {
+            context.rescue(&aside, unsaved, content)
+        }
+        (StateCaller::Run { token, .. }, StateRequest::Settle) => context.settle(token),
+        (_, StateRequest::Show) => Ok(StateAnswer::Shown(Box::new(summary(&task, &context.document))).into()),
         (caller, request) => Err(StateAnswer::Invalid(format!("{caller:?} may not ask for {request:?}"))),
     };
-    outcome.unwrap_or_else(Decision::from)
+    outcome.unwrap_or_else(StateDecision::from)
 }
 
 /// `Err`: refused, nothing is written.
-type Outcome = Result<Decision, StateAnswer>;
+type DecisionResult = Result<StateDecision, StateAnswer>;
 
 /// The data for the decision about one request.
 struct RequestContext<'a> {
     task: &'a str,
-    document: Document,
+    document: StateIndex,
     fence: Option<Fence>,
     leadership: &'a Leadership,
     now_ms: u64,
@@ -107,12 +109,12 @@ struct RequestContext<'a> {
 
 impl RequestContext<'_> {
     /// Gives a run its newest token. If a new leader has adopted the run, this is not the one from its start.
-    fn of_now(&self, caller: Caller) -> Caller {
+    fn of_now(&self, caller: StateCaller) -> StateCaller {
         match (caller, self.fence) {
-            (Caller::Run { token, agent }, Some(Fence { token: newest, .. }))
+            (StateCaller::Run { token, agent }, Some(Fence { token: newest, .. }))
                 if newest.run == token.run && newest.epoch > token.epoch =>
             {
-                Caller::Run { token: newest, agent }
+                StateCaller::Run { token: newest, agent }
             }
             (caller, _) => caller,
         }
@@ -154,7 +156,7 @@ impl RequestContext<'_> {
         }
     }
 
-    fn read(&self, number: Option<u64>, content: Option<Vec<u8>>) -> Outcome {
+    fn read(&self, number: Option<u64>, content: Option<Vec<u8>>) -> DecisionResult {
         let Some(version) = self.document.version(number) else {
             return Ok(StateAnswer::Nothing.into());
         };
@@ -162,7 +164,7 @@ impl RequestContext<'_> {
         Ok(StateAnswer::Content { md5: version.md5, content }.into())
     }
 
-    fn read_for_run(&self, token: Token, content: Option<Vec<u8>>) -> Outcome {
+    fn read_for_run(&self, token: Token, content: Option<Vec<u8>>) -> DecisionResult {
         let is_holder = self.document.lock.as_ref().is_some_and(|lock| lock.token.run == token.run);
         if is_holder && self.is_provisional() { Ok(StateAnswer::Nothing.into()) } else { self.read(None, content) }
     }
@@ -188,11 +190,11 @@ impl RequestContext<'_> {
         }
     }
 
-    fn put(mut self, token: Token, agent: MemberId, lock_id: Option<&str>, bytes: Vec<u8>) -> Outcome {
+    fn put(mut self, token: Token, agent: MemberId, lock_id: Option<&str>, bytes: Vec<u8>) -> DecisionResult {
         self.admit(token)?;
         self.holds(token, lock_id, false)?;
         let content = head(&bytes)?;
-        if content.lineage.is_empty() && content.kind != Kind::Encrypted {
+        if content.lineage.is_empty() && content.kind != ContentKind::Encrypted {
             return Err(StateAnswer::Invalid("this state has no lineage".to_owned()));
         }
         if self.has(&content) {
@@ -202,14 +204,14 @@ impl RequestContext<'_> {
         if !is_first && !self.is_encrypted_again(&content) {
             self.fits(&content)?;
         }
-        if is_first && content.kind != Kind::Plain {
+        if is_first && content.kind != ContentKind::Plain {
             self.mark_provisional();
         }
         self.document.fence = Some(token);
         self.store(content, bytes, Some(token), agent)
     }
 
-    fn delete(mut self, token: Token, lock_id: Option<&str>) -> Outcome {
+    fn delete(mut self, token: Token, lock_id: Option<&str>) -> DecisionResult {
         self.admit(token)?;
         self.holds(token, lock_id, true)?;
         if self.document.current.take().is_none() {
@@ -219,7 +221,7 @@ impl RequestContext<'_> {
         self.keep()
     }
 
-    fn lock(mut self, token: Token, agent: MemberId, info: Vec<u8>) -> Outcome {
+    fn lock(mut self, token: Token, agent: MemberId, info: Vec<u8>) -> DecisionResult {
         self.admit(token)?;
         let id = lock_id(&info)?;
         if let Some(lock) = &self.document.lock
@@ -236,7 +238,7 @@ impl RequestContext<'_> {
         self.keep()
     }
 
-    fn unlock(mut self, token: Token, info: &[u8]) -> Outcome {
+    fn unlock(mut self, token: Token, info: &[u8]) -> DecisionResult {
         self.admit(token)?;
         let id = lock_id(info)?;
         match self.document.lock.take() {
@@ -246,7 +248,7 @@ impl RequestContext<'_> {
         }
     }
 
-    fn push(mut self, bytes: Vec<u8>, force: bool) -> Outcome {
+    fn push(mut self, bytes: Vec<u8>, force: bool) -> DecisionResult {
         self.at_rest()?;
         super::content::check_encoding(&bytes).map_err(|error| StateAnswer::Invalid(error.to_string()))?;
         let original = head(&bytes)?.hash;
@@ -267,9 +269,9 @@ impl RequestContext<'_> {
 
     /// A state without lineage comes from a first run that could not read whether there was a state. It gets a new
     /// lineage or, if there is a state and with `force`, the lineage of that state.
-    fn named(&self, bytes: Vec<u8>, force: bool) -> Result<(Content, Vec<u8>), StateAnswer> {
+    fn named(&self, bytes: Vec<u8>, force: bool) -> Result<(StateMetadata, Vec<u8>), StateAnswer> {
         let content = head(&bytes)?;
-        if !content.lineage.is_empty() || content.kind == Kind::Encrypted {
+        if !content.lineage.is_empty() || content.kind == ContentKind::Encrypted {
             return Ok((content, bytes));
         }
         let invalid = |error: super::content::ContentError| StateAnswer::Invalid(error.to_string());
@@ -285,7 +287,7 @@ impl RequestContext<'_> {
         Ok((head(&named)?, named))
     }
 
-    fn restore(mut self, number: u64, bytes: Option<Vec<u8>>) -> Outcome {
+    fn restore(mut self, number: u64, bytes: Option<Vec<u8>>) -> DecisionResult {
         self.at_rest()?;
         let Some(version) = self.document.version(Some(number)) else {
             let kept: Vec<_> = self.document.versions.iter().map(|version| version.number.to_string()).collect();
@@ -302,7 +304,7 @@ impl RequestContext<'_> {
         self.store_between_runs(content, bytes, None, leader)
     }
 
-    fn dismiss(mut self) -> Outcome {
+    fn dismiss(mut self) -> DecisionResult {
         if self.document.set_aside.is_empty() {
             return Ok(StateAnswer::Done.into());
         }
@@ -311,7 +313,7 @@ impl RequestContext<'_> {
         self.keep()
     }
 
-    fn set_aside(mut self, aside: SetAside) -> Outcome {
+    fn set_aside(mut self, aside: SetAside) -> DecisionResult {
         if aside.path.len() > PATH_MAX || aside.lineage.len() > LOCK_ID_MAX {
             return Err(StateAnswer::Invalid("the path or the lineage of the unsaved state is too long".to_owned()));
         }
@@ -326,13 +328,13 @@ impl RequestContext<'_> {
         self.keep()
     }
 
-    fn settle(mut self, token: Token) -> Outcome {
+    fn settle(mut self, token: Token) -> DecisionResult {
         self.admit(token)?;
         if self.document.lock.take().is_some() { self.keep() } else { Ok(StateAnswer::Done.into()) }
     }
 
     /// Stores a state that a run could not write. `current`: the content of the current version.
-    fn rescue(mut self, aside: &SetAside, bytes: Vec<u8>, current: Option<Vec<u8>>) -> Outcome {
+    fn rescue(mut self, aside: &SetAside, bytes: Vec<u8>, current: Option<Vec<u8>>) -> DecisionResult {
         let (content, bytes) = self.named(bytes, false)?;
         if self.document.versions.iter().any(|version| version.hash == content.hash) {
             return Ok(StateAnswer::Done.into());
@@ -350,7 +352,7 @@ impl RequestContext<'_> {
             let orphans = self.leadership.lists_orphans.then(|| Orphans::find(&bytes, &current)).flatten();
             let Some(orphans) = orphans else { return Err(answer) };
             self.document.note_orphans(aside, orphans);
-            return Ok(Decision { answer, ..self.keep()? });
+            return Ok(StateDecision { answer, ..self.keep()? });
         }
         self.document.set_aside.retain(|known| known.hash != aside.hash);
         // Runs of the epochs in between have not read this version.
@@ -363,7 +365,7 @@ impl RequestContext<'_> {
     fn loses_nothing(
         &self,
         aside: &SetAside,
-        content: &Content,
+        content: &StateMetadata,
         bytes: &[u8],
         current: &[u8],
     ) -> Result<(), StateAnswer> {
@@ -376,7 +378,7 @@ impl RequestContext<'_> {
             return if is_first { Ok(()) } else { conflict("the state of this task is not in the cluster") };
         };
         // An interrupted first apply writes a blank state, and then begins another lineage.
-        if version.number == 1 && version.token.is_some() && head(current)?.kind == Kind::Blank {
+        if version.number == 1 && version.token.is_some() && head(current)?.kind == ContentKind::Blank {
             return Ok(());
         }
         self.fits(content)?;
@@ -397,14 +399,14 @@ impl RequestContext<'_> {
         }
     }
 
-    fn remove(&self, newest: u64) -> Outcome {
+    fn remove(&self, newest: u64) -> DecisionResult {
         self.at_rest()?;
         if self.document.newest != newest {
             return Err(StateAnswer::Conflict(format!("the state of task {:?} has changed meanwhile", self.task)));
         }
         let slots = self.document.versions.iter().map(|version| slot_key(self.task, version.number));
         let writes = slots.chain([super::index_key(self.task)]).map(|key| Entry::new(key, None)).collect();
-        Ok(Decision { answer: StateAnswer::Done, writes })
+        Ok(StateDecision { answer: StateAnswer::Done, writes })
     }
 
     /// People change state only while no run does.
@@ -418,7 +420,7 @@ impl RequestContext<'_> {
         }
     }
 
-    fn has(&self, content: &Content) -> bool {
+    fn has(&self, content: &StateMetadata) -> bool {
         self.document.version(None).is_some_and(|version| version.hash == content.hash)
     }
 
@@ -429,15 +431,16 @@ impl RequestContext<'_> {
 
     /// Whether a run may write this although it does not seem newer. Encryption makes other bytes of the same state each
     /// time, and may hide lineage and serial.
-    fn is_encrypted_again(&self, content: &Content) -> bool {
+    fn is_encrypted_again(&self, content: &StateMetadata) -> bool {
         self.document.version(None).is_some_and(|current| {
             let is_same = current.lineage == content.lineage && current.serial == content.serial;
-            current.lineage.is_empty() || content.kind == Kind::Encrypted && (is_same || content.lineage.is_empty())
+            current.lineage.is_empty()
+                || content.kind == ContentKind::Encrypted && (is_same || content.lineage.is_empty())
         })
     }
 
     /// Terraform's own rules for pushes: the lineage stays, the serial grows.
-    fn fits(&self, content: &Content) -> Result<(), StateAnswer> {
+    fn fits(&self, content: &StateMetadata) -> Result<(), StateAnswer> {
         let Some(current) = self.document.version(None) else { return Ok(()) };
         let why = if current.lineage.is_empty() && content.lineage.is_empty() {
             format!("task {:?} has a state, and these encrypted states show no lineage or serial to compare", self.task)
@@ -459,7 +462,13 @@ impl RequestContext<'_> {
         Err(StateAnswer::Conflict(why))
     }
 
-    fn store(mut self, content: Content, bytes: Vec<u8>, token: Option<Token>, agent: MemberId) -> Outcome {
+    fn store(
+        mut self,
+        content: StateMetadata,
+        bytes: Vec<u8>,
+        token: Option<Token>,
+        agent: MemberId,
+    ) -> DecisionResult {
         let number = self.document.push(content, self.now_ms, token, agent);
         let mut decision = self.keep()?;
         decision.writes.push(Entry { key: slot_key(self.task, number), value: Some(bytes) });
@@ -469,18 +478,18 @@ impl RequestContext<'_> {
     /// Stores a version that the last run has not read, so the fence stops naming that run.
     fn store_between_runs(
         mut self,
-        content: Content,
+        content: StateMetadata,
         bytes: Vec<u8>,
         token: Option<Token>,
         agent: MemberId,
-    ) -> Outcome {
+    ) -> DecisionResult {
         self.document.fence = self.document.fence.map(|fence| Token { run: RunId::from_u128(0), ..fence });
         self.store(content, bytes, token, agent)
     }
 
-    fn keep(&self) -> Outcome {
+    fn keep(&self) -> DecisionResult {
         let entry = self.document.entry(self.task).map_err(|error| StateAnswer::Broken(error.to_string()))?;
-        Ok(Decision { answer: StateAnswer::Done, writes: vec![entry] })
+        Ok(StateDecision { answer: StateAnswer::Done, writes: vec![entry] })
     }
 }
 
@@ -490,8 +499,8 @@ pub fn is_task_name(name: &str) -> bool {
     first && name.len() <= 64 && name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_' || b == b'-')
 }
 
-fn head(bytes: &[u8]) -> Result<Content, StateAnswer> {
-    Content::of(bytes).map_err(|error| StateAnswer::Invalid(error.to_string()))
+fn head(bytes: &[u8]) -> Result<StateMetadata, StateAnswer> {
+    StateMetadata::of(bytes).map_err(|error| StateAnswer::Invalid(error.to_string()))
 }
 
 fn without_lock() -> StateAnswer {

@@ -5,7 +5,7 @@ use quorate_proto::codec::{self, CodecError};
 use quorate_proto::message::Entry;
 use quorate_proto::{Epoch, MemberId};
 
-use super::content::Content;
+use super::content::StateMetadata;
 use super::orphans::{Orphans, Unencoded};
 use super::token::Token;
 use super::{SET_ASIDE_MAX, VERSIONS};
@@ -16,7 +16,7 @@ pub const INDEX_PREFIX: &str = "state/";
 pub const CONTENT_PREFIX: &str = "state-content/";
 /// The format of the encoding below. An index with another format is not changed.
 const FORMAT: u8 = 1;
-/// The high bit says that [`Document::orphans`] follows. Only an index that has any sets it, from cluster version 8 on.
+/// The high bit says that [`StateIndex::orphans`] follows. Only an index that has any sets it, from cluster version 8 on.
 const FORMAT_WITH_ORPHANS: u8 = FORMAT | 0x80;
 
 /// The register of a task's index.
@@ -32,7 +32,7 @@ pub fn slot_key(task: &str, version: u64) -> String {
 /// The index of a task: everything but the contents.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Encode, Decode)]
 #[bincode(crate = "quorate_proto::bincode_derive")]
-pub struct Document {
+pub struct StateIndex {
     /// The highest token that changed it. Its epoch never falls. Its run is zero after a version that no run has written itself.
     pub fence: Option<Token>,
     /// Number of the newest version ever made; the first is 1.
@@ -55,15 +55,15 @@ pub struct Document {
 pub struct Version {
     /// Its number. Its content is in slot `number % 10`.
     pub number: u64,
-    /// See [`Content`].
+    /// See [`StateMetadata`].
     pub lineage: String,
-    /// See [`Content`].
+    /// See [`StateMetadata`].
     pub serial: u64,
     /// Bytes.
     pub size: u64,
-    /// See [`Content`].
+    /// See [`StateMetadata`].
     pub md5: [u8; 16],
-    /// See [`Content`].
+    /// See [`StateMetadata`].
     pub hash: [u8; 32],
     /// When it was written, Unix milliseconds on the leader's clock. For people.
     pub at_ms: u64,
@@ -93,13 +93,13 @@ pub struct Lock {
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[bincode(crate = "quorate_proto::bincode_derive")]
 pub struct SetAside {
-    /// See [`Content`].
+    /// See [`StateMetadata`].
     pub lineage: String,
-    /// See [`Content`].
+    /// See [`StateMetadata`].
     pub serial: u64,
     /// Bytes.
     pub size: u64,
-    /// See [`Content`].
+    /// See [`StateMetadata`].
     pub hash: [u8; 32],
     /// The token of the run.
     pub token: Token,
@@ -113,8 +113,8 @@ pub struct SetAside {
 
 impl SetAside {
     /// Describes the content of a file.
-    pub fn of(content: &Content, token: Token, agent: MemberId, path: String, at_ms: u64) -> Self {
-        let Content { lineage, serial, size, hash, .. } = content.clone();
+    pub fn of(content: &StateMetadata, token: Token, agent: MemberId, path: String, at_ms: u64) -> Self {
+        let StateMetadata { lineage, serial, size, hash, .. } = content.clone();
         Self { lineage, serial, size, hash, token, agent, path, at_ms }
     }
 
@@ -151,7 +151,7 @@ pub fn quoted(path: &str) -> String {
     if path.chars().all(plain) { path.to_owned() } else { format!("'{}'", path.replace('\'', "'\\''")) }
 }
 
-impl Document {
+impl StateIndex {
     /// Reads the index from its register. `None`: there is no register yet.
     pub fn decode(value: Option<&[u8]>) -> Result<Self, CodecError> {
         let Some(value) = value else { return Ok(Self::default()) };
@@ -181,9 +181,9 @@ impl Document {
     }
 
     /// Makes a content the current version and keeps only the newest [`VERSIONS`]. Returns the new number.
-    pub(super) fn push(&mut self, content: Content, at_ms: u64, token: Option<Token>, agent: MemberId) -> u64 {
+    pub(super) fn push(&mut self, content: StateMetadata, at_ms: u64, token: Option<Token>, agent: MemberId) -> u64 {
         self.newest += 1;
-        let Content { lineage, serial, size, md5, hash, .. } = content;
+        let StateMetadata { lineage, serial, size, md5, hash, .. } = content;
         self.versions.push(Version { number: self.newest, lineage, serial, size, md5, hash, at_ms, token, agent });
         let newest = self.newest;
         self.versions.retain(|version| version.number + VERSIONS > newest);
@@ -222,13 +222,13 @@ mod tests {
 
     #[test]
     fn an_index_of_another_format_is_not_read() {
-        let mut value = Document::default().entry("fw").unwrap().value.unwrap();
-        assert_eq!(Document::decode(Some(&value)).unwrap(), Document::default());
+        let mut value = StateIndex::default().entry("fw").unwrap().value.unwrap();
+        assert_eq!(StateIndex::decode(Some(&value)).unwrap(), StateIndex::default());
         value[0] = 2;
-        let error = Document::decode(Some(&value)).unwrap_err().to_string();
+        let error = StateIndex::decode(Some(&value)).unwrap_err().to_string();
         assert!(error.contains("format 2, this version reads 1"), "{error}");
-        assert!(Document::decode(Some(&[])).is_err());
-        assert!(Document::decode(Some(&[1, 255, 255])).is_err());
+        assert!(StateIndex::decode(Some(&[])).is_err());
+        assert!(StateIndex::decode(Some(&[1, 255, 255])).is_err());
     }
 
     #[test]

@@ -59,7 +59,7 @@ impl<'a> StateFile<'a> {
 
     /// Whether it may have resources that could be created twice.
     pub fn has_managed_resources(&self) -> bool {
-        self.resources().is_none_or(|resources| resources.iter().any(Resource::is_managed))
+        self.resources().is_none_or(|resources| resources.iter().any(StateFileResource::is_managed))
     }
 
     /// Whether it has every managed resource of `older`, with the same id. False if one of them does not show that.
@@ -78,7 +78,7 @@ impl<'a> StateFile<'a> {
     }
 
     /// Its resources and outputs, for people.
-    pub fn listing(&self) -> Result<Listing<'a>, Unlisted> {
+    pub fn listing(&self) -> Result<StateListing<'a>, Unlisted> {
         fn field<'a, T: Default + Deserialize<'a>>(raw: Option<&'a RawValue>) -> Result<T, Unlisted> {
             raw.map_or_else(|| Ok(T::default()), |raw| serde_json::from_str(raw.get()))
                 .map_err(|_| Unlisted::UnknownFormat)
@@ -89,10 +89,10 @@ impl<'a> StateFile<'a> {
         if field::<u64>(self.format)? != 4 {
             return Err(Unlisted::UnknownFormat);
         }
-        Ok(Listing { outputs: field(self.outputs)?, resources: field(self.resources)? })
+        Ok(StateListing { outputs: field(self.outputs)?, resources: field(self.resources)? })
     }
 
-    fn resources(&self) -> Option<Vec<Resource>> {
+    fn resources(&self) -> Option<Vec<StateFileResource>> {
         serde_json::from_str(self.resources?.get()).ok()
     }
 
@@ -166,19 +166,19 @@ pub enum Unlisted {
 
 /// The parts of a state that are listed.
 #[derive(Debug)]
-pub struct Listing<'a> {
+pub struct StateListing<'a> {
     /// The outputs of the root module, by name.
-    pub outputs: BTreeMap<String, Output<'a>>,
-    resources: Vec<Resource>,
+    pub outputs: BTreeMap<String, RootOutput<'a>>,
+    resources: Vec<StateFileResource>,
 }
 
-impl Listing<'_> {
+impl StateListing<'_> {
     /// The instances of all resources, in the order of the state.
-    pub fn instances(&self) -> impl Iterator<Item = Instance<'_>> {
+    pub fn instances(&self) -> impl Iterator<Item = ResourceInstance<'_>> {
         self.resources.iter().flat_map(|resource| {
             resource.instances.iter().map(move |instance| {
                 let status = instance.deposed.map(|_| "deposed").or(instance.status.as_deref());
-                Instance { address: resource.address(instance), kind: &resource.kind, status }
+                ResourceInstance { address: resource.address(instance), kind: &resource.kind, status }
             })
         })
     }
@@ -186,7 +186,7 @@ impl Listing<'_> {
 
 /// An output of the root module.
 #[derive(Debug, Deserialize)]
-pub struct Output<'a> {
+pub struct RootOutput<'a> {
     #[serde(borrow)]
     value: Option<&'a RawValue>,
     /// Terraform hides its value.
@@ -194,7 +194,7 @@ pub struct Output<'a> {
     pub sensitive: bool,
 }
 
-impl Output<'_> {
+impl RootOutput<'_> {
     /// Its value as JSON text, unless it is sensitive.
     pub fn value(&self) -> Option<&str> {
         (!self.sensitive).then(|| self.value.map_or("null", RawValue::get))
@@ -203,7 +203,7 @@ impl Output<'_> {
 
 /// One instance of a resource.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Instance<'a> {
+pub struct ResourceInstance<'a> {
     /// As `terraform state list` prints it.
     pub address: String,
     /// The type of the resource.
@@ -214,7 +214,7 @@ pub struct Instance<'a> {
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
-pub(super) struct Resource {
+pub(super) struct StateFileResource {
     module: Option<String>,
     mode: String,
     #[serde(rename = "type")]
@@ -223,7 +223,7 @@ pub(super) struct Resource {
     instances: Vec<StoredInstance>,
 }
 
-impl Resource {
+impl StateFileResource {
     /// The task that it belongs to: the generated configuration names its only module after the task.
     pub(super) fn task(&self) -> Option<&str> {
         self.module.as_deref()?.strip_prefix("module.")?.split('.').next()

@@ -5,27 +5,27 @@
 
 use serde_json::Value;
 
-use super::call::{Request, StateCall};
-use super::document::{Document, Lock, SetAside};
-use crate::hold::{Change, Hold, Reason};
+use super::call::{StateCall, StateRequest};
+use super::document::{Lock, SetAside, StateIndex};
+use crate::hold::{Hold, HoldChange, Reason};
 
 /// A state gets a mark from this share of the limit on, in percent.
 const WARN_PERCENT: u64 = 80;
 
 /// The part of a request that matters for holds.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Cause {
-    /// [`Request::Settle`]
+pub enum HoldCause {
+    /// [`StateRequest::Settle`]
     Settle,
-    /// [`Request::SetAside`]
+    /// [`StateRequest::SetAside`]
     SetAside(SetAside),
-    /// [`Request::Rescue`]
+    /// [`StateRequest::Rescue`]
     Rescue(SetAside),
-    /// [`Request::Push`]
+    /// [`StateRequest::Push`]
     Push,
-    /// [`Request::Restore`] or [`Request::Remove`]
+    /// [`StateRequest::Restore`] or [`StateRequest::Remove`]
     Discard,
-    /// [`Request::Dismiss`]
+    /// [`StateRequest::Dismiss`]
     Dismiss,
     /// Any other request.
     Other,
@@ -35,32 +35,32 @@ pub enum Cause {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct HoldChanges {
     /// These are stored before the index.
-    pub placed: Vec<Change>,
+    pub placed: Vec<HoldChange>,
     /// These are stored after it.
-    pub released: Vec<Change>,
+    pub released: Vec<HoldChange>,
 }
 
-impl Cause {
+impl HoldCause {
     /// That of a call.
     pub fn of(call: &StateCall) -> Self {
         match &call.request {
-            Request::Settle => Self::Settle,
-            Request::SetAside(aside) => Self::SetAside(aside.clone()),
-            Request::Rescue { aside, .. } => Self::Rescue(aside.clone()),
-            Request::Push { .. } => Self::Push,
-            Request::Restore { .. } | Request::Remove { .. } => Self::Discard,
-            Request::Dismiss => Self::Dismiss,
+            StateRequest::Settle => Self::Settle,
+            StateRequest::SetAside(aside) => Self::SetAside(aside.clone()),
+            StateRequest::Rescue { aside, .. } => Self::Rescue(aside.clone()),
+            StateRequest::Push { .. } => Self::Push,
+            StateRequest::Restore { .. } | StateRequest::Remove { .. } => Self::Discard,
+            StateRequest::Dismiss => Self::Dismiss,
             _ => Self::Other,
         }
     }
 
     /// Whether a person replaces or deletes the current state, if the request turns the index `before` into `after`.
-    pub fn replaces_state(&self, before: &Document, after: &Document) -> bool {
+    pub fn replaces_state(&self, before: &StateIndex, after: &StateIndex) -> bool {
         matches!(self, Self::Push | Self::Discard) && before.current != after.current
     }
 
     /// The changes when the request is done and has turned the index `before` into `after`. `limit`: that of a state.
-    pub fn changes(&self, task: &str, before: &Document, after: &Document, limit: u64) -> HoldChanges {
+    pub fn changes(&self, task: &str, before: &StateIndex, after: &StateIndex, limit: u64) -> HoldChanges {
         let is_left_over = matches!(self, Self::Settle | Self::Push | Self::Discard) && after.lock.is_none();
         let lost = before.lock.as_ref().filter(|lock| is_left_over && is_of_apply(lock));
         let mut placed = lost.map(|lock| Hold::lost_apply(task, lock.token.run, &lock.agent));
@@ -74,24 +74,24 @@ impl Cause {
             Self::Rescue(aside) => released.extend((after.newest > before.newest).then(|| saved(aside))),
             Self::Push => {
                 released.extend(before.set_aside.iter().filter(|it| !after.set_aside.contains(it)).map(saved));
-                released.push(Change::Release(Reason::StateNotFound));
+                released.push(HoldChange::Release(Reason::StateNotFound));
                 if after.set_aside.is_empty() {
-                    released.push(Change::Release(Reason::UnsavedState));
+                    released.push(HoldChange::Release(Reason::UnsavedState));
                 }
             }
-            Self::Dismiss => released.push(Change::Dismiss),
+            Self::Dismiss => released.push(HoldChange::Dismiss),
             Self::Settle | Self::Discard | Self::Other => {}
         }
-        let near = |document: &Document| {
+        let near = |document: &StateIndex| {
             document.version(None).map(|version| version.size).filter(|size| is_near(*size, limit))
         };
         let warning =
             if before.current == after.current { None } else { near(after).and_then(|size| size_warning(size, limit)) };
         let warning = warning.map(|text| Hold { blocks: false, ..Hold::new(task, Reason::StateNearLimit, text) });
         if near(before).is_some() && near(after).is_none() {
-            released.push(Change::Release(Reason::StateNearLimit));
+            released.push(HoldChange::Release(Reason::StateNearLimit));
         }
-        HoldChanges { placed: placed.into_iter().chain(warning).map(Change::Place).collect(), released }
+        HoldChanges { placed: placed.into_iter().chain(warning).map(HoldChange::Place).collect(), released }
     }
 }
 
@@ -99,8 +99,8 @@ fn is_of_apply(lock: &Lock) -> bool {
     serde_json::from_slice::<Value>(&lock.info).is_ok_and(|info| info["Operation"] == "OperationTypeApply")
 }
 
-fn saved(aside: &SetAside) -> Change {
-    Change::Saved { run: aside.token.run, agent: aside.agent.to_string() }
+fn saved(aside: &SetAside) -> HoldChange {
+    HoldChange::Saved { run: aside.token.run, agent: aside.agent.to_string() }
 }
 
 fn unsaved(task: &str, aside: &SetAside, limit: u64) -> Hold {

@@ -3,14 +3,14 @@
 use quorate_proto::bincode_derive::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
-use super::document::{Document, Lock, SetAside, Version};
+use super::document::{Lock, SetAside, StateIndex, Version};
 use super::orphans::{Orphans, Unencoded};
 use quorate_proto::hex;
 
 /// A task's state without its contents.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Encode, Decode)]
 #[bincode(crate = "quorate_proto::bincode_derive")]
-pub struct Summary {
+pub struct StateSummary {
     /// Name of the task.
     pub task: String,
     /// Number of the current version; null: no state, or deleted.
@@ -95,8 +95,8 @@ pub struct SetAsideSummary {
 }
 
 /// The summary of a document.
-pub fn summary(task: &str, document: &Document) -> Summary {
-    Summary {
+pub fn summary(task: &str, document: &StateIndex) -> StateSummary {
+    StateSummary {
         task: task.to_owned(),
         current: document.current,
         versions: document.versions.iter().rev().map(version).collect(),
@@ -130,7 +130,7 @@ fn lock(lock: &Lock) -> LockSummary {
     }
 }
 
-fn set_aside(task: &str, aside: &SetAside, document: &Document) -> SetAsideSummary {
+fn set_aside(task: &str, aside: &SetAside, document: &StateIndex) -> SetAsideSummary {
     SetAsideSummary {
         lineage: aside.lineage.clone(),
         serial: aside.serial,

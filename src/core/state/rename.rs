@@ -7,7 +7,7 @@ use serde::de::{Deserializer, MapAccess, Visitor};
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::value::{RawValue, to_raw_value};
 
-use super::file::Resource;
+use super::file::StateFileResource;
 
 /// Why a state cannot be renamed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -28,7 +28,7 @@ pub fn without_other_tasks(content: &[u8], task: &str) -> Result<Vec<u8>, Rename
     let mut state: Object = serde_json::from_slice(content).map_err(|_| RenameError::Format)?;
     let filtered = state.change("resources", |resources: &mut Vec<Box<RawValue>>| {
         for raw in std::mem::take(resources) {
-            if serde_json::from_str::<Resource>(raw.get())?.task().is_none_or(|owner| owner == task) {
+            if serde_json::from_str::<StateFileResource>(raw.get())?.task().is_none_or(|owner| owner == task) {
                 resources.push(raw);
             }
         }

@@ -15,7 +15,7 @@ use crate::definition::{Data, Fingerprint, Instance, Presence, hashed_name};
 use crate::revision::RevisionId;
 
 /// The answers with instances that one attempt got.
-pub(super) type Answers = Vec<Arc<Data>>;
+pub(super) type InstanceAnswers = Vec<Arc<Data>>;
 
 /// Identifies the definition with which a task runs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,12 +46,12 @@ pub(super) struct Triggers {
     /// The task is a scheduled command, so a new definition waits for the next tick.
     pub(super) runs_only_on_schedule: bool,
     /// What asks for a run even with an unchanged desired state: an earlier task, drift or a confirmed plan.
-    pub(super) demand: Option<Difference>,
+    pub(super) demand: Option<SyncDifference>,
 }
 
 /// Why a task is not in sync.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Difference {
+pub enum SyncDifference {
     /// An attempt since the last success has failed, was interrupted, or has stopped at its plan.
     Attempt,
     /// Nothing says what the device has: the task is new, destroyed, or restored from a snapshot.
@@ -70,7 +70,7 @@ pub enum Difference {
     Inputs,
 }
 
-impl Difference {
+impl SyncDifference {
     /// Whether only a run ends it. Inputs can also return to what they were.
     pub(crate) fn needs_run(self) -> bool {
         self != Self::Inputs
@@ -79,20 +79,20 @@ impl Difference {
 
 impl Triggers {
     /// Compares the present desired state with the one that an attempt got. Data that is missing now is not compared.
-    pub(super) fn changed_since(&self, then: Option<Desired>) -> Option<Difference> {
+    pub(super) fn changed_since(&self, then: Option<Desired>) -> Option<SyncDifference> {
         let now = self.desired;
         if now.tick.is_some() && now.tick != then.and_then(|then| then.tick) {
-            return Some(Difference::Tick);
+            return Some(SyncDifference::Tick);
         }
         if self.runs_only_on_schedule {
             return None;
         }
-        let Some(then) = then else { return Some(Difference::Unknown) };
+        let Some(then) = then else { return Some(SyncDifference::Unknown) };
         let differ = |now: Option<u64>, then: Option<u64>| now.zip(then).is_some_and(|(now, then)| now != then);
         if now.revision != then.revision {
-            Some(Difference::Revision)
+            Some(SyncDifference::Revision)
         } else if differ(now.watched, then.watched) || differ(now.chain_instances, then.chain_instances) {
-            Some(Difference::Inputs)
+            Some(SyncDifference::Inputs)
         } else {
             None
         }
@@ -101,12 +101,12 @@ impl Triggers {
 
 /// What an attempt applies. It becomes the [`LastSuccess`] if the attempt succeeds. Each `None` means "unknown".
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Basis {
+pub(super) struct AttemptBasis {
     pub(super) desired: Option<Desired>,
     pub(super) fingerprint: Option<Fingerprint>,
     /// The hashed names of its instances, if the task takes any.
     pub(super) instances: Option<BTreeSet<u64>>,
-    pub(super) answers: Option<Answers>,
+    pub(super) answers: Option<InstanceAnswers>,
     /// When it got its inputs, by `Now::mono`.
     pub(super) taken_at: Option<Duration>,
     pub(super) input_hashes: Option<Arc<InputHashes>>,
@@ -130,7 +130,7 @@ pub struct LastSuccess {
     /// The same of a removed or renamed task whose state this one has got, until this one has applied.
     pub(crate) inherited: Option<BTreeSet<u64>>,
     /// The instances themselves. They are not stored: a new leader knows them when it finds the same data.
-    pub(crate) answers: Option<Answers>,
+    pub(crate) answers: Option<InstanceAnswers>,
     /// When it got its inputs, by this leader's `Now::mono`.
     pub(crate) taken_at: Option<Duration>,
 }
@@ -152,15 +152,15 @@ impl LastSuccess {
 pub struct Applied<'a> {
     pub(super) success: &'a LastSuccess,
     pub(super) attempts: &'a Attempts,
-    pub(super) running: Option<&'a Basis>,
-    pub(super) difference: Option<Difference>,
+    pub(super) running: Option<&'a AttemptBasis>,
+    pub(super) difference: Option<SyncDifference>,
 }
 
 impl<'a> Applied<'a> {
     /// Compares what triggers the task with what it has applied. `None`: it is in sync.
-    pub(super) fn compare(&self, triggers: &Triggers) -> Option<Difference> {
+    pub(super) fn compare(&self, triggers: &Triggers) -> Option<SyncDifference> {
         if self.attempts.include_a_run() {
-            return Some(Difference::Attempt);
+            return Some(SyncDifference::Attempt);
         }
         triggers
             .demand
@@ -169,7 +169,7 @@ impl<'a> Applied<'a> {
     }
 
     /// The result of the newest comparison. `None`: the task has applied all that triggers it.
-    pub fn difference(&self) -> Option<Difference> {
+    pub fn difference(&self) -> Option<SyncDifference> {
         self.difference
     }
 
@@ -180,7 +180,7 @@ impl<'a> Applied<'a> {
 
     /// Whether the device has an instance that matches.
     pub fn presence(&self, matches: impl Fn(&Instance) -> bool) -> Presence {
-        let has = |answers: &Answers| answers.iter().flat_map(|data| data.instances()).any(&matches);
+        let has = |answers: &InstanceAnswers| answers.iter().flat_map(|data| data.instances()).any(&matches);
         let found: Vec<Option<bool>> = self.answers().into_iter().map(|answers| answers.map(has)).collect();
         if found.iter().all(|has| *has == Some(true)) {
             Presence::Present
@@ -197,7 +197,7 @@ impl<'a> Applied<'a> {
     }
 
     /// The answers of the last success and of each attempt since. `None` stands for unknown ones.
-    fn answers(&self) -> Vec<Option<&'a Answers>> {
+    fn answers(&self) -> Vec<Option<&'a InstanceAnswers>> {
         let mut all = vec![self.success.answers.as_ref()];
         all.extend(self.attempts.answers());
         all.extend(self.running.map(|basis| basis.answers.as_ref()));

@@ -68,7 +68,7 @@ pub struct Candidate {
 
 /// The refusal of a run by a member.
 #[derive(Debug)]
-struct Refusal {
+struct RunRefusal {
     why: String,
     /// The member gets no run of the task before this time.
     until: Duration,
@@ -96,7 +96,7 @@ pub struct Assigner {
     /// The tasks for which each member lacks something, by its last report.
     unfit: BTreeMap<MemberId, BTreeSet<TaskName>>,
     /// The refusals, by task and member.
-    refusals: BTreeMap<(TaskName, MemberId), Refusal>,
+    refusals: BTreeMap<(TaskName, MemberId), RunRefusal>,
     /// The members have changed since all waiting tasks were last tried.
     has_changed: bool,
 }
@@ -195,7 +195,7 @@ impl Assigner {
     pub fn refused(&mut self, task: &str, member: &MemberId, why: String, now: Duration) {
         let key = (task.into(), member.clone());
         let pause = self.refusals.get(&key).map_or(REFUSAL_PAUSE, |before| (before.pause * 2).min(REFUSAL_PAUSE_MAX));
-        self.refusals.insert(key, Refusal { why, until: now.saturating_add(pause), pause });
+        self.refusals.insert(key, RunRefusal { why, until: now.saturating_add(pause), pause });
     }
 
     /// The reason if a member has refused this task lately.

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use chrono::{DateTime, Local};
 
-use super::applied::Answers;
-use super::input_changes::RunInputs;
+use super::applied::InstanceAnswers;
+use super::input_changes::AttemptInputs;
 use super::report::{RunEvent, RunResult};
 use super::stale_runs::StaleRuns;
 use super::{InputChanges, InputHashes, Inputs, SeenByQuery, Trigger};
@@ -35,7 +35,7 @@ enum Ended {
     #[default]
     None,
     /// They had these instances. An attempt that has only made a plan adds none.
-    Known { first: DateTime<Local>, answers: Vec<Answers> },
+    Known { first: DateTime<Local>, answers: Vec<InstanceAnswers> },
     /// They may have had any instances.
     Unknown { first: DateTime<Local> },
 }
@@ -65,7 +65,7 @@ impl Attempts {
     }
 
     /// The instances that each attempt got. `None` stands for unknown ones.
-    pub(super) fn answers(&self) -> Vec<Option<&Answers>> {
+    pub(super) fn answers(&self) -> Vec<Option<&InstanceAnswers>> {
         let mut all = match &self.ended {
             Ended::None => Vec::new(),
             Ended::Known { answers, .. } => answers.iter().map(Some).collect(),
@@ -86,7 +86,7 @@ impl Attempts {
     }
 
     /// Adds a run that has ended, and that got these instances. A successful apply replaces all attempts before it.
-    pub(super) fn add_run(&mut self, event: &RunEvent, answers: Option<Answers>) {
+    pub(super) fn add_run(&mut self, event: &RunEvent, answers: Option<InstanceAnswers>) {
         if !event.is_success() {
             return self.add_partial(event.start_time, answers);
         }
@@ -99,7 +99,7 @@ impl Attempts {
     }
 
     /// Adds an attempt that may have applied a part of these instances.
-    pub(super) fn add_partial(&mut self, began: DateTime<Local>, attempted: Option<Answers>) {
+    pub(super) fn add_partial(&mut self, began: DateTime<Local>, attempted: Option<InstanceAnswers>) {
         self.add_unapplied(began);
         let Ended::Known { first, answers } = &mut self.ended else { return };
         match attempted {
@@ -121,11 +121,11 @@ impl Attempts {
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct NewestInputs {
     /// `None`: this leader has not started it.
-    whole: Option<RunInputs>,
+    whole: Option<AttemptInputs>,
     /// Their [version](super::sources::Sources::version).
     version: u64,
     /// The inputs of the run before, for as long as a retry may be compared with them.
-    of_run_before: Option<RunInputs>,
+    of_run_before: Option<AttemptInputs>,
     /// Their hashes, from which the next leader tells people what has changed. They are set at the end of the run.
     pub(crate) hashes: Option<Arc<InputHashes>>,
     /// Their names, from which the next leader notices what Consul hides. They are set at the start of the attempt.
@@ -144,7 +144,7 @@ impl NewestInputs {
     }
 
     /// Sets the inputs of an attempt that starts. Returns how they differ from those of the run before. `None`: unknown.
-    pub(super) fn begin(&mut self, inputs: RunInputs, version: u64, attempt: u32) -> Option<InputChanges> {
+    pub(super) fn begin(&mut self, inputs: AttemptInputs, version: u64, attempt: u32) -> Option<InputChanges> {
         if attempt == 0 {
             self.of_run_before = self.whole.take();
         }

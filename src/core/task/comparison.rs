@@ -2,24 +2,24 @@
 
 use chrono::{DateTime, Local};
 
-use super::applied::{Answers, Basis, Triggers};
-use super::obstacle::Wait;
+use super::applied::{AttemptBasis, InstanceAnswers, Triggers};
+use super::obstacle::WaitKind;
 use super::slot::{Moment, Slot};
 use super::sources::Sources;
 use super::sync::Timestamp;
-use super::{Desired, Difference, Trigger};
+use super::{Desired, SyncDifference, Trigger};
 use crate::definition::spec::Condition;
 use crate::definition::{Query, TaskSpec};
 use crate::rules::{Rule, Rules};
 
 /// Reads the desired state of tasks from the present inputs.
 #[derive(Clone, Copy)]
-pub(super) struct Comparison<'a> {
+pub(super) struct SyncCheck<'a> {
     pub(super) sources: &'a Sources,
     pub(super) rules: Rules,
 }
 
-impl Comparison<'_> {
+impl SyncCheck<'_> {
     /// Finds out whether a task is in sync, and otherwise since when it is behind.
     pub(super) fn update(self, slot: &mut Slot, at: Moment) {
         if slot.misses_ticks()
@@ -70,14 +70,14 @@ impl Comparison<'_> {
     }
 
     /// What an attempt with this definition applies if it starts now.
-    pub(super) fn basis(self, slot: &Slot, spec: &TaskSpec, at: Moment) -> Basis {
+    pub(super) fn basis(self, slot: &Slot, spec: &TaskSpec, at: Moment) -> AttemptBasis {
         let takes_instances = spec.queries().iter().any(Query::lists_instances);
-        Basis {
+        AttemptBasis {
             desired: Some(self.desired(slot, spec)),
             instances: takes_instances.then(|| self.sources.instances(spec)),
             answers: Some(self.answers_with_instances(spec)),
             taken_at: Some(at.mono),
-            ..Basis::default()
+            ..AttemptBasis::default()
         }
     }
 
@@ -97,20 +97,20 @@ impl Comparison<'_> {
     }
 
     /// What asks for a run of a task, whatever its desired state is.
-    fn demand(self, slot: &Slot) -> Option<Difference> {
+    fn demand(self, slot: &Slot) -> Option<SyncDifference> {
         if slot.must_correct_drift() {
-            Some(Difference::Drift)
+            Some(SyncDifference::Drift)
         } else if self.sources.order.must_run(slot.name()) {
-            Some(Difference::Chain)
+            Some(SyncDifference::Chain)
         } else if slot.has_confirmed_plan() {
-            Some(Difference::ConfirmedPlan)
+            Some(SyncDifference::ConfirmedPlan)
         } else {
             None
         }
     }
 
     /// The instances of a former leader's success, if they are not known yet and the hashes show that they are the present ones.
-    fn recognise_applied_answers(self, slot: &Slot, now: Desired) -> Option<Answers> {
+    fn recognise_applied_answers(self, slot: &Slot, now: Desired) -> Option<InstanceAnswers> {
         let success = &slot.history.saved().last_success;
         if success.answers.is_some() || now.watched.is_none() {
             return None;
@@ -124,7 +124,7 @@ impl Comparison<'_> {
         (watches_all && is_same).then(|| self.answers_with_instances(spec))
     }
 
-    fn answers_with_instances(self, spec: &TaskSpec) -> Answers {
+    fn answers_with_instances(self, spec: &TaskSpec) -> InstanceAnswers {
         let answers = self.sources.inputs_for(spec).data.into_iter();
         answers.filter(|(query, _)| query.lists_instances()).map(|(_, data)| data).collect()
     }
@@ -134,12 +134,12 @@ impl Comparison<'_> {
 fn note_difference(slot: &mut Slot, triggers: &Triggers, now: DateTime<Local>) {
     let difference = slot.applied().compare(triggers);
     let began = match difference {
-        Some(Difference::Attempt) => slot.history.attempts().first().map(Timestamp::of),
-        Some(Difference::Tick) => triggers.desired.tick,
+        Some(SyncDifference::Attempt) => slot.history.attempts().first().map(Timestamp::of),
+        Some(SyncDifference::Tick) => triggers.desired.tick,
         _ => None,
     };
     let now = Timestamp::of(now);
-    let is_obstructed = slot.obstacles.iter().any(|it| it.kind.wait() == Wait::Behind);
+    let is_obstructed = slot.obstacles.iter().any(|it| it.kind.wait() == WaitKind::Behind);
     // Until the sources have answered, a new leader cannot know that a difference or a failure of a source has ended.
     let has_answers = triggers.desired.watched.is_some();
     let sync = slot.history.sync_mut();

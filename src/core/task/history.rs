@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use chrono::{DateTime, Local};
 
-use super::applied::{Basis, Desired, LastSuccess};
+use super::applied::{AttemptBasis, Desired, LastSuccess};
 use super::drift::DriftState;
 use super::output::Trigger;
 use super::report::{ERROR_MAX, EVENTS_MAX, EVENTS_SHOWN, RunEvent, RunResult, Status};
@@ -102,7 +102,7 @@ impl History {
         self.saved = saved;
         // The leader that cancelled a run may not have stored its end.
         if let Some(cancelled) = &self.saved.cancelled {
-            self.record_once(cancelled.event.clone(), Basis::default());
+            self.record_once(cancelled.event.clone(), AttemptBasis::default());
         }
     }
 
@@ -147,7 +147,7 @@ impl History {
     }
 
     /// Adds the event of a run. If it has applied its `basis`, that becomes the last success.
-    pub(super) fn record(&mut self, mut event: RunEvent, basis: Basis) {
+    pub(super) fn record(&mut self, mut event: RunEvent, basis: AttemptBasis) {
         self.saved.attempts.add_run(&event, basis.answers.clone());
         if basis.input_hashes.is_some() {
             self.saved.attempts.newest.hashes.clone_from(&basis.input_hashes);
@@ -176,7 +176,7 @@ impl History {
     }
 
     /// Notes that the device has what an attempt got. Only changes after its start leave the task behind.
-    fn set_applied(&mut self, basis: Basis) {
+    fn set_applied(&mut self, basis: AttemptBasis) {
         let success = &mut self.saved.last_success;
         success.desired = basis.desired;
         success.answers = basis.answers;
@@ -244,7 +244,7 @@ impl History {
     }
 
     /// Notes that the newest run has applied this basis too, as a skipped run shows.
-    pub(super) fn confirm(&mut self, basis: Basis) {
+    pub(super) fn confirm(&mut self, basis: AttemptBasis) {
         if self.saved.has_just_applied() {
             self.is_unsaved |= basis.instances.is_some() && basis.instances != self.saved.last_success.instances;
             self.set_applied(basis);
@@ -275,7 +275,7 @@ impl History {
     }
 
     /// Adds the event of a run, unless the history has one for it. Returns whether it is new.
-    pub(super) fn record_once(&mut self, event: RunEvent, basis: Basis) -> bool {
+    pub(super) fn record_once(&mut self, event: RunEvent, basis: AttemptBasis) -> bool {
         if self.saved.events.iter().any(|known| known.id == event.id) {
             return false;
         }
@@ -372,11 +372,11 @@ mod tests {
         let mut history = History::default();
         let cancelled = || RunEvent { result: RunResult::Cancelled, ..event(false) };
         for event in [cancelled(), cancelled(), event(false)] {
-            history.record(event, Basis::default());
+            history.record(event, AttemptBasis::default());
             assert_eq!(history.status(), Status::Errored);
         }
         for event in [event(false), cancelled()] {
-            history.record(event, Basis::default());
+            history.record(event, AttemptBasis::default());
             assert_eq!(history.status(), Status::Critical);
         }
     }
@@ -385,7 +385,7 @@ mod tests {
     fn the_last_hundred_are_kept_and_five_are_shown_newest_first() {
         let mut history = History::default();
         for n in 0..107 {
-            history.record(RunEvent { epoch: n, ..event(true) }, Basis::default());
+            history.record(RunEvent { epoch: n, ..event(true) }, AttemptBasis::default());
         }
         assert_eq!(history.events().iter().map(|event| event.epoch).collect::<Vec<_>>(), [106, 105, 104, 103, 102]);
         assert_eq!((history.saved().count, history.saved().events.len()), (107, 100));
@@ -395,11 +395,11 @@ mod tests {
     fn only_the_newest_success_says_that_nothing_changed() {
         let mut history = History::default();
         assert_eq!(history.fingerprint_of_newest_success(), None);
-        history.record(event(true), Basis { fingerprint: Some([7; 32]), ..Basis::default() });
+        history.record(event(true), AttemptBasis { fingerprint: Some([7; 32]), ..AttemptBasis::default() });
         assert_eq!(history.fingerprint_of_newest_success(), Some([7; 32]));
-        history.record(event(false), Basis::default());
+        history.record(event(false), AttemptBasis::default());
         assert_eq!(history.fingerprint_of_newest_success(), None, "a failure came after it");
-        history.record(event(true), Basis::default());
+        history.record(event(true), AttemptBasis::default());
         assert_eq!(history.fingerprint_of_newest_success(), None, "its inputs are unknown");
     }
 
@@ -407,7 +407,7 @@ mod tests {
     fn a_long_error_keeps_its_end() {
         let mut history = History::default();
         let text = "\u{e9}".repeat(ERROR_MAX) + " at the end";
-        history.record(RunEvent { error: Some(text), ..event(false) }, Basis::default());
+        history.record(RunEvent { error: Some(text), ..event(false) }, AttemptBasis::default());
         let error = history.events()[0].error.clone().unwrap();
         assert!(error.len() < ERROR_MAX + 64 && error.ends_with(" at the end") && error.starts_with("(the first "));
     }
@@ -424,7 +424,7 @@ mod tests {
     fn check(outcomes: &[bool], expected: Status) {
         let mut history = History::default();
         for success in outcomes {
-            history.record(event(*success), Basis::default());
+            history.record(event(*success), AttemptBasis::default());
         }
         assert_eq!(history.status(), expected, "{outcomes:?}");
     }
@@ -440,13 +440,13 @@ mod tests {
     #[test]
     fn an_interrupted_run_stays_and_is_no_failure() {
         let mut history = History::default();
-        history.record(event(true), Basis { fingerprint: Some([7; 32]), ..Basis::default() });
+        history.record(event(true), AttemptBasis { fingerprint: Some([7; 32]), ..AttemptBasis::default() });
         let cut_off = RunEvent { result: RunResult::Interrupted, ..event(false) };
-        assert!(history.record_once(cut_off.clone(), Basis::default()));
-        assert!(!history.record_once(cut_off, Basis::default()), "it is there");
+        assert!(history.record_once(cut_off.clone(), AttemptBasis::default()));
+        assert!(!history.record_once(cut_off, AttemptBasis::default()), "it is there");
         assert_eq!((history.status(), history.failures()), (Status::Successful, 0));
         assert_eq!(history.fingerprint_of_newest_success(), None, "the task runs again");
-        history.record(event(false), Basis::default());
+        history.record(event(false), AttemptBasis::default());
         assert_eq!((history.status(), history.failures()), (Status::Errored, 1));
         assert_eq!(history.events()[1].outcome(), "interrupted");
     }
@@ -454,13 +454,13 @@ mod tests {
     #[test]
     fn an_event_that_is_there_already_is_not_counted_twice() {
         let mut history = History::default();
-        history.record(event(true), Basis::default());
+        history.record(event(true), AttemptBasis::default());
         let newest = event(false);
-        history.record(newest.clone(), Basis::default());
+        history.record(newest.clone(), AttemptBasis::default());
         let saved = history.saved().clone();
         assert_eq!(saved.count, 2);
         history.restore(saved.clone());
-        history.record(newest, Basis::default());
+        history.record(newest, AttemptBasis::default());
         assert_eq!(*history.saved(), saved);
     }
 }

@@ -82,7 +82,7 @@ pub struct InputChange {
 /// What has happened to one input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Change {
+pub enum ChangeAction {
     /// It is gone.
     Removed,
     /// It is new.
@@ -93,9 +93,9 @@ pub enum Change {
 
 /// One instance, key, member or name in the catalog that has changed.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Cause {
+pub struct ChangedItem {
     /// What has happened to it.
-    pub change: Change,
+    pub change: ChangeAction,
     /// Its kind.
     pub kind: ChangedKind,
     /// Its name; of an instance, its id.
@@ -115,7 +115,7 @@ pub struct InputChanges {
     pub more: u32,
     /// The first [`NAMES_MAX`] single things that have changed: removals, additions, then others.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub causes: Vec<Cause>,
+    pub causes: Vec<ChangedItem>,
     /// How many more there were.
     #[serde(default, skip_serializing_if = "is_default")]
     pub more_causes: u32,
@@ -152,12 +152,12 @@ pub struct InputHashes {
 
 /// The inputs of a run.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct RunInputs {
+pub(super) struct AttemptInputs {
     pub(super) spec: Arc<TaskSpec>,
     pub(super) inputs: Inputs,
 }
 
-impl RunInputs {
+impl AttemptInputs {
     /// The form that is stored.
     pub(super) fn hashes(&self) -> InputHashes {
         let members = objects(self.inputs.members.as_ref());
@@ -240,44 +240,52 @@ impl RunInputs {
 fn differences<'a, K: Ord, V: PartialEq>(
     before: &'a BTreeMap<K, V>,
     now: &'a BTreeMap<K, V>,
-) -> impl Iterator<Item = (&'a K, Change, &'a V, Option<&'a V>)> {
+) -> impl Iterator<Item = (&'a K, ChangeAction, &'a V, Option<&'a V>)> {
     let present = now.iter().filter_map(|(key, value)| match before.get(key) {
-        None => Some((key, Change::Added, value, None)),
-        Some(was) => (was != value).then_some((key, Change::Changed, value, Some(was))),
+        None => Some((key, ChangeAction::Added, value, None)),
+        Some(was) => (was != value).then_some((key, ChangeAction::Changed, value, Some(was))),
     });
     present.chain(
-        before.iter().filter(|(key, _)| !now.contains_key(*key)).map(|(key, was)| (key, Change::Removed, was, None)),
+        before
+            .iter()
+            .filter(|(key, _)| !now.contains_key(*key))
+            .map(|(key, was)| (key, ChangeAction::Removed, was, None)),
     )
 }
 
 /// The changes that a comparison has found so far.
 #[derive(Debug, Default)]
 struct ChangeCounts {
-    /// By kind and name, in the order of [`Change`].
+    /// By kind and name, in the order of [`ChangeAction`].
     counts: BTreeMap<(ChangedKind, String), [u32; 3]>,
-    causes: Vec<Cause>,
+    causes: Vec<ChangedItem>,
     more_causes: u32,
 }
 
 impl ChangeCounts {
-    fn note(&mut self, kind: ChangedKind, name: &str, change: Change) {
+    fn note(&mut self, kind: ChangedKind, name: &str, change: ChangeAction) {
         self.counts.entry((kind, short(name))).or_default()[change as usize] += 1;
         if matches!(kind, ChangedKind::CatalogService | ChangedKind::Key | ChangedKind::Member) {
-            self.name(Cause { change, kind, name: short(name), address: None });
+            self.name(ChangedItem { change, kind, name: short(name), address: None });
         }
     }
 
     /// Adds a changed instance to the causes, with its address.
-    fn name_instance(&mut self, change: Change, instance: &Instance) {
+    fn name_instance(&mut self, change: ChangeAction, instance: &Instance) {
         let address = match (short(&instance.address), instance.port) {
             (host, 0) => host,
             (host, port) if host.contains(':') => format!("[{host}]:{port}"),
             (host, port) => format!("{host}:{port}"),
         };
-        self.name(Cause { change, kind: ChangedKind::Service, name: short(&instance.id), address: Some(address) });
+        self.name(ChangedItem {
+            change,
+            kind: ChangedKind::Service,
+            name: short(&instance.id),
+            address: Some(address),
+        });
     }
 
-    fn name(&mut self, cause: Cause) {
+    fn name(&mut self, cause: ChangedItem) {
         self.causes.insert(self.causes.partition_point(|other| *other <= cause), cause);
         self.more_causes += u32::from(self.causes.len() > NAMES_MAX);
         self.causes.truncate(NAMES_MAX);
@@ -322,7 +330,7 @@ impl ChangeCounts {
         let before = parts(before).map(|(_, what)| what);
         for ((part, now), before) in parts(now).into_iter().zip(before) {
             if now != before {
-                self.note(ChangedKind::Definition, part, Change::Changed);
+                self.note(ChangedKind::Definition, part, ChangeAction::Changed);
             }
         }
     }
@@ -392,10 +400,10 @@ mod tests {
         Instance { name: service.to_owned(), id: id.to_owned(), address: "::1".to_owned(), port, ..Instance::default() }
     }
 
-    fn run_inputs(members: &[&str], data: Vec<(Query, Data)>) -> RunInputs {
+    fn run_inputs(members: &[&str], data: Vec<(Query, Data)>) -> AttemptInputs {
         let members = members.iter().map(|id| ((*id).to_owned(), Value::Null)).collect();
         let data = data.into_iter().map(|(query, data)| (query, Arc::new(data))).collect();
-        RunInputs {
+        AttemptInputs {
             spec: Arc::new(command("t")),
             inputs: Inputs { members: Some(Value::Object(members)), data, ..Inputs::default() },
         }
@@ -442,8 +450,8 @@ mod tests {
         assert!(!format!("{changes:?}").contains("hunter"));
         // The next leader finds the same changes with the stored hashes.
         let mut changes = changes;
-        let removed = Cause {
-            change: Change::Removed,
+        let removed = ChangedItem {
+            change: ChangeAction::Removed,
             kind: ChangedKind::Service,
             name: "2".to_owned(),
             address: Some("[::1]:80".to_owned()),
@@ -460,7 +468,7 @@ mod tests {
     fn a_changed_definition_is_reported_by_its_part() {
         let before = run_inputs(&[], Vec::new());
         let spec = TaskSpec { work: Work::Command { argv: vec!["./other".to_owned()] }, ..command("t") };
-        let now = RunInputs { spec: Arc::new(spec), inputs: before.inputs.clone() };
+        let now = AttemptInputs { spec: Arc::new(spec), inputs: before.inputs.clone() };
         assert_eq!(told(&now.since(&before)), [("definition", "command", [0, 0, 1])]);
         assert_eq!(now.since_hashes(&before.hashes()), Some(now.since(&before)));
         let module = now.since(&before).and_module("./edge");

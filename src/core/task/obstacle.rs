@@ -43,81 +43,81 @@ macro_rules! obstacles {
 
 obstacles! {
     /// A person has disabled the task.
-    Disabled = "disabled", stops OWN, Waiver::None, Wait::Chosen;
+    Disabled = "disabled", stops OWN, Waiver::None, WaitKind::Chosen;
     /// The leader cannot decode a stored record of the task.
-    Unreadable = "unreadable", stops ALL, Waiver::None, Wait::Behind;
+    Unreadable = "unreadable", stops ALL, Waiver::None, WaitKind::Behind;
     /// The leader lacks a secret or a provider block that the revision names, or the revision is too large.
-    RevisionUnusable = "revision-unusable", stops CHANGES, Waiver::None, Wait::Behind;
+    RevisionUnusable = "revision-unusable", stops CHANGES, Waiver::None, WaitKind::Behind;
     /// The task has a [`Hold`](crate::hold::Hold).
-    Held = "held", stops CHANGES, Waiver::None, Wait::Behind;
+    Held = "held", stops CHANGES, Waiver::None, WaitKind::Behind;
     /// The task uses a feature that an agent of the cluster lacks.
-    ClusterVersion = "cluster-version", stops OWN, Waiver::None, Wait::Delay;
+    ClusterVersion = "cluster-version", stops OWN, Waiver::None, WaitKind::Delay;
     /// A person has paused the cluster.
-    Paused = "paused", stops CHANGES, Waiver::Force, Wait::Chosen;
+    Paused = "paused", stops CHANGES, Waiver::Force, WaitKind::Chosen;
     /// The task names a target, a window or a task that the leader does not know.
-    Undefined = "undefined", stops PLANS, Waiver::None, Wait::Delay;
+    Undefined = "undefined", stops PLANS, Waiver::None, WaitKind::Delay;
     /// The windows of the task do not let it apply now.
-    Window = "window", stops WRITES, Waiver::Force, Wait::Chosen;
+    Window = "window", stops WRITES, Waiver::Force, WaitKind::Chosen;
     /// The leader reads states to find out whether the task is a renamed one.
-    RenameCheck = "rename-check", stops ALL, Waiver::None, Wait::Delay;
+    RenameCheck = "rename-check", stops ALL, Waiver::None, WaitKind::Delay;
     /// A run of a former leader may still be alive.
-    FormerRun = "former-run", stops ALL, Waiver::None, Wait::Delay;
+    FormerRun = "former-run", stops ALL, Waiver::None, WaitKind::Delay;
     /// A source has not given its first answer.
-    NoInputs = "no-inputs", stops ALL, Waiver::None, Wait::Delay;
+    NoInputs = "no-inputs", stops ALL, Waiver::None, WaitKind::Delay;
     /// A task whose outputs it takes has stored none.
-    NoOutputs = "no-outputs", stops PLANS, Waiver::None, Wait::Delay;
+    NoOutputs = "no-outputs", stops PLANS, Waiver::None, WaitKind::Delay;
     /// Its first apply waits for the first success of a task before it.
-    EarlierTask = "earlier-task", stops APPLIES, Waiver::None, Wait::Delay;
+    EarlierTask = "earlier-task", stops APPLIES, Waiver::None, WaitKind::Delay;
     /// `min_instances` or `max_change_percent` refuses the present inputs.
-    Guard = "guard", stops OWN, Waiver::Loss, Wait::Delay;
+    Guard = "guard", stops OWN, Waiver::Loss, WaitKind::Delay;
     /// The task has failed too often in a row.
-    Parked = "parked", stops OWN, Waiver::Request, Wait::Delay;
+    Parked = "parked", stops OWN, Waiver::Request, WaitKind::Delay;
     /// This leader leaves the task to the next one.
-    HandOver = "hand-over", stops ALL, Waiver::None, Wait::Delay;
+    HandOver = "hand-over", stops ALL, Waiver::None, WaitKind::Delay;
     /// One of its targets is in use, or was used a short time ago.
-    Target = "target", stops PLANS, Waiver::None, Wait::Delay;
+    Target = "target", stops PLANS, Waiver::None, WaitKind::Delay;
     /// The newest revision has failed its validation. Runs use the one before.
-    RevisionRejected = "revision-rejected", stops NONE, Waiver::None, Wait::Behind;
+    RevisionRejected = "revision-rejected", stops NONE, Waiver::None, WaitKind::Behind;
     /// An agent has changed files that do not count yet.
-    FilesWait = "files-wait", stops NONE, Waiver::None, Wait::Behind;
+    FilesWait = "files-wait", stops NONE, Waiver::None, WaitKind::Behind;
     /// A query fails, so changes go unnoticed. Runs get its last answer.
-    SourceFailing = "source-failing", stops NONE, Waiver::None, Wait::Behind;
+    SourceFailing = "source-failing", stops NONE, Waiver::None, WaitKind::Behind;
 
     // The rest stops no run. It says how far the next run has come, or why none is due.
 
     /// A plan waits for a person.
-    Approval = "approval", stops NONE, Waiver::None, Wait::Delay;
+    Approval = "approval", stops NONE, Waiver::None, WaitKind::Delay;
     /// No member takes the run. The scheduler keeps asking.
-    NoExecutor = "no-executor", stops NONE, Waiver::None, Wait::Delay;
+    NoExecutor = "no-executor", stops NONE, Waiver::None, WaitKind::Delay;
     /// The task has a process.
-    Running = "running", stops NONE, Waiver::None, Wait::Delay;
+    Running = "running", stops NONE, Waiver::None, WaitKind::Delay;
     /// The last apply has met a lock of the state that is not that of a lost run, or could not be released.
-    StateLocked = "state-locked", stops NONE, Waiver::None, Wait::Delay;
+    StateLocked = "state-locked", stops NONE, Waiver::None, WaitKind::Delay;
     /// An attempt has failed, and the next one follows.
-    Retry = "retry", stops NONE, Waiver::None, Wait::Delay;
+    Retry = "retry", stops NONE, Waiver::None, WaitKind::Delay;
     /// The task gathers more triggers.
-    BufferPeriod = "buffer-period", stops NONE, Waiver::None, Wait::Delay;
+    BufferPeriod = "buffer-period", stops NONE, Waiver::None, WaitKind::Delay;
     /// Other runs use all capacity.
-    Queued = "queued", stops NONE, Waiver::None, Wait::Delay;
+    Queued = "queued", stops NONE, Waiver::None, WaitKind::Delay;
     /// A person has rejected the plan.
-    Rejected = "rejected", stops NONE, Waiver::None, Wait::Delay;
+    Rejected = "rejected", stops NONE, Waiver::None, WaitKind::Delay;
     /// A person has cancelled the last run.
-    Cancelled = "cancelled", stops NONE, Waiver::None, Wait::Delay;
+    Cancelled = "cancelled", stops NONE, Waiver::None, WaitKind::Delay;
     /// The last run has failed with all its attempts.
-    Failed = "failed", stops NONE, Waiver::None, Wait::Delay;
+    Failed = "failed", stops NONE, Waiver::None, WaitKind::Delay;
     /// A run on a paused machine outlived a later run, and may have undone it.
-    StaleRun = "stale-run", stops NONE, Waiver::None, Wait::Delay;
+    StaleRun = "stale-run", stops NONE, Waiver::None, WaitKind::Delay;
     /// Another task of its chain must add or remove an instance first. Its runs make all other changes.
-    Order = "order", stops NONE, Waiver::None, Wait::Behind;
+    Order = "order", stops NONE, Waiver::None, WaitKind::Behind;
     /// The task was created or enabled without a run.
-    NotRun = "not-run", stops NONE, Waiver::None, Wait::Chosen;
+    NotRun = "not-run", stops NONE, Waiver::None, WaitKind::Chosen;
 }
 
 struct Row {
     name: &'static str,
     stops: &'static [RunKind],
     waiver: Waiver,
-    wait: Wait,
+    wait: WaitKind,
 }
 
 /// What lets one requested run pass an obstacle.
@@ -135,7 +135,7 @@ pub enum Waiver {
 
 /// What an obstacle means for those who watch the task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Wait {
+pub enum WaitKind {
     /// It matters only while the task is behind.
     Delay,
     /// The same, and a person has chosen it, so it alarms nobody.
@@ -166,7 +166,7 @@ impl ObstacleKind {
     }
 
     /// What it means for those who watch the task.
-    pub fn wait(self) -> Wait {
+    pub fn wait(self) -> WaitKind {
         self.row().wait
     }
 
@@ -224,7 +224,7 @@ impl Obstacle {
 
     /// Whether a person has chosen this wait.
     pub fn is_chosen(&self) -> bool {
-        self.kind.wait() == Wait::Chosen
+        self.kind.wait() == WaitKind::Chosen
     }
 
     /// Whether it may last for hours. A request for a run that it stops is refused, and does not wait.

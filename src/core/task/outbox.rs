@@ -3,36 +3,36 @@
 use std::collections::VecDeque;
 
 use crate::task::slot::Slot;
-use crate::task::{Level, Log, ObstacleKind, Outcome, Output, RunId, TaskName};
+use crate::task::{Level, Log, ObstacleKind, Outcome, RunId, TaskName, TaskOutput};
 
 /// The outputs, oldest first.
 #[derive(Debug, Default)]
-pub(super) struct Outbox(VecDeque<Output>);
+pub(super) struct Outbox(VecDeque<TaskOutput>);
 
 impl Outbox {
-    pub(super) fn push(&mut self, output: Output) {
+    pub(super) fn push(&mut self, output: TaskOutput) {
         self.0.push_back(output);
     }
 
-    pub(super) fn pop(&mut self) -> Option<Output> {
+    pub(super) fn pop(&mut self) -> Option<TaskOutput> {
         self.0.pop_front()
     }
 
     pub(super) fn has_trial_result(&self) -> bool {
-        self.0.iter().any(|output| matches!(output, Output::Tried { .. }))
+        self.0.iter().any(|output| matches!(output, TaskOutput::Tried { .. }))
     }
 
     /// Says that the reports may have changed, unless that is the last output already.
     pub(super) fn changed(&mut self) {
-        if !matches!(self.0.back(), Some(Output::Changed)) {
-            self.push(Output::Changed);
+        if !matches!(self.0.back(), Some(TaskOutput::Changed)) {
+            self.push(TaskOutput::Changed);
         }
     }
 
     pub(super) fn log(&mut self, level: Level, task: &TaskName, run: Option<RunId>, text: String) {
         // Each event is one line, also if the output of a failed program has several.
         let text = if text.contains('\n') { text.split_whitespace().collect::<Vec<_>>().join(" ") } else { text };
-        self.push(Output::Log(Log { level, task: task.clone(), run, text }));
+        self.push(TaskOutput::Log(Log { level, task: task.clone(), run, text }));
     }
 
     /// Logs that a due task is stuck, or is so no longer. Returns whether that is new.
@@ -51,7 +51,7 @@ impl Outbox {
     /// Ends a trial run that has not started.
     pub(super) fn drop_trial(&mut self, slot: &mut Slot, outcome: Outcome) {
         if let Some(trial) = slot.trial.take() {
-            self.push(Output::Tried { run: trial.id, outcome });
+            self.push(TaskOutput::Tried { run: trial.id, outcome });
             self.changed();
         }
     }
@@ -60,10 +60,10 @@ impl Outbox {
     pub(super) fn report_served(&mut self, slot: &mut Slot) {
         let has_served = !slot.requests.served.is_empty();
         for (ticket, error) in slot.requests.served.drain(..) {
-            self.push(Output::Served { ticket, task: slot.definition.spec.name.clone(), error });
+            self.push(TaskOutput::Served { ticket, task: slot.definition.spec.name.clone(), error });
         }
         if slot.history.take_change() || has_served {
-            self.push(Output::Recorded(slot.name().clone()));
+            self.push(TaskOutput::Recorded(slot.name().clone()));
         }
     }
 }

@@ -23,7 +23,7 @@ use crate::workspace::Workspace;
 
 /// An action for the coordinator, in order.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Output {
+pub enum TaskOutput {
     /// Start this now, under the lease of this epoch; report its end once to `handle_run_finished`.
     Start(Start),
     /// The result of `reports` has changed.

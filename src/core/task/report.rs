@@ -203,7 +203,7 @@ impl Status {
 
 /// The progress of a Terraform run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Progress {
+pub struct RunProgress {
     /// `init`, `apply` and the like.
     pub step: &'static str,
     /// Changes made.
@@ -258,7 +258,7 @@ pub struct TaskReport {
     /// When it runs again by itself, because its last run has failed.
     pub next_retry: Option<DateTime<Local>>,
     /// The progress of the current run, if the runner knows it.
-    pub progress: Option<Progress>,
+    pub progress: Option<RunProgress>,
     /// The task is deleted. It disappears when its current run has ended.
     pub deleted: bool,
     /// Its holds and marks, oldest first.

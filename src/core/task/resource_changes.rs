@@ -85,7 +85,7 @@ impl ResourceChange {
 /// How many resources change. A replacement counts as one to add and one to destroy, as Terraform counts.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 #[bincode(crate = "quorate_proto::bincode_derive")]
-pub struct Summary {
+pub struct ChangeSummary {
     /// Created.
     #[serde(default, skip_serializing_if = "is_default")]
     pub add: u64,
@@ -109,7 +109,7 @@ pub struct Summary {
     pub forgotten: u64,
 }
 
-impl Summary {
+impl ChangeSummary {
     /// Counts these changes.
     pub fn of(changes: &[ResourceChange]) -> Self {
         let count = |actions: &[Action]| changes.iter().filter(|it| actions.contains(&it.action)).count() as u64;
@@ -137,7 +137,7 @@ impl Summary {
     }
 }
 
-impl fmt::Display for Summary {
+impl fmt::Display for ChangeSummary {
     /// `+3 ~1 -0`, `+1 ~0 -0, 2 moved`, or `2 moved, 1 imported` if only the state changes.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { add, change, destroy, outputs, moved, imported, forgotten } = *self;
@@ -159,7 +159,7 @@ impl fmt::Display for Summary {
 #[bincode(crate = "quorate_proto::bincode_derive")]
 pub struct ResourceChanges {
     /// The counts of all.
-    pub summary: Summary,
+    pub summary: ChangeSummary,
     /// The first ones, sorted.
     #[serde(default, skip_serializing_if = "is_default")]
     pub named: Vec<ResourceChange>,
@@ -172,7 +172,7 @@ impl ResourceChanges {
     /// Counts all of them, and names the first [`NAMED_MAX`].
     pub fn of(mut named: Vec<ResourceChange>) -> Self {
         named.sort();
-        Self { summary: Summary::of(&named), named, more: 0 }.naming(NAMED_MAX)
+        Self { summary: ChangeSummary::of(&named), named, more: 0 }.naming(NAMED_MAX)
     }
 
     /// The same with at most so many names.

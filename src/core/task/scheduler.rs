@@ -9,9 +9,9 @@ use quorate_proto::{Epoch, MemberId};
 use rand::rngs::StdRng;
 use rand::{Rng, RngExt, SeedableRng};
 
-use super::applied::Basis;
-use super::input_changes::RunInputs;
-use super::slot::{Moment, PendingTrigger, Run, Slot, Trial};
+use super::applied::AttemptBasis;
+use super::input_changes::AttemptInputs;
+use super::slot::{Moment, PendingTrial, PendingTrigger, Run, Slot};
 use super::slots::{SlotId, Slots};
 use super::sources::Sources;
 use super::{Assigner, Leeway, ObstacleKind, Outcome, RunId, RunKind, Start, TaskName, Trigger, skip};
@@ -23,7 +23,7 @@ use crate::rollout::{Blocks, Targets, WaitingSince};
 
 /// Settings of the scheduler.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Settings {
+pub struct SchedulerSettings {
     /// The most processes at the same time. With more, a new leader is ready sooner, but the load on the machine and on
     /// the used APIs is higher. 0 counts as 1.
     pub max_parallel: usize,
@@ -31,7 +31,7 @@ pub struct Settings {
     pub take_over_all: bool,
 }
 
-impl Default for Settings {
+impl Default for SchedulerSettings {
     fn default() -> Self {
         Self { max_parallel: 8, take_over_all: false }
     }
@@ -40,7 +40,7 @@ impl Default for Settings {
 /// The authority to start runs, and the capacity for them.
 #[derive(Debug)]
 pub(super) struct Scheduler {
-    pub(super) settings: Settings,
+    pub(super) settings: SchedulerSettings,
     /// Without a lease nothing starts.
     pub(super) lease: Option<Epoch>,
     /// Nothing but trial runs starts, as with `-once` and `-inspect`.
@@ -56,7 +56,7 @@ pub(super) struct Scheduler {
 }
 
 impl Scheduler {
-    pub(super) fn new(settings: Settings, seed: [u8; 32]) -> Self {
+    pub(super) fn new(settings: SchedulerSettings, seed: [u8; 32]) -> Self {
         Self {
             settings,
             lease: None,
@@ -166,13 +166,13 @@ impl Scheduler {
 
     /// A trial run that needs no executor and can start. Its caller waits, so it does not count against `max_parallel`.
     fn next_local_trial(&self, slots: &Slots) -> Option<SlotId> {
-        let is_local = |trial: &Trial| !self.needs_executor(trial);
+        let is_local = |trial: &PendingTrial| !self.needs_executor(trial);
         slots.with_trial().find(|id| slots[*id].trial.as_ref().is_some_and(is_local) && slots[*id].ready().is_some())
     }
 
     /// Whether the assigner chooses the agent for a trial run. It does for an apply, and for a plan of a module that this leader
     /// may not run: the leader may lack its providers or the way to its devices.
-    fn needs_executor(&self, trial: &Trial) -> bool {
+    fn needs_executor(&self, trial: &PendingTrial) -> bool {
         let Some(assigner) = &self.assigner else { return false };
         if self.only_trials {
             return false;
@@ -189,7 +189,7 @@ impl Scheduler {
     pub(super) fn start(
         &mut self,
         slot: &mut Slot,
-        basis: Basis,
+        basis: AttemptBasis,
         executor: Option<MemberId>,
         sources: &Sources,
         at: Moment,
@@ -215,7 +215,7 @@ impl Scheduler {
         }
         self.targets.take(slot.name(), run.id);
         let executor = executor.and_then(|member| self.assign(slot, run.id, member));
-        let run_inputs = RunInputs { spec: spec.clone(), inputs: inputs.clone() };
+        let run_inputs = AttemptInputs { spec: spec.clone(), inputs: inputs.clone() };
         slot.begin_attempt(run, basis, run_inputs, sources.version(&spec.name));
         let run = slot.run.as_ref()?;
         Some(Start {
@@ -272,7 +272,7 @@ fn next_with_executor(assigner: &mut Assigner, slots: &mut Slots, at: Moment) ->
         if unplaced != slot.unplaced {
             // Its targets may be free for others now.
             if !slot.next_spec().run.rollout.targets.is_empty() {
-                slots.request_review();
+                slots.request_pass();
             }
             slots[turn.id].unplaced = unplaced;
             slots.reindex(turn.id);

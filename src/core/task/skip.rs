@@ -5,7 +5,7 @@
 use super::report::RunEvent;
 use super::slot::Slot;
 use super::sources::Sources;
-use super::{Settings, Trigger};
+use super::{SchedulerSettings, Trigger};
 use crate::definition::Fingerprint;
 use crate::rollout::Order;
 
@@ -24,7 +24,7 @@ pub(super) fn tick_needs_run(slot: &Slot, sources: &Sources) -> bool {
 }
 
 /// The fingerprint with which the starting attempt of a task has nothing to do. `None`: it runs in any case.
-pub(super) fn fingerprint(slot: &Slot, order: &Order, settings: Settings) -> Option<Fingerprint> {
+pub(super) fn fingerprint(slot: &Slot, order: &Order, settings: SchedulerSettings) -> Option<Fingerprint> {
     let run = slot.own_run()?;
     // A retry or a repeat follows an attempt that may have done half of its work.
     let is_repeat = run.attempt.number > 0 || slot.history.attempts().have_unknown_effects();

@@ -17,13 +17,13 @@ use chrono::{DateTime, Local, TimeDelta, Utc};
 use quorate_proto::{Epoch, MemberId};
 
 use self::requests::Requests;
-pub(super) use self::run::{Approval, Attempt, Replaced, Run, RunRequest, Step};
+pub(super) use self::run::{ApprovalUse, CurrentAttempt, Replaced, Run, RunPhase, RunTickets};
 pub(super) use self::schedule::CLOCK_STEP_MAX;
 use self::schedule::Schedule;
-use super::applied::{Basis, RevisionKey};
+use super::applied::{AttemptBasis, RevisionKey};
 use super::assigner::NoExecutor;
 use super::history::{History, failure_text};
-use super::input_changes::RunInputs;
+use super::input_changes::AttemptInputs;
 use super::manual::ManualRun;
 use super::obstacle::Waiver;
 use super::output::{Trigger, TriggerTimes};
@@ -102,7 +102,7 @@ impl RunWait {
 
 /// A trial run that has not started.
 #[derive(Debug)]
-pub(super) struct Trial {
+pub(super) struct PendingTrial {
     pub(super) id: RunId,
     pub(super) kind: RunKind,
     pub(super) trigger: Trigger,
@@ -115,10 +115,10 @@ pub(super) struct Trial {
     pub(super) forced: Vec<ObstacleKind>,
 }
 
-impl Trial {
+impl PendingTrial {
     /// The run that it becomes at its start.
     pub(super) fn into_run(self, epoch: Epoch, at: Moment) -> Run {
-        let request = RunRequest { tickets: Vec::new(), asked_by: self.by };
+        let request = RunTickets { tickets: Vec::new(), asked_by: self.by };
         Run { kind: self.kind, request, ..Run::new(self.id, self.trigger, epoch, at.wall) }
     }
 }
@@ -126,11 +126,11 @@ impl Trial {
 /// The state of one task.
 #[derive(Debug)]
 pub(super) struct Slot {
-    pub(super) definition: Definition,
+    pub(super) definition: TaskDefinition,
     pub(super) schedule: Schedule,
     pub(super) requests: Requests,
     pub(super) pending: Option<PendingTrigger>,
-    pub(super) trial: Option<Trial>,
+    pub(super) trial: Option<PendingTrial>,
     /// Its next run finds an approved plan.
     pub(super) is_approved: bool,
     pub(super) former_run: Option<RunWait>,
@@ -138,16 +138,16 @@ pub(super) struct Slot {
     pub(super) parked: Option<Moment>,
     /// Why no member takes its run now.
     pub(super) unplaced: Option<NoExecutor>,
-    /// What the gate has found at the last review.
+    /// What the gate has found at the last scheduling pass.
     pub(super) obstacles: Vec<Obstacle>,
     /// The next time at which one of them ends.
     pub(super) obstacle_ends: Option<DateTime<Local>>,
     /// The obstacle about which the log has warned.
     pub(super) logged: Option<Obstacle>,
-    /// What the last review has found. `None`: it is in sync.
+    /// What the last scheduling pass has found. `None`: it is in sync.
     pub(super) behind: Option<Behind>,
     /// When that changes by itself: at a tick, or after `warn_behind`.
-    pub(super) review_at: Option<DateTime<Local>>,
+    pub(super) next_pass_at: Option<DateTime<Local>>,
     pub(super) run: Option<Run>,
     pub(super) last_run: LastRun,
     pub(super) history: History,
@@ -155,12 +155,12 @@ pub(super) struct Slot {
 
 /// The specification of a task, and whether it may run.
 #[derive(Debug)]
-pub(super) struct Definition {
+pub(super) struct TaskDefinition {
     pub(super) spec: Arc<TaskSpec>,
     /// The queries of `spec`.
     pub(super) queries: Vec<Query>,
     pub(super) enabled: bool,
-    pub(super) stage: Stage,
+    pub(super) stage: TaskLifecycle,
     /// The revision that it should apply. `None`: it is not stored yet.
     pub(super) revision: Option<RevisionKey>,
     /// The number and the time of its revision, if there is an earlier one to go back to.
@@ -169,7 +169,7 @@ pub(super) struct Definition {
 
 /// Where a task is between its creation and its removal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Stage {
+pub(super) enum TaskLifecycle {
     /// It is tried before its creation.
     Provisional,
     Created,
@@ -179,7 +179,7 @@ pub(super) enum Stage {
     Discarded,
 }
 
-impl Definition {
+impl TaskDefinition {
     /// Whether it shall run when something triggers it.
     pub(super) fn may_run(&self) -> bool {
         self.enabled && self.exists()
@@ -192,17 +192,17 @@ impl Definition {
 
     /// Whether it is one of the tasks.
     pub(super) fn exists(&self) -> bool {
-        self.stage == Stage::Created
+        self.stage == TaskLifecycle::Created
     }
 
     /// Whether it is no task any more, and stays only until its process has ended.
     pub(super) fn is_removed(&self) -> bool {
-        matches!(self.stage, Stage::Removed | Stage::Discarded)
+        matches!(self.stage, TaskLifecycle::Removed | TaskLifecycle::Discarded)
     }
 
     /// Whether it was never created, so that no report shows it.
     pub(super) fn is_hidden(&self) -> bool {
-        matches!(self.stage, Stage::Provisional | Stage::Discarded)
+        matches!(self.stage, TaskLifecycle::Provisional | TaskLifecycle::Discarded)
     }
 }
 
@@ -226,9 +226,9 @@ impl Slot {
     pub(super) fn new(spec: TaskSpec, cron: Option<Cron>) -> Self {
         Self {
             schedule: Schedule::new(cron),
-            definition: Definition {
+            definition: TaskDefinition {
                 enabled: spec.enabled,
-                stage: Stage::Created,
+                stage: TaskLifecycle::Created,
                 revision: None,
                 revised: None,
                 queries: spec.queries(),
@@ -245,7 +245,7 @@ impl Slot {
             obstacle_ends: None,
             logged: None,
             behind: None,
-            review_at: None,
+            next_pass_at: None,
 
             run: None,
             last_run: LastRun::default(),
@@ -273,8 +273,8 @@ impl Slot {
 
     /// Makes the next attempt due now, if the run is between two attempts.
     pub(super) fn end_back_off(&mut self, at: Moment) {
-        if let Some(Run { step: step @ Step::Pausing(_), .. }) = &mut self.run {
-            *step = Step::Due(at.mono);
+        if let Some(Run { step: step @ RunPhase::Pausing(_), .. }) = &mut self.run {
+            *step = RunPhase::Due(at.mono);
         }
     }
 
@@ -340,7 +340,7 @@ impl Slot {
 
     /// Whether its run has a process now.
     pub(super) fn is_started(&self) -> bool {
-        self.run.as_ref().is_some_and(|run| matches!(run.step, Step::Started))
+        self.run.as_ref().is_some_and(|run| matches!(run.step, RunPhase::Started))
     }
 
     /// Notes a trigger. With `buffer`, a buffer period begins or is extended. Without, the task is due now.
@@ -393,10 +393,10 @@ impl Slot {
             changed = true;
         }
         if let Some(run) = &mut self.run
-            && let Step::Pausing(until) = run.step
+            && let RunPhase::Pausing(until) = run.step
             && until.mono <= now
         {
-            run.step = Step::Due(until.mono);
+            run.step = RunPhase::Due(until.mono);
             changed = true;
         }
         changed
@@ -407,7 +407,7 @@ impl Slot {
         match (&self.trial, &self.run, &self.pending) {
             (Some(trial), ..) => Some((trial.kind, trial.since)),
             _ if !self.definition.exists() => None,
-            (_, Some(Run { step: Step::Due(since), kind, .. }), _) => Some((*kind, *since)),
+            (_, Some(Run { step: RunPhase::Due(since), kind, .. }), _) => Some((*kind, *since)),
             (_, None, Some(PendingTrigger { buffer_state: BufferState::Due(since), trigger, .. })) => {
                 Some((RunKind::of(*trigger), *since))
             }
@@ -505,8 +505,8 @@ impl Slot {
             BufferState::Due(_) => None,
         });
         let run = self.run.as_ref().and_then(|run| match run.step {
-            Step::Pausing(until) => Some((until.mono, "retry")),
-            Step::Started | Step::Due(_) => None,
+            RunPhase::Pausing(until) => Some((until.mono, "retry")),
+            RunPhase::Started | RunPhase::Due(_) => None,
         });
         let parked = self.parked.map(|until| (until.mono, "parked long enough"));
         let check = self.schedule.next_check.map(|next| (next, "check for drift"));
@@ -527,7 +527,7 @@ impl Slot {
         self.history.attempts_mut().newest.end_lease();
         self.requests.forget();
         self.schedule.clear();
-        self.run.take_if(|run| !matches!(run.step, Step::Started));
+        self.run.take_if(|run| !matches!(run.step, RunPhase::Started));
     }
 
     /// Finds the next tick of an idle task. It is computed after each run, so ticks that passed meanwhile are skipped.
@@ -577,7 +577,13 @@ impl Slot {
     }
 
     /// Makes this run the current one, with a new attempt that has these inputs. It serves all requests so far.
-    pub(super) fn begin_attempt(&mut self, mut run: Run, mut basis: Basis, inputs: RunInputs, inputs_version: u64) {
+    pub(super) fn begin_attempt(
+        &mut self,
+        mut run: Run,
+        mut basis: AttemptBasis,
+        inputs: AttemptInputs,
+        inputs_version: u64,
+    ) {
         if run.kind.applies() {
             basis.input_hashes = Some(Arc::new(inputs.hashes()));
             basis.follows_stale_runs = true;
@@ -586,7 +592,7 @@ impl Slot {
             self.history.sync_mut().inspected = None;
         } else if run.kind == RunKind::Destroy {
             // It leaves no instances, and its result matches no desired state.
-            basis = Basis { answers: Some(Vec::new()), ..Basis::default() };
+            basis = AttemptBasis { answers: Some(Vec::new()), ..AttemptBasis::default() };
         } else if run.kind == RunKind::Inspect && inputs.spec.guards != Guards::default() {
             self.history.sync_mut().inspected = basis.instances.as_ref().map(digest);
         }
@@ -594,8 +600,8 @@ impl Slot {
             run.request.tickets.append(&mut self.requests.tickets);
             run.request.asked_by = self.requests.asked_by.take().or(run.request.asked_by);
         }
-        run.step = Step::Started;
-        run.attempt = Attempt { number: run.attempt.number, basis, ..Attempt::default() };
+        run.step = RunPhase::Started;
+        run.attempt = CurrentAttempt { number: run.attempt.number, basis, ..CurrentAttempt::default() };
         self.run = Some(run);
         self.last_run.adopted_inputs = None;
         self.schedule.next_check = None;
@@ -615,7 +621,7 @@ impl Slot {
     /// Notes that the present attempt uses the task's present revision, which an edit of the module may have made since its start.
     pub(super) fn note_uses_present_revision(&mut self) {
         if let Some(present) = self.definition.revision
-            && let Some(Run { step: Step::Started, attempt, .. }) = &mut self.run
+            && let Some(Run { step: RunPhase::Started, attempt, .. }) = &mut self.run
             && let Some(Desired { revision: Some(used), .. }) = &mut attempt.basis.desired
         {
             used.number = present.number;
@@ -630,7 +636,7 @@ impl Slot {
         fingerprint: Option<Fingerprint>,
         wall: DateTime<Local>,
     ) {
-        let Some(run @ Run { step: Step::Started, .. }) = &mut self.run else { return };
+        let Some(run @ Run { step: RunPhase::Started, .. }) = &mut self.run else { return };
         run.attempt.executor = Some(executor);
         run.attempt.exit_code = exit_code;
         run.attempt.ended = Some(wall);

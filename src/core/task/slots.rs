@@ -1,7 +1,7 @@
 //! The slots of all tasks, with the indexes by which an input reaches only the tasks that it concerns.
 //!
-//! A slot that is borrowed for a change becomes *touched*. After each input the touched slots are reviewed, which brings
-//! the indexes up to date. Whatever a review depends on must touch its slots when it changes.
+//! A slot that is borrowed for a change becomes *touched*. After each input a scheduling pass visits the touched slots, which brings
+//! the indexes up to date. Whatever a scheduling pass depends on must touch its slots when it changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, Index, IndexMut};
@@ -38,7 +38,7 @@ type Timer = (Duration, &'static str);
 /// The slots of all tasks, with their indexes and cached reports.
 #[derive(Debug, Default)]
 pub(super) struct Slots {
-    all: BTreeMap<SlotId, Box<Entry>>,
+    all: BTreeMap<SlotId, Box<IndexedSlot>>,
     /// The number of the newest slot.
     newest: u64,
     by_name: BTreeMap<TaskName, SlotId>,
@@ -49,7 +49,7 @@ pub(super) struct Slots {
     remains: BTreeMap<TaskName, History>,
     touched: BTreeSet<SlotId>,
     /// A change cannot wait for the next timer.
-    needs_review: bool,
+    needs_pass: bool,
     /// Without provisional tasks.
     reports: BTreeMap<SlotId, Arc<TaskReport>>,
     /// The slots whose report may have changed.
@@ -57,7 +57,7 @@ pub(super) struct Slots {
 }
 
 #[derive(Debug)]
-struct Entry {
+struct IndexedSlot {
     slot: Slot,
     /// What the indexes have about it.
     keys: Keys,
@@ -75,7 +75,7 @@ impl Slots {
                 self.by_query.entry(query.clone()).or_default().insert(id);
             }
         }
-        self.all.insert(id, Box::new(Entry { slot, keys: Keys::default() }));
+        self.all.insert(id, Box::new(IndexedSlot { slot, keys: Keys::default() }));
         self.touch(id);
         self.reindex(id);
         id
@@ -83,7 +83,7 @@ impl Slots {
 
     /// Takes a slot out of the list and of all indexes.
     pub(super) fn remove(&mut self, id: SlotId) -> Slot {
-        let Entry { slot, keys } = *self.all.remove(&id).expect("the slot exists");
+        let IndexedSlot { slot, keys } = *self.all.remove(&id).expect("the slot exists");
         self.indexes.remove(id, keys);
         self.by_name.remove(slot.name());
         for query in &slot.definition.queries {
@@ -231,7 +231,7 @@ impl Slots {
         self.by_query.get(query).into_iter().flatten().copied().collect()
     }
 
-    /// The slots that had a trial run at their last review, waiting or started.
+    /// The slots that had a trial run at their last scheduling pass, waiting or started.
     pub(super) fn with_trial(&self) -> impl Iterator<Item = SlotId> {
         self.indexes.tried.iter().copied()
     }
@@ -257,7 +257,7 @@ impl Slots {
 
     // Changes.
 
-    /// Has the next review look at a slot, and its report built again.
+    /// Has the next scheduling pass look at a slot, and its report built again.
     pub(super) fn touch(&mut self, id: SlotId) {
         self.touched.insert(id);
         self.outdated.insert(id);
@@ -268,32 +268,32 @@ impl Slots {
         self.outdated.clone_from(&self.touched);
     }
 
-    /// Asks for a review of the touched slots at the end of this input.
-    pub(super) fn request_review(&mut self) {
-        self.needs_review = true;
+    /// Asks for a scheduling pass over the touched slots at the end of this input.
+    pub(super) fn request_pass(&mut self) {
+        self.needs_pass = true;
     }
 
-    /// Touches the slot of this name, if there is one, and asks for a review.
-    pub(super) fn request_review_of(&mut self, task: &str) {
+    /// Touches the slot of this name, if there is one, and asks for a scheduling pass.
+    pub(super) fn request_pass_over(&mut self, task: &str) {
         if let Some(id) = self.named(task) {
             self.touch(id);
-            self.request_review();
+            self.request_pass();
         }
     }
 
-    /// Touches all slots, and asks for a review.
-    pub(super) fn request_review_of_all(&mut self) {
+    /// Touches all slots, and asks for a scheduling pass.
+    pub(super) fn request_pass_over_all(&mut self) {
         self.touch_all();
-        self.request_review();
+        self.request_pass();
     }
 
-    pub(super) fn needs_review(&self) -> bool {
-        self.needs_review
+    pub(super) fn needs_pass(&self) -> bool {
+        self.needs_pass
     }
 
-    /// Returns whether a review was asked for, and clears that request.
-    pub(super) fn take_review_request(&mut self) -> bool {
-        std::mem::take(&mut self.needs_review)
+    /// Returns whether a scheduling pass was asked for, and clears that request.
+    pub(super) fn take_pass_request(&mut self) -> bool {
+        std::mem::take(&mut self.needs_pass)
     }
 
     /// Touches the slots with a timer or a tick up to this time.
@@ -315,7 +315,7 @@ impl Slots {
         self.touched.iter().copied().collect()
     }
 
-    /// The touched slots, which the caller must review.
+    /// The touched slots, which the caller must update.
     pub(super) fn take_touched(&mut self) -> BTreeSet<SlotId> {
         std::mem::take(&mut self.touched)
     }
@@ -350,7 +350,7 @@ impl Slots {
         self.reports.values().cloned().collect()
     }
 
-    fn entry(&mut self, id: SlotId) -> &mut Entry {
+    fn entry(&mut self, id: SlotId) -> &mut IndexedSlot {
         self.all.get_mut(&id).expect("the slot exists")
     }
 }
@@ -390,7 +390,7 @@ impl Keys {
             uses_capacity: slot.is_started() && !slot.is_speculative(),
             is_tried: slot.trial_run().is_some(),
             timer: slot.deadlines().min(),
-            tick: slot.schedule.next.into_iter().chain(slot.obstacle_ends).chain(slot.review_at).min(),
+            tick: slot.schedule.next.into_iter().chain(slot.obstacle_ends).chain(slot.next_pass_at).min(),
             turn: slot.ready().map(|since| Turn { is_uninterrupted, since, id }),
             waits_for_capacity: matches!(slot.unplaced, Some(NoExecutor::Full(_))),
         }

@@ -12,9 +12,9 @@ use super::report::RunResult;
 use super::slots::Slots;
 use crate::definition::fingerprint::digest;
 use crate::definition::spec::Condition;
-use crate::definition::{Answer, Data, Fault, Fingerprint, Instance, Query, TaskSpec};
+use crate::definition::{Data, Fault, Fingerprint, Instance, Query, QueryAnswer, TaskSpec};
 use crate::rollout::wait::Waits;
-use crate::rollout::{Changed, Order};
+use crate::rollout::{ChangedInputs, Order};
 use crate::task::slot::Slot;
 use crate::task::{Inputs, MemberInput, Obstacle, ObstacleKind, TaskName};
 
@@ -29,7 +29,7 @@ pub(super) struct Sources {
     /// The callers that wait until these answers are applied.
     pub(super) waits: Waits,
     /// The last answer to each query.
-    data: BTreeMap<Query, Answer>,
+    data: BTreeMap<Query, QueryAnswer>,
     /// Queries that fail at the moment, and why.
     faults: BTreeMap<Query, Fault>,
     /// How often the inputs of each task have changed.
@@ -64,7 +64,7 @@ impl Sources {
         if known.is_some_and(|known| known.data == *data) {
             return Update::Same;
         }
-        let answer = Answer::new(Arc::clone(data), known);
+        let answer = QueryAnswer::new(Arc::clone(data), known);
         let before = self.data.insert(query.clone(), answer).map(|it| it.data);
         self.waits.note_answer(query, before.as_deref(), data, now);
         before.map_or(Update::First, Update::Changed)
@@ -77,7 +77,7 @@ impl Sources {
     }
 
     /// Chooses the inputs of the tasks in chains again. `slots` has what each task had applied before it joined its chain.
-    pub(super) fn choose(&mut self, slots: &Slots, now: Duration) -> Vec<Changed> {
+    pub(super) fn choose(&mut self, slots: &Slots, now: Duration) -> Vec<ChangedInputs> {
         let may_have = |task: &TaskName| {
             let history = slots.get(task)?.history.saved();
             let has_succeeded = history.events.iter().any(|event| event.result == RunResult::Success);
@@ -124,12 +124,12 @@ impl Sources {
     }
 
     /// The answer that runs, guards and the comparison with the last success get.
-    fn answer(&self, task: &str, query: &Query) -> Option<&Answer> {
+    fn answer(&self, task: &str, query: &Query) -> Option<&QueryAnswer> {
         self.data.get(query).map(|answer| self.order.answer(task, query).unwrap_or(answer))
     }
 
     /// The newest answer of the source itself, whatever a chain has chosen from it.
-    pub(super) fn newest(&self, query: &Query) -> Option<&Answer> {
+    pub(super) fn newest(&self, query: &Query) -> Option<&QueryAnswer> {
         self.data.get(query)
     }
 

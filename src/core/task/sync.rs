@@ -8,7 +8,7 @@ use std::time::Duration;
 use chrono::{DateTime, Local};
 use serde::{Deserialize, Serialize};
 
-use super::{Difference, Obstacle};
+use super::{Obstacle, SyncDifference};
 use crate::extensible::UnknownFields;
 
 /// The default of `warn_behind`.
@@ -33,7 +33,7 @@ impl Timestamp {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SyncState {
     /// The result of the newest comparison.
-    pub(crate) difference: Option<Difference>,
+    pub(crate) difference: Option<SyncDifference>,
     /// The first change or tick that the last success has not served.
     pub(crate) differs_since: Option<Timestamp>,
     /// The newest tick that was not skipped.
@@ -54,7 +54,7 @@ pub struct SyncState {
 impl SyncState {
     /// Whether the task differs from its last success in more than its inputs.
     pub(crate) fn needs_run(&self) -> bool {
-        self.difference.is_some_and(Difference::needs_run)
+        self.difference.is_some_and(SyncDifference::needs_run)
     }
 
     pub(super) fn behind_since(&self) -> Option<Timestamp> {

@@ -1,7 +1,7 @@
-//! The state machine for all tasks: inputs and the time go in, [`Output`]s come out.
+//! The state machine for all tasks: inputs and the time go in, [`TaskOutput`]s come out.
 //!
-//! [`Tasks`] owns the parts, and lends each handler those that it needs. A handler changes slots and asks for a [`review`],
-//! so several inputs make one change. Only a review has the scheduler start runs. Other modules never see the parts:
+//! [`Tasks`] owns the parts, and lends each handler those that it needs. A handler changes slots and asks for a [`scheduling_pass`],
+//! so several inputs make one change. Only a scheduling pass has the scheduler start runs. Other modules never see the parts:
 //! they read through the [`view`] and write through the handlers.
 //!
 //! - **A lease ends**: pending triggers, timers and retries are dropped, because the next leader starts the tasks.
@@ -19,8 +19,8 @@ mod histories;
 mod inputs;
 mod obstacles;
 mod requests;
-mod review;
 mod runs;
+mod scheduling_pass;
 mod take_over;
 mod view;
 mod wait;
@@ -39,10 +39,10 @@ use self::inputs::InputHandler;
 use self::obstacles::ObstacleHandler;
 pub use self::requests::Cancelling;
 use self::requests::RequestHandler;
-use self::review::Review;
 use self::runs::RunHandler;
+use self::scheduling_pass::SchedulingPass;
 use self::take_over::TakeOverHandler;
-pub use self::take_over::{AdoptedRun, Unfinished};
+pub use self::take_over::{AdoptedRun, FormerRunWait};
 use self::view::TasksView;
 use self::wait::WaitHandler;
 use super::holds::{Affected, Holds};
@@ -54,11 +54,11 @@ use super::slot::{Moment, Slot};
 use super::slots::Slots;
 use super::sources::Sources;
 use super::timers::Timers;
-use super::{Assigner, Level, Outcome, Output, RunId, RunKind, SavedHistory, Settings, TaskName};
+use super::{Assigner, Level, Outcome, RunId, RunKind, SavedHistory, SchedulerSettings, TaskName, TaskOutput};
 use crate::cluster::ClusterVersion;
 use crate::definition::TaskSpec;
 use crate::hold::Hold;
-use crate::rollout::{Blocks, Progress};
+use crate::rollout::{Blocks, ChainProgress};
 use crate::rules::{Rule, Rules};
 
 /// Why a command to the tasks was refused. Nothing changed.
@@ -101,7 +101,7 @@ pub struct Tasks {
 
 impl Tasks {
     /// Takes the tasks in order of configuration. `seed` makes run ids and jitter: it must differ between processes.
-    pub fn new(specs: Vec<TaskSpec>, settings: Settings, seed: [u8; 32]) -> Self {
+    pub fn new(specs: Vec<TaskSpec>, settings: SchedulerSettings, seed: [u8; 32]) -> Self {
         let mut tasks = Self {
             rules: Rules::default(),
             slots: Slots::default(),
@@ -210,7 +210,7 @@ impl Tasks {
     pub(crate) fn handle_version(&mut self, version: &ClusterVersion) {
         if self.scheduler.version != *version {
             self.scheduler.version = version.clone();
-            self.slots.request_review_of_all();
+            self.slots.request_pass_over_all();
         }
     }
 
@@ -218,12 +218,12 @@ impl Tasks {
     pub(crate) fn set_blocks(&mut self, blocks: Blocks) {
         if self.scheduler.blocks != blocks {
             self.scheduler.blocks = blocks;
-            self.slots.request_review_of_all();
+            self.slots.request_pass_over_all();
         }
     }
 
     /// Begins a leadership: every enabled task runs once, unless nothing it depends on has changed.
-    pub fn handle_lease(&mut self, epoch: Epoch, unfinished: Vec<Unfinished>, at: Moment) {
+    pub fn handle_lease(&mut self, epoch: Epoch, unfinished: Vec<FormerRunWait>, at: Moment) {
         self.forget_lease();
         self.scheduler.lease = Some(epoch);
         // Every leader gives different tickets.
@@ -246,7 +246,7 @@ impl Tasks {
         self.outbox.changed();
     }
 
-    /// Asks for a trial run with this definition, whose task need not exist. [`Output::Tried`] has the result, unless the
+    /// Asks for a trial run with this definition, whose task need not exist. [`TaskOutput::Tried`] has the result, unless the
     /// lease ends before the run starts.
     pub(crate) fn begin_trial(
         &mut self,
@@ -285,7 +285,7 @@ impl Tasks {
         Ok(self.requests().queue_trial(id, spec, run.kind(), Some(run), Some(by), at))
     }
 
-    /// Ends an attempt whose process is over or could not be started. Call it once for each [`Output::Start`].
+    /// Ends an attempt whose process is over or could not be started. Call it once for each [`TaskOutput::Start`].
     pub fn handle_run_finished(&mut self, run: RunId, outcome: Outcome, at: Moment) {
         self.scheduler.release_executor(run, self.slots.with_run(run).map(Slot::name), &outcome);
         let Some(id) = self.slots.started(run) else {
@@ -303,7 +303,7 @@ impl Tasks {
             self.outbox.report_served(&mut slot);
             self.slots.keep_remains(slot.name().clone(), slot.history);
         }
-        self.slots.request_review();
+        self.slots.request_pass();
     }
 
     // Time and outputs.
@@ -311,28 +311,28 @@ impl Tasks {
     /// Acts on the inputs so far. Call it before [`Self::poll_output`].
     pub fn settle(&mut self, at: Moment) {
         self.collect_changes();
-        if self.slots.needs_review() {
+        if self.slots.needs_pass() {
             let at = if self.rules.keep(Rule::ScheduleFromNow) { at } else { self.timers.last().unwrap_or(at) };
-            self.review().run(at);
+            self.scheduling_pass().run(at);
         }
     }
 
     /// Handles the timers and ticks that are due.
     pub fn handle_timeout(&mut self, at: Moment) {
         self.collect_changes();
-        self.review().run(at);
+        self.scheduling_pass().run(at);
     }
 
-    /// Asks for a review of the tasks whose holds have changed.
+    /// Asks for a scheduling pass over the tasks whose holds have changed.
     fn collect_changes(&mut self) {
         match self.holds.take_affected() {
-            Affected::Tasks(tasks) => tasks.iter().for_each(|task| self.slots.request_review_of(task)),
-            Affected::All => self.slots.request_review_of_all(),
+            Affected::Tasks(tasks) => tasks.iter().for_each(|task| self.slots.request_pass_over(task)),
+            Affected::All => self.slots.request_pass_over_all(),
         }
     }
 
-    fn review(&mut self) -> Review<'_> {
-        Review {
+    fn scheduling_pass(&mut self) -> SchedulingPass<'_> {
+        SchedulingPass {
             slots: &mut self.slots,
             sources: &mut self.sources,
             holds: &self.holds,
@@ -354,17 +354,17 @@ impl Tasks {
     }
 
     /// The next output.
-    pub fn poll_output(&mut self) -> Option<Output> {
+    pub fn poll_output(&mut self) -> Option<TaskOutput> {
         self.outbox.pop()
     }
 
-    /// Whether an [`Output::Tried`] is waiting to be polled.
+    /// Whether an [`TaskOutput::Tried`] is waiting to be polled.
     pub(crate) fn has_trial_result(&self) -> bool {
         self.outbox.has_trial_result()
     }
 
     /// The next task in a chain whose progress must be stored, or deleted if it is `None`.
-    pub(crate) fn poll_unsaved_progress(&mut self) -> Option<(TaskName, Option<&Progress>)> {
+    pub(crate) fn poll_unsaved_progress(&mut self) -> Option<(TaskName, Option<&ChainProgress>)> {
         self.sources.order.poll_unsaved()
     }
 
@@ -381,7 +381,7 @@ impl Tasks {
         holds: &BTreeMap<TaskName, Vec<Hold>>,
     ) -> Arc<[Arc<TaskReport>]> {
         // No run starts here, so the seed is never used.
-        let mut tasks = Self::new(specs, Settings::default(), [0; 32]);
+        let mut tasks = Self::new(specs, SchedulerSettings::default(), [0; 32]);
         tasks.take_over().restore(histories, &BTreeSet::new());
         for (task, holds) in holds {
             tasks.holds.set(task, holds);

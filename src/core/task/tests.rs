@@ -93,10 +93,10 @@ struct World {
 
 impl World {
     fn new(specs: Vec<TaskSpec>) -> Self {
-        Self::with(specs, Settings::default())
+        Self::with(specs, SchedulerSettings::default())
     }
 
-    fn with(specs: Vec<TaskSpec>, settings: Settings) -> Self {
+    fn with(specs: Vec<TaskSpec>, settings: SchedulerSettings) -> Self {
         let mut world = Self {
             tasks: Tasks::new(specs, settings, [7; 32]),
             now: Moment {
@@ -130,7 +130,7 @@ impl World {
         self.lead_after(epoch, Vec::new());
     }
 
-    fn lead_after(&mut self, epoch: u64, unfinished: Vec<Unfinished>) {
+    fn lead_after(&mut self, epoch: u64, unfinished: Vec<FormerRunWait>) {
         self.tasks.handle_lease(Epoch(epoch), unfinished, self.now);
         self.drain();
     }
@@ -204,15 +204,18 @@ impl World {
         self.tasks.settle(self.now);
         while let Some(output) = self.tasks.poll_output() {
             match output {
-                Output::Start(start) => self.starts.push(start),
-                Output::Changed | Output::Recorded(_) | Output::Tried { .. } | Output::TerraformEnded(..) => {
+                TaskOutput::Start(start) => self.starts.push(start),
+                TaskOutput::Changed
+                | TaskOutput::Recorded(_)
+                | TaskOutput::Tried { .. }
+                | TaskOutput::TerraformEnded(..) => {
                     self.changes += 1;
                 }
-                Output::Served { ticket, error, .. } => self.served.push((ticket, error)),
-                Output::Behind(_, behind) => self.told.push(behind.reason.kind.name()),
-                Output::InSync(_) => self.told.push("in-sync"),
-                Output::SyncChanged(_) => {}
-                Output::Log(log) => self.logs.push(log),
+                TaskOutput::Served { ticket, error, .. } => self.served.push((ticket, error)),
+                TaskOutput::Behind(_, behind) => self.told.push(behind.reason.kind.name()),
+                TaskOutput::InSync(_) => self.told.push("in-sync"),
+                TaskOutput::SyncChanged(_) => {}
+                TaskOutput::Log(log) => self.logs.push(log),
             }
         }
     }

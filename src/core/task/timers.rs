@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use chrono::{DateTime, Local};
 
-use super::comparison::Comparison;
+use super::comparison::SyncCheck;
 use super::outbox::Outbox;
 use super::report::{RunEvent, RunResult};
 use super::scheduler::Scheduler;
@@ -50,7 +50,7 @@ impl Timers {
     pub(super) fn advance(
         &mut self,
         slots: &mut Slots,
-        comparison: Comparison<'_>,
+        comparison: SyncCheck<'_>,
         scheduler: &mut Scheduler,
         outbox: &mut Outbox,
         at: Moment,

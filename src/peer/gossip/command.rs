@@ -7,7 +7,7 @@ use quorate_cluster::membership::Routes;
 use quorate_cluster::tiebreaker::Answer;
 use quorate_cluster::{Success, Ticket};
 pub use quorate_core::commit::ProposeError;
-use quorate_core::commit::{Freshness, Place};
+use quorate_core::commit::{Freshness, QueuePosition};
 use quorate_core::coordinator::ClusterCommand;
 use quorate_proto::message::{Entry, Put, Value};
 use quorate_proto::seal::Ring;
@@ -40,7 +40,7 @@ pub enum Command {
     /// The large values of a write are on disk, or cannot be stored.
     Prepared {
         /// The write.
-        place: Place,
+        place: QueuePosition,
         /// Its entries, or the error of the disk.
         puts: Result<Vec<Put>, String>,
         /// The stored contents.

@@ -5,10 +5,10 @@ use std::fmt::Write as _;
 
 use chrono::{DateTime, Local};
 use quorate_cluster::member::MemberState;
-use quorate_core::access::{Record, TokenTable};
+use quorate_core::access::{TokenRecord, TokenTable};
 use quorate_core::hold::{Hold, Reason};
 use quorate_core::records::Pause;
-use quorate_core::records::plans::{PlanView, Summary};
+use quorate_core::records::plans::{ChangeSummary, PlanView};
 use quorate_core::task::drift::DriftState;
 use quorate_core::task::report::{ActiveRun, Activity, RunEvent, RunResult, Status, TaskReport};
 use quorate_core::task::sync::Behind;
@@ -116,7 +116,7 @@ fn sources() -> (Sources, (watch::Sender<Arc<TasksSnapshot>>, watch::Sender<Heal
         agent: String::new(),
         epoch: 1,
         trigger: String::new(),
-        summary: Summary::default(),
+        summary: ChangeSummary::default(),
         decision: None,
     };
     let tasks = TasksSnapshot {
@@ -149,7 +149,7 @@ fn sources() -> (Sources, (watch::Sender<Arc<TasksSnapshot>>, watch::Sender<Heal
     let (tasks_sender, tasks) = watch::channel(Arc::new(tasks));
     let (health_sender, health) = watch::channel(Health { not_ready: None, checks, findings });
     let token = json!({"hash": "00".repeat(32), "role": "read", "created": 0, "created_by": "", "expires": 2});
-    let token: Record = serde_json::from_value(token).unwrap();
+    let token: TokenRecord = serde_json::from_value(token).unwrap();
     let tokens = TokenTable::new(BTreeMap::from([("1".to_owned(), token)]));
     let (_, tokens) = watch::channel(Arc::new(tokens));
     let sources = Sources { data_dir: ".".into(), role: AgentRole::Agent, tasks, health, tokens };

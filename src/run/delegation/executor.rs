@@ -9,7 +9,7 @@ use quorate_base::clock;
 use quorate_core::definition::spec;
 use quorate_core::delegation::calls::{Call, Reply, RunEnd, RunQuery, WireOutcome};
 use quorate_core::delegation::exits::Receipt;
-use quorate_core::delegation::{Answer, RunDecision, Taken};
+use quorate_core::delegation::{AssignmentDecision, LeaderAnswer, RunDecision};
 use quorate_core::roster::{module_directory, place_module, supply_variants};
 use quorate_core::task::{RunId, RunKind, Start};
 use quorate_guardian::RunKey;
@@ -93,10 +93,12 @@ impl Executor {
             // The locks are always taken in this order.
             let (mut delegated, mut runs) = (lock(&self.leases.delegated), lock(&self.leases.runs));
             match delegated.assigned(&start.slot, start.run, start.attempt, epoch) {
-                Taken::New => {}
-                Taken::Known => return Ok(()),
-                Taken::Busy(run) => return Err(format!("the run {run} of the same task has not ended there")),
-                Taken::Late => return Err(format!("another agent has led since epoch {epoch}")),
+                AssignmentDecision::New => {}
+                AssignmentDecision::Known => return Ok(()),
+                AssignmentDecision::Busy(run) => {
+                    return Err(format!("the run {run} of the same task has not ended there"));
+                }
+                AssignmentDecision::Late => return Err(format!("another agent has led since epoch {epoch}")),
             }
             let (task, trigger, attempt) = (start.slot.clone(), start.trigger.as_str(), start.attempt);
             let grace = start.spec.grace;
@@ -308,7 +310,7 @@ impl Executor {
         };
         self.give_up_before(epoch);
         let is_decided = undecided.is_empty();
-        let answer = Answer { epoch, left, keep, runs, undecided };
+        let answer = LeaderAnswer { epoch, left, keep, runs, undecided };
         let verdicts = lock(&self.leases.delegated).handle_answer(&answer, &about, asked, clock::now());
         for (run, verdict) in verdicts {
             let Some(it) = lock(&self.leases.runs).get(&run).cloned() else { continue };

@@ -10,7 +10,7 @@ use quorate_cluster::member::MemberState;
 use quorate_cluster::{Feature, Lease};
 use quorate_core::coordinator::Plan;
 use quorate_core::delegation::calls::{Call, ExecutorProcess, Reply};
-use quorate_core::delegation::{Answer, DelegatedRuns, DelegationTiming, Rules};
+use quorate_core::delegation::{DelegatedRuns, DelegationRules, DelegationTiming, LeaderAnswer};
 use quorate_core::rollout::Outputs;
 use quorate_core::task::resource_changes::ResourceChanges;
 use quorate_core::task::{RunId, TaskName};
@@ -21,7 +21,7 @@ use quorate_proto::{BootNonce, MemberId, codec};
 use tokio::sync::Notify;
 
 use super::Transport;
-use crate::plans::Record;
+use crate::plans::PlanRecord;
 
 /// Timeout for the leader to write the journal or to store a plan.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -73,7 +73,7 @@ pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 impl DelegatedLeases {
     /// Without any runs.
     pub fn new(boot: BootNonce, timing: DelegationTiming, transport: Transport) -> Self {
-        let delegated = Mutex::new(DelegatedRuns::new(Rules::default(), timing.keep));
+        let delegated = Mutex::new(DelegatedRuns::new(DelegationRules::default(), timing.keep));
         let (runs, changed, ask) = (Mutex::default(), Notify::new(), Notify::new());
         Self { boot, timing, transport, delegated, runs, changed, ask }
     }
@@ -150,7 +150,7 @@ impl DelegatedLeases {
         };
         match answer {
             Some(Reply::Authority { epoch, left, keep, runs, .. }) => {
-                let answer = Answer { epoch, left, keep, runs, undecided: Vec::new() };
+                let answer = LeaderAnswer { epoch, left, keep, runs, undecided: Vec::new() };
                 lock(&self.delegated).handle_answer(&answer, &[(run, attempt)], asked, clock::now());
                 self.changed.notify_waiters();
                 self.ask.notify_one();
@@ -174,7 +174,7 @@ impl DelegatedLeases {
     }
 
     /// Stores a plan that waits for a person. `Err`: it is not stored, or that is unknown; the reason is for people.
-    pub(crate) async fn keep_plan(&self, run: RunId, record: &Record) -> Result<(), String> {
+    pub(crate) async fn keep_plan(&self, run: RunId, record: &PlanRecord) -> Result<(), String> {
         let plan = codec::encode(record).map_err(|error| error.to_string())?;
         let call = Call::KeepPlan { from: self.from(), run, plan };
         done(self.call_with_retries(run, &call).await)
@@ -223,7 +223,7 @@ impl DelegatedLeases {
     }
 
     /// The approved plan that this run must apply, and who approved it.
-    pub(crate) async fn approved_plan(&self, run: RunId) -> Result<Option<(Record, String)>, String> {
+    pub(crate) async fn approved_plan(&self, run: RunId) -> Result<Option<(PlanRecord, String)>, String> {
         let call = Call::ApprovedPlan { from: self.from(), run };
         match self.call_with_retries(run, &call).await {
             Some(Reply::Plan(None)) => Ok(None),

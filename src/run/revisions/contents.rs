@@ -7,7 +7,7 @@ use quorate_cluster::member::MemberState;
 use quorate_core::definition::TaskSpec;
 use quorate_core::delegation::calls::{Call, Reply};
 use quorate_core::records::REVISION_CONTENT;
-use quorate_core::revision::{Content, Layer, ModuleSnapshot};
+use quorate_core::revision::{Layer, ModuleSnapshot, RevisionContent};
 use quorate_core::roster::TaskRevision;
 use quorate_peer::at_rest::Unreadable;
 use quorate_peer::replica::Replica;
@@ -50,7 +50,7 @@ impl Contents {
     }
 
     /// The files of this revision's module.
-    pub async fn of(&self, revision: &TaskRevision) -> Result<Content, ContentError> {
+    pub async fn of(&self, revision: &TaskRevision) -> Result<RevisionContent, ContentError> {
         let mut contents = Vec::new();
         for layer in &revision.layers {
             contents.push(self.layer(layer).await?);
@@ -58,9 +58,9 @@ impl Contents {
         Ok(revision.content(contents))
     }
 
-    async fn layer(&self, layer: &Layer) -> Result<Content, ContentError> {
+    async fn layer(&self, layer: &Layer) -> Result<RevisionContent, ContentError> {
         if let Some(content) = &layer.unstored {
-            return Ok(Content::clone(content));
+            return Ok(RevisionContent::clone(content));
         }
         let key = REVISION_CONTENT.register.key(&layer.key);
         for _ in 0..READ_ATTEMPTS {
@@ -78,7 +78,7 @@ impl Contents {
         &self,
         spec: TaskSpec,
         agent: &MemberId,
-    ) -> Result<Option<(ModuleSnapshot, Content)>, ContentError> {
+    ) -> Result<Option<(ModuleSnapshot, RevisionContent)>, ContentError> {
         let view = self.transport.views.borrow().clone();
         let member = view.members.iter().find(|it| it.id == *agent && it.id != view.observer);
         if let Some(member) = member.filter(|it| it.voter || it.state != MemberState::Left) {

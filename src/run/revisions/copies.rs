@@ -10,7 +10,9 @@ use quorate_cluster::View;
 use quorate_core::coordinator::own_process;
 use quorate_core::definition::spec::{TaskSpec, Work};
 use quorate_core::delegation::calls::{Call, Reply};
-use quorate_core::revision::{Cause, Content, Digest, ModuleSnapshot, Origin, Package, Packed};
+use quorate_core::revision::{
+    Digest, ModuleSnapshot, Package, PackedModule, RevisionCause, RevisionContent, RevisionOrigin,
+};
 use quorate_core::roster::{ModuleCopies, ModuleCopy, Providers, Roster, ToRead, plain_variables};
 use quorate_proto::codec;
 use quorate_terraform::fingerprint;
@@ -57,7 +59,7 @@ pub struct Copies {
 struct Seen {
     digests: BTreeMap<String, Option<PackageDigests>>,
     /// The modules without nested local packages.
-    packed: BTreeMap<String, Packed>,
+    packed: BTreeMap<String, PackedModule>,
 }
 
 /// What these settings say about providers.
@@ -171,8 +173,8 @@ impl Copies {
         copy
     }
 
-    /// Adds the unused files that earlier revisions had and the disk no longer has to [`Packed::unused`].
-    fn with_removed_files(&self, wanted: &ToRead, mut packed: Packed) -> Packed {
+    /// Adds the unused files that earlier revisions had and the disk no longer has to [`PackedModule::unused`].
+    fn with_removed_files(&self, wanted: &ToRead, mut packed: PackedModule) -> PackedModule {
         let earlier = wanted.task.revisions.iter().flat_map(|revision| revision.listing.keys());
         let removed: BTreeSet<String> = earlier.filter(|file| !packed.listing.contains_key(*file)).cloned().collect();
         if let Some(path) = wanted.paths.get(wanted.spec.name.as_str()).filter(|_| !removed.is_empty()) {
@@ -193,7 +195,7 @@ impl Copies {
         self.sources.has(path, &Package { digest, ..Package::default() })
     }
 
-    fn pack_once(&self, spec: &TaskSpec, copy: &mut ModuleCopy, seen: &mut Seen) -> Packed {
+    fn pack_once(&self, spec: &TaskSpec, copy: &mut ModuleCopy, seen: &mut Seen) -> PackedModule {
         let is_alone = copy.paths.keys().all(|key| spec.name == *key);
         let Some(source) = spec.module().filter(|_| is_alone) else { return self.pack(spec, copy) };
         let mut packed = seen.packed.entry(source.to_owned()).or_insert_with(|| self.pack(spec, copy)).clone();
@@ -203,12 +205,12 @@ impl Copies {
     }
 
     /// Reads the files of a copy. They may have changed since it was hashed.
-    fn pack(&self, spec: &TaskSpec, copy: &mut ModuleCopy) -> Packed {
-        let mut packed = Packed::default();
+    fn pack(&self, spec: &TaskSpec, copy: &mut ModuleCopy) -> PackedModule {
+        let mut packed = PackedModule::default();
         for (key, hashed) in std::mem::take(&mut copy.digests) {
             // The user of the runs may have chosen the path of a nested package.
             let (path, is_stored) = (&copy.paths[&key], spec.name == key || spec.run.run_as.is_none());
-            let mut apart = Content::default();
+            let mut apart = RevisionContent::default();
             match self.sources.pack(&key, path, if is_stored { &mut packed.content } else { &mut apart }) {
                 Ok(mut package) => {
                     package.is_stored &= is_stored;
@@ -225,11 +227,11 @@ impl Copies {
             packed.listing = self.sources.list(path).unwrap_or_default();
             packed.unused = self.sources.unused(path, BTreeSet::new());
         }
-        Packed { module_hash: module_hash(spec), ..packed }
+        PackedModule { module_hash: module_hash(spec), ..packed }
     }
 
     /// What the last run of a task on this agent has left in its directory. `None`: nothing.
-    pub(super) fn last_used(&self, spec: &TaskSpec, view: &View) -> Option<(ModuleSnapshot, Content)> {
+    pub(super) fn last_used(&self, spec: &TaskSpec, view: &View) -> Option<(ModuleSnapshot, RevisionContent)> {
         let (definition, variables) = (self.providers.definition(spec)?, plain_variables(spec));
         let (agent, instance, at) = (view.observer.to_string(), own_process(view).0, clock::utc().timestamp());
         let mut revision = ModuleSnapshot {
@@ -237,10 +239,10 @@ impl Copies {
             definition: definition.clone(),
             variables: Digest::of(&variables),
             module_hash: module_hash(spec),
-            origin: Origin { agent, instance, epoch: view.epoch.0, at, cause: Cause::First },
+            origin: RevisionOrigin { agent, instance, epoch: view.epoch.0, at, cause: RevisionCause::First },
             ..ModuleSnapshot::default()
         };
-        let mut content = Content { variables, ..Content::default() };
+        let mut content = RevisionContent { variables, ..RevisionContent::default() };
         let (dir, task, is_shared) = (&spec.working_dir, spec.name.as_str(), spec.run.run_as.is_some());
         let installation = Installation {
             dir,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_core::state::{Document, INDEX_PREFIX, parts, slot_key};
+use quorate_core::state::{INDEX_PREFIX, StateIndex, parts, slot_key};
 use quorate_peer::replica::Replica;
 use quorate_terraform::version::Version;
 
@@ -18,7 +18,7 @@ impl StateWriters {
     pub async fn newer_than(&mut self, own: &Version, replica: &Replica) -> Vec<String> {
         let mut known = std::mem::take(&mut self.0);
         for (key, index) in replica.list(INDEX_PREFIX).await.unwrap_or_default() {
-            let (task, index) = (&key[INDEX_PREFIX.len()..], Document::decode(Some(&index)).unwrap_or_default());
+            let (task, index) = (&key[INDEX_PREFIX.len()..], StateIndex::decode(Some(&index)).unwrap_or_default());
             let Some(current) = index.current.and_then(|number| index.version(Some(number))) else { continue };
             let writer = match known.remove(task).filter(|(hash, _)| *hash == current.hash) {
                 Some((_, writer)) => writer,

@@ -8,7 +8,7 @@ use std::time::Duration;
 use quorate_base::clock;
 use quorate_core::definition::address::hide_credentials;
 use quorate_core::task::TaskName;
-use quorate_core::task::report::Progress;
+use quorate_core::task::report::RunProgress;
 use quorate_guardian::Stream;
 use quorate_terraform::StepKind;
 use quorate_terraform::events::{self, Changes, Lines};
@@ -20,7 +20,7 @@ use super::resource_changes::ChangedResources;
 /// The progress of the current runs, by task.
 #[derive(Debug, Default)]
 pub struct ProgressTable {
-    tasks: Mutex<BTreeMap<TaskName, Progress>>,
+    tasks: Mutex<BTreeMap<TaskName, RunProgress>>,
     moves: AtomicU64,
 }
 
@@ -31,12 +31,12 @@ impl ProgressTable {
     }
 
     /// The progress of one task; `None` between two steps.
-    pub(crate) fn of(&self, task: &str) -> Option<Progress> {
+    pub(crate) fn of(&self, task: &str) -> Option<RunProgress> {
         self.tasks.lock().ok().and_then(|tasks| tasks.get(task).copied())
     }
 
     /// The progress of all tasks that have any.
-    pub fn all(&self) -> BTreeMap<TaskName, Progress> {
+    pub fn all(&self) -> BTreeMap<TaskName, RunProgress> {
         self.tasks.lock().map(|tasks| tasks.clone()).unwrap_or_default()
     }
 
@@ -44,13 +44,13 @@ impl ProgressTable {
     pub fn show(&self, task: &str, told: Option<&(String, u64, u64)>) {
         let step = |word: &str| StepKind::ALL.into_iter().map(StepKind::as_str).find(|step| *step == word);
         let shown =
-            told.and_then(|(word, done, total)| Some(Progress { step: step(word)?, done: *done, total: *total }));
+            told.and_then(|(word, done, total)| Some(RunProgress { step: step(word)?, done: *done, total: *total }));
         if self.of(task) != shown {
             self.set(task, shown);
         }
     }
 
-    fn set(&self, task: &str, progress: Option<Progress>) {
+    fn set(&self, task: &str, progress: Option<RunProgress>) {
         if let Ok(mut tasks) = self.tasks.lock() {
             match progress {
                 Some(progress) => tasks.insert(task.into(), progress),
@@ -107,7 +107,7 @@ impl<'a> Listener<'a> {
 
     fn show(&self) {
         let (done, total) = (self.changes.done(), self.changes.total());
-        self.progress.set(self.task, Some(Progress { step: self.step.as_str(), done, total }));
+        self.progress.set(self.task, Some(RunProgress { step: self.step.as_str(), done, total }));
     }
 
     /// Handles output. `lost` bytes before it are missing.
@@ -169,7 +169,7 @@ mod tests {
     fn progress_is_there_while_the_step_runs_and_not_longer() {
         let progress = ProgressTable::default();
         let mut listener = Listener::new("edge", StepKind::Apply, true, false, &progress);
-        assert_eq!(progress.of("edge"), Some(Progress { step: "apply", done: 0, total: 0 }));
+        assert_eq!(progress.of("edge"), Some(RunProgress { step: "apply", done: 0, total: 0 }));
         let before = progress.moves();
         assert_eq!(listener.planned(), None);
         let plan = br#"{"type":"change_summary","changes":{"add":2,"change":0,"remove":0,"operation":"plan"}}"#;
@@ -178,9 +178,9 @@ mod tests {
         assert_eq!(progress.moves(), before);
         listener.handle(Stream::Stdout, &plan[10..], 0);
         listener.handle(Stream::Stdout, b"\n{\"type\":\"apply_complete\"}", 0);
-        assert_eq!(progress.of("edge"), Some(Progress { step: "apply", done: 0, total: 2 }));
+        assert_eq!(progress.of("edge"), Some(RunProgress { step: "apply", done: 0, total: 2 }));
         listener.handle(Stream::Stdout, b"\n", 0);
-        assert_eq!(progress.of("edge"), Some(Progress { step: "apply", done: 1, total: 2 }));
+        assert_eq!(progress.of("edge"), Some(RunProgress { step: "apply", done: 1, total: 2 }));
         assert!(listener.planned().is_some());
         listener.end();
         assert_eq!(progress.of("edge"), None);

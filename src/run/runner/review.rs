@@ -4,7 +4,7 @@ use std::os::unix::ffi::OsStringExt as _;
 use std::path::Path;
 
 use quorate_base::clock;
-use quorate_core::attempt::{self, Outdated, Review, SAVED_BYTES_MAX, SavedPlan, Verdict};
+use quorate_core::attempt::{self, Outdated, PlanSource, SAVED_BYTES_MAX, SavedPlan, Verdict};
 use quorate_core::hold::{Hold, Reason};
 use quorate_core::plan::TerraformPlan;
 use quorate_core::state::holds::mebibytes;
@@ -20,7 +20,7 @@ use super::run_context::RunContext;
 use super::stopped::{Stopped, blocking};
 use super::unsaved_state::StateGuard;
 use super::working_dir::{JSON_FILE, os_env};
-use crate::plans::Record;
+use crate::plans::PlanRecord;
 use crate::state::service::ClusterState;
 
 /// The stored part of its text, in bytes.
@@ -58,7 +58,7 @@ pub(super) struct PlanReview<'a> {
 impl PlanReview<'_> {
     /// The approved plan that this run must apply. There is none if the inputs of the task have changed since it was
     /// made, or its state or its review.
-    pub(super) async fn approved_plan(&self) -> Result<Option<Record>, Stopped> {
+    pub(super) async fn approved_plan(&self) -> Result<Option<PlanRecord>, Stopped> {
         let found = self.run.authority.delegated.approved_plan(self.run.start.run).await;
         let Some((record, by)) = found.map_err(Stopped::Failed)? else { return Ok(None) };
         if let Err(outdated) = attempt::check_approved(&record, self.run.wait_for(self.hasher.fingerprint()).await?) {
@@ -105,25 +105,25 @@ impl PlanReview<'_> {
     }
 
     /// Writes the file of an earlier plan to the place where Terraform reads it.
-    pub(super) async fn put_plan(&self, review: Review<'_>) -> Result<(), Stopped> {
+    pub(super) async fn put_plan(&self, review: PlanSource<'_>) -> Result<(), Stopped> {
         let secrets = self.run.secrets.clone();
         let file = match review {
-            Review::New | Review::SameAs(_) => return Ok(()),
-            Review::Saved(plan) => {
+            PlanSource::New | PlanSource::SameAs(_) => return Ok(()),
+            PlanSource::Saved(plan) => {
                 self.run.note("using the plan that the deployment has shown");
                 if let Some(live) = self.run.log() {
                     live.push(&format!("{}\n", plan.text));
                 }
                 plan.file.clone()
             }
-            Review::Stored(plan) | Review::First(plan) if let Some(manifest) = Manifest::decode(&plan.file) => {
+            PlanSource::Stored(plan) | PlanSource::First(plan) if let Some(manifest) = Manifest::decode(&plan.file) => {
                 let file = self.run.wait_for(self.service.download(manifest)).await?;
                 file.map_err(|answer| match answer {
                     StateAnswer::Broken(why) => Stopped::Failed(why),
                     answer => Stopped::Interrupted(format!("the approved plan cannot be read: {answer:?}")),
                 })?
             }
-            Review::Stored(plan) | Review::First(plan) => plan.file.clone(),
+            PlanSource::Stored(plan) | PlanSource::First(plan) => plan.file.clone(),
         };
         let dir = self.run.dir().to_owned();
         let put = move || {
@@ -169,7 +169,7 @@ impl PlanReview<'_> {
         &self,
         plan: Option<&quorate_terraform::Plan>,
         json: Vec<u8>,
-        reviewed: Option<Review<'_>>,
+        reviewed: Option<PlanSource<'_>>,
         doubt: Option<String>,
     ) -> Result<ReviewDecision, Stopped> {
         let (task, mut text) = (&self.run.start.task, plan.map(|plan| plan.text.clone()).unwrap_or_default());
@@ -202,7 +202,7 @@ impl PlanReview<'_> {
         }
         text.extend(doubt.map(|why| format!("\n\nWarning: {why}.")));
         let file = self.stage_plan(text.len() + changes.len() + OVERHEAD).await?;
-        let record = Record {
+        let record = PlanRecord {
             run: self.run.start.run,
             agent: self.run.me.to_string(),
             epoch: self.run.start.epoch.0,

@@ -6,7 +6,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use quorate_core::definition::spec::TaskSpec;
 use quorate_core::delegation::calls::{Call, Reply};
 use quorate_core::records::REVISION_CONTENT;
-use quorate_core::revision::{Content, Definition, Deploying, Digest, ModuleSnapshot, Order, RevisionId};
+use quorate_core::revision::{
+    Deploying, Digest, ModuleDefinition, ModuleSnapshot, RevisionContent, RevisionId, RevisionOrder,
+};
 use quorate_core::roster::plain_variables;
 use quorate_core::task::{RunId, Start};
 use quorate_peer::replica::Replica;
@@ -38,7 +40,7 @@ pub(super) struct RunRevision {
     /// The task with the module and the variables of the revision.
     spec: Arc<TaskSpec>,
     /// The definition of the revision, with this agent's place of a local module.
-    definition: Definition,
+    definition: ModuleDefinition,
     copies: Arc<Copies>,
     leader: Arc<DelegatedLeases>,
     /// This revision or one with the same providers, if this agent has prepared it.
@@ -49,8 +51,8 @@ pub(super) struct RunRevision {
 
 struct Progress {
     /// Without a draft from the moment at which the draft is complete.
-    order: Order,
-    content: Option<Arc<Content>>,
+    order: RevisionOrder,
+    content: Option<Arc<RevisionContent>>,
     /// `init` has run since the directory was compared with the revision.
     is_unchecked: bool,
     /// The directories of this agent into which the run may write.
@@ -94,7 +96,7 @@ impl RunRevisions {
         let (order, content) =
             answer(self.leader.ask_revision(start.run, quorate_core::attempt::takes_edits(start)).await)?;
         let Some(order) = order else { return Ok(None) };
-        let order: Order = serde_json::from_slice(&order).map_err(|_| unreadable())?;
+        let order: RevisionOrder = serde_json::from_slice(&order).map_err(|_| unreadable())?;
         let revision = order.module().ok_or_else(unreadable)?;
         let mut content = content.map(|bytes| REVISION_CONTENT.decode(&bytes).ok_or_else(unreadable)).transpose()?;
         if content.is_none() && Digest::of(&plain_variables(&start.spec)) != revision.variables {
@@ -283,7 +285,7 @@ impl RunRevision {
     }
 
     /// Gets the files of a revision from the leader, without keeping them.
-    pub(super) async fn stored_content(&self, id: RevisionId) -> Result<Content, Stopped> {
+    pub(super) async fn stored_content(&self, id: RevisionId) -> Result<RevisionContent, Stopped> {
         fetch(&self.leader, self.run, id).await
     }
 
@@ -329,8 +331,8 @@ impl RunRevision {
     fn read_back(
         &self,
         program: &Program,
-        mut order: Order,
-        content: Option<&Content>,
+        mut order: RevisionOrder,
+        content: Option<&RevisionContent>,
     ) -> Result<Option<Captured>, InstallError> {
         let installation = self.installation(program);
         let Some(mut draft) = order.draft.take() else {
@@ -371,7 +373,7 @@ impl RunRevision {
 }
 
 /// Gives the providers the version constraints of a definition.
-pub(super) fn constrain(definition: &Definition, settings: &mut quorate_terraform::Settings) {
+pub(super) fn constrain(definition: &ModuleDefinition, settings: &mut quorate_terraform::Settings) {
     for (name, (source, version)) in definition.providers.clone() {
         if source.is_some() || version.is_some() {
             settings.required_providers.insert(name, RequiredProvider { source, version });
@@ -381,7 +383,7 @@ pub(super) fn constrain(definition: &Definition, settings: &mut quorate_terrafor
     }
 }
 
-async fn fetch(leader: &DelegatedLeases, run: RunId, id: RevisionId) -> Result<Content, Stopped> {
+async fn fetch(leader: &DelegatedLeases, run: RunId, id: RevisionId) -> Result<RevisionContent, Stopped> {
     let call = Call::RevisionContent { from: leader.from(), run, id };
     let (_, content) = answer(leader.call_with_retries(run, &call).await)?;
     content.and_then(|bytes| REVISION_CONTENT.decode(&bytes)).ok_or_else(unreadable)

@@ -14,7 +14,7 @@ use std::time::Duration;
 use quorate_core::coordinator::BlockedTasks;
 use quorate_core::definition::address::hide_credentials;
 use quorate_core::definition::spec::{Executor, TaskSpec};
-use quorate_core::revision::{Definition, ModuleSnapshot};
+use quorate_core::revision::{ModuleDefinition, ModuleSnapshot};
 use quorate_core::roster::{self, TaskRevision};
 use quorate_core::task::TaskName;
 use quorate_report::health::{Findings, StandbyReport};
@@ -84,7 +84,7 @@ struct Target {
     module: Arc<ModuleSnapshot>,
     spec: TaskSpec,
     /// That of the module, with this agent's place of a local one.
-    definition: Definition,
+    definition: ModuleDefinition,
 }
 
 /// How far one task is.

@@ -8,9 +8,11 @@
 //! `state pull` prints and `state push` reads plain text, but the cluster stores what a run sends. So OpenTofu encrypts a
 //! state before it moves in, and decrypts it before it moves out, each time by way of a file.
 
-use quorate_core::state::{Caller, Content, Request, StateAnswer, StateCall, StateFile, StateService as _, Summary};
+use quorate_core::state::{
+    StateAnswer, StateCall, StateCaller, StateFile, StateMetadata, StateRequest, StateService as _, StateSummary,
+};
 use quorate_core::task::Start;
-use quorate_core::workspace::search::Place;
+use quorate_core::workspace::search::SearchPlace;
 use quorate_core::workspace::{Access, Location};
 use quorate_guardian::Exit;
 use quorate_proto::hex;
@@ -25,12 +27,12 @@ use super::stopped::{Stopped, blocking};
 use super::working_dir::WorkingDir;
 
 /// A state, and where it was found.
-pub(super) type Found = (Vec<u8>, Place);
+pub(super) type Found = (Vec<u8>, SearchPlace);
 
 /// The steps that a run must take before it uses the state.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Migration {
-    pub(super) origin: Option<Place>,
+    pub(super) origin: Option<SearchPlace>,
     /// Terraform stores it after `init`, with [`quorate_terraform::Run::with_earlier_state`].
     pub(super) is_pushed: bool,
     /// The steps use a copy of the state in a file, not the backend of the task.
@@ -82,10 +84,12 @@ impl StateMigration<'_> {
         let is_copy = found.is_some() && !self.run.start.writes_state();
         if let Some(origin) = origin {
             let state = match origin {
-                Place::Cluster => "the state in the cluster",
-                Place::Own | Place::Directory | Place::Recorded => "the state in the backend of the last run",
-                Place::Consul => "the state that CTS or a single agent has left in Consul",
-                Place::FormerPath => "the state that an earlier release has left at another path in Consul",
+                SearchPlace::Cluster => "the state in the cluster",
+                SearchPlace::Own | SearchPlace::Directory | SearchPlace::Recorded => {
+                    "the state in the backend of the last run"
+                }
+                SearchPlace::Consul => "the state that CTS or a single agent has left in Consul",
+                SearchPlace::FormerPath => "the state that an earlier release has left at another path in Consul",
             };
             let to = match (is_copy, self.workspace.is_kept()) {
                 (true, _) => "a file for this run, which changes nothing".to_owned(),
@@ -185,8 +189,8 @@ impl StateMigration<'_> {
             }
             // Terraform would give it another lineage, and then it could not be moved back.
             Some(content) => {
-                Content::of(&content).map_err(Stopped::failed)?;
-                self.change_stored(|lock| Request::Put { lock_id: Some(lock), content }).await?;
+                StateMetadata::of(&content).map_err(Stopped::failed)?;
+                self.change_stored(|lock| StateRequest::Put { lock_id: Some(lock), content }).await?;
             }
             None => {}
         }
@@ -200,7 +204,7 @@ impl StateMigration<'_> {
             warn!(task = self.run.start.task.as_str(), "{text}");
             self.run.note(&text);
         }
-        if moved.origin == Some(Place::Cluster) {
+        if moved.origin == Some(SearchPlace::Cluster) {
             self.delete_stored().await?;
         }
         let dir = self.run.dir().to_owned();
@@ -220,11 +224,11 @@ impl StateMigration<'_> {
     }
 
     /// A summary of the state that the cluster, or this single agent, has stored for the task.
-    pub(super) async fn stored_state(&self) -> Result<Summary, Stopped> {
-        match self.ask_state(Caller::Operator, Request::Show).await? {
+    pub(super) async fn stored_state(&self) -> Result<StateSummary, Stopped> {
+        match self.ask_state(StateCaller::Operator, StateRequest::Show).await? {
             StateAnswer::Shown(summary) => Ok(*summary),
             // In mode `alive` the cluster stores no state.
-            _ => Ok(Summary {
+            _ => Ok(StateSummary {
                 task: self.run.start.task.to_string(),
                 current: None,
                 versions: Vec::new(),
@@ -235,19 +239,19 @@ impl StateMigration<'_> {
     }
 
     /// Removes the lock of an earlier attempt of this run that was killed, for example because it needed too much memory.
-    async fn unlock_after_kill(&self, stored: &Summary) -> Result<(), Stopped> {
+    async fn unlock_after_kill(&self, stored: &StateSummary) -> Result<(), Stopped> {
         let token = self.run.token();
         let Some(lock) = stored.lock.as_ref().filter(|lock| lock.run == hex(&token.run.into_bytes())) else {
             return Ok(());
         };
         let info = serde_json::json!({"ID": lock.id}).to_string().into_bytes();
-        let caller = Caller::Run { token, agent: self.run.me.clone() };
-        self.ask_state(caller, Request::Unlock { info }).await.map(drop)
+        let caller = StateCaller::Run { token, agent: self.run.me.clone() };
+        self.ask_state(caller, StateRequest::Unlock { info }).await.map(drop)
     }
 
     /// The current version in the cluster.
     pub(super) async fn content(&self) -> Result<Vec<u8>, Stopped> {
-        match self.ask_state(Caller::Operator, Request::Get { version: None }).await? {
+        match self.ask_state(StateCaller::Operator, StateRequest::Get { version: None }).await? {
             StateAnswer::Content { content, .. } => Ok(content),
             other => Err(Stopped::Interrupted(format!("the state in the cluster has changed meanwhile: {other:?}"))),
         }
@@ -255,17 +259,17 @@ impl StateMigration<'_> {
 
     /// Deletes the current version. The others are kept, so that people can restore it.
     async fn delete_stored(&self) -> Result<(), Stopped> {
-        self.change_stored(|lock| Request::Delete { lock_id: Some(lock) }).await
+        self.change_stored(|lock| StateRequest::Delete { lock_id: Some(lock) }).await
     }
 
     /// Changes the state in the cluster in the name of the run. `change` gets the id of the lock.
-    async fn change_stored(&self, change: impl FnOnce(String) -> Request + Send) -> Result<(), Stopped> {
+    async fn change_stored(&self, change: impl FnOnce(String) -> StateRequest + Send) -> Result<(), Stopped> {
         let token = self.run.token();
         let id = self.run.start.run.to_string();
         let info =
             serde_json::json!({"ID": id, "Operation": "move", "Who": self.run.me.as_str()}).to_string().into_bytes();
-        for request in [Request::Lock { info: info.clone() }, change(id), Request::Unlock { info }] {
-            let caller = Caller::Run { token, agent: self.run.me.clone() };
+        for request in [StateRequest::Lock { info: info.clone() }, change(id), StateRequest::Unlock { info }] {
+            let caller = StateCaller::Run { token, agent: self.run.me.clone() };
             let answer = self.ask_state(caller, request).await?;
             if answer != StateAnswer::Done {
                 return Err(Stopped::Failed(format!("the state in the cluster could not be changed: {answer:?}")));
@@ -274,7 +278,7 @@ impl StateMigration<'_> {
         Ok(())
     }
 
-    async fn ask_state(&self, caller: Caller, request: Request) -> Result<StateAnswer, Stopped> {
+    async fn ask_state(&self, caller: StateCaller, request: StateRequest) -> Result<StateAnswer, Stopped> {
         let call = StateCall { task: self.run.start.task.clone(), caller, request };
         let answer = self.run.wait_for(self.access.service.handle(call)).await?;
         match answer {

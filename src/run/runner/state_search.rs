@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use quorate_core::definition::address::hide_credentials;
 use quorate_core::hold::{Hold, Reason};
-use quorate_core::state::{StateFile, Summary, rename};
+use quorate_core::state::{StateFile, StateSummary, rename};
 use quorate_core::task::RunKind;
 use quorate_core::workspace::Workspace;
 use quorate_core::workspace::search::{
-    self, Decision, Difference, Doubt, Failure, Found, InCluster, LastInit, Place, Places,
+    self, BackendDifference, Failure, Found, InCluster, LastInit, Places, SearchDecision, SearchDoubt, SearchPlace,
 };
 use quorate_core::workspace::usage::Claim;
 use quorate_terraform::location::TASK_PLACEHOLDER;
@@ -23,19 +23,19 @@ use super::unsaved_state::StateGuard;
 /// The search of one run.
 pub(super) struct StateSearch<'a> {
     states: StateMigration<'a>,
-    stored: Summary,
+    stored: StateSummary,
     /// The backend of the last `init` in the directory.
     last: Option<Backend>,
     /// The states that were read.
-    contents: BTreeMap<Place, Vec<u8>>,
+    contents: BTreeMap<SearchPlace, Vec<u8>>,
     /// Why places could not be read.
-    errors: BTreeMap<Place, String>,
+    errors: BTreeMap<SearchPlace, String>,
     /// A read has initialised the directory anew, so the run must do that again.
     has_changed_directory: bool,
 }
 
 impl<'a> StateSearch<'a> {
-    pub(super) fn new(states: StateMigration<'a>, stored: Summary, last: Option<Backend>) -> Self {
+    pub(super) fn new(states: StateMigration<'a>, stored: StateSummary, last: Option<Backend>) -> Self {
         Self { states, stored, last, contents: BTreeMap::new(), errors: BTreeMap::new(), has_changed_directory: false }
     }
 
@@ -47,9 +47,9 @@ impl<'a> StateSearch<'a> {
         let mut found = BTreeMap::new();
         let (decision, learned) = loop {
             match search::decide(&places, &found) {
-                (Decision::Read(place), _) => found.insert(place, self.read(place).await?),
-                (Decision::Hold(doubt), _) => return self.hold(&doubt).await,
-                (Decision::Fail(failure), _) => return self.fail(failure).await,
+                (SearchDecision::Read(place), _) => found.insert(place, self.read(place).await?),
+                (SearchDecision::Hold(doubt), _) => return self.hold(&doubt).await,
+                (SearchDecision::Fail(failure), _) => return self.fail(failure).await,
                 decided => break decided,
             };
         };
@@ -58,10 +58,10 @@ impl<'a> StateSearch<'a> {
         if self.states.run.start.writes_state()
             && let Some(owner) = record.claim(self.states.run, places.own.url.map(Claim::Owns)).await?
         {
-            return self.hold(&Doubt::SharedWith(owner)).await;
+            return self.hold(&SearchDoubt::SharedWith(owner)).await;
         }
         match decision {
-            Decision::Copy(place) => {
+            SearchDecision::Copy(place) => {
                 let content = match self.contents.remove(&place) {
                     Some(content) => content,
                     None => self.states.content().await?,
@@ -70,19 +70,19 @@ impl<'a> StateSearch<'a> {
             }
             _ if self.states.run.start.is_speculative() => {
                 let content = Box::pin(self.own_content()).await?;
-                self.states.bring(content.map(|content| (content, Place::Own))).await
+                self.states.bring(content.map(|content| (content, SearchPlace::Own))).await
             }
-            Decision::Use if !self.has_changed_directory => Ok(Migration::default()),
+            SearchDecision::Use if !self.has_changed_directory => Ok(Migration::default()),
             _ => self.states.bring(None).await,
         }
     }
 
     /// The current state in the run's own backend.
     async fn own_content(&mut self) -> Result<Option<Vec<u8>>, Stopped> {
-        match self.contents.remove(&Place::Own) {
+        match self.contents.remove(&SearchPlace::Own) {
             Some(content) => Ok(Some(content)),
-            None if !self.states.workspace.is_kept() => self.content_at(Place::Own).await,
-            None if self.stored.current.is_some() => self.content_at(Place::Cluster).await,
+            None if !self.states.workspace.is_kept() => self.content_at(SearchPlace::Own).await,
+            None if self.stored.current.is_some() => self.content_at(SearchPlace::Cluster).await,
             None => Ok(None),
         }
     }
@@ -102,8 +102,8 @@ impl<'a> StateSearch<'a> {
             own: self.states.own_access(),
             cluster: InCluster::of(&self.stored),
             directory: self.last.as_ref().map(last_init),
-            recorded: self.backend_at(Place::Recorded).map(|recorded| self.states.access_of(&recorded.backend)),
-            left_over: [Place::Consul, Place::FormerPath]
+            recorded: self.backend_at(SearchPlace::Recorded).map(|recorded| self.states.access_of(&recorded.backend)),
+            left_over: [SearchPlace::Consul, SearchPlace::FormerPath]
                 .into_iter()
                 .filter(|it| self.backend_at(*it).is_some())
                 .collect(),
@@ -121,7 +121,7 @@ impl<'a> StateSearch<'a> {
     }
 
     /// The backend of a place, with this agent's addresses and credentials. `None`: it knows none.
-    fn backend_at(&self, place: Place) -> Option<Chosen> {
+    fn backend_at(&self, place: SearchPlace) -> Option<Chosen> {
         let StateMigration { run, workspace, access } = self.states;
         let consul = access.consul_now();
         let of_cts = consul.clone().map(|consul| backend::choose(None, None, &DefaultBackend::Consul(consul)));
@@ -130,13 +130,13 @@ impl<'a> StateSearch<'a> {
             Chosen { backend, env }
         };
         match place {
-            Place::Cluster => None,
-            Place::Own => Some(workspace.state.clone()),
-            Place::Directory => self.last.clone().map(with_env),
-            Place::Consul => of_cts,
-            Place::FormerPath if workspace.is_kept() => backend::at_former_path(&of_cts?, consul.as_ref()?),
-            Place::FormerPath => backend::at_former_path(&workspace.state, consul.as_ref()?),
-            Place::Recorded => {
+            SearchPlace::Cluster => None,
+            SearchPlace::Own => Some(workspace.state.clone()),
+            SearchPlace::Directory => self.last.clone().map(with_env),
+            SearchPlace::Consul => of_cts,
+            SearchPlace::FormerPath if workspace.is_kept() => backend::at_former_path(&of_cts?, consul.as_ref()?),
+            SearchPlace::FormerPath => backend::at_former_path(&workspace.state, consul.as_ref()?),
+            SearchPlace::Recorded => {
                 let recorded = run.start.workspace.as_ref()?.location()?;
                 let last = self.last.as_ref();
                 let last_there = last.filter(|last| self.states.access_of(last).location == *recorded);
@@ -147,7 +147,7 @@ impl<'a> StateSearch<'a> {
     }
 
     /// Reads a place, and keeps its state or its error.
-    async fn read(&mut self, place: Place) -> Result<Found, Stopped> {
+    async fn read(&mut self, place: SearchPlace) -> Result<Found, Stopped> {
         match Box::pin(self.content_at(place)).await {
             Ok(None) => Ok(Found::Nothing),
             Ok(Some(content)) => {
@@ -164,14 +164,14 @@ impl<'a> StateSearch<'a> {
     }
 
     /// The state in a place. Of an earlier backend that tasks may have shared, it has only this task's resources.
-    async fn content_at(&mut self, place: Place) -> Result<Option<Vec<u8>>, Stopped> {
+    async fn content_at(&mut self, place: SearchPlace) -> Result<Option<Vec<u8>>, Stopped> {
         let StateMigration { run, workspace, .. } = self.states;
         let Some(mut backend) = self.backend_at(place) else { return self.states.content().await.map(Some) };
         // This backend locks a workspace even to read it.
         if run.start.is_speculative() && backend.backend.kind == "consul" {
             backend.backend.body.insert("lock".to_owned(), false.into());
         }
-        if place == Place::Own
+        if place == SearchPlace::Own
             && !backend.has_workspaces()
             && self.is_initialised()
             && let Ok(content) = self.states.old_step(StepKind::StatePull, &workspace.env).await?
@@ -181,7 +181,7 @@ impl<'a> StateSearch<'a> {
         self.has_changed_directory = true;
         let Some(content) = self.pull(&backend, place).await? else { return Ok(None) };
         let task = &run.start.task;
-        if place == Place::Own
+        if place == SearchPlace::Own
             || backend.has_workspaces()
             || StateFile::read(&content).outline().task_besides(task).is_none()
         {
@@ -192,7 +192,7 @@ impl<'a> StateSearch<'a> {
     }
 
     /// Reads the task's state from a backend. `None`: there is none.
-    async fn pull(&self, old: &Chosen, place: Place) -> Result<Option<Vec<u8>>, Stopped> {
+    async fn pull(&self, old: &Chosen, place: SearchPlace) -> Result<Option<Vec<u8>>, Stopped> {
         let StateMigration { run, workspace, .. } = self.states;
         let dir = run.dir().to_owned();
         let backend = old.backend.clone();
@@ -213,9 +213,9 @@ impl<'a> StateSearch<'a> {
         if let Err(said) = &init {
             let dir = run.dir().to_owned();
             let noted = blocking(move || last_backend::recorded(&dir)).await?;
-            let is_guess = matches!(place, Place::Consul | Place::FormerPath);
+            let is_guess = matches!(place, SearchPlace::Consul | SearchPlace::FormerPath);
             if is_guess && said.contains("403") && said.contains("ermission denied") {
-                let text = if place == Place::Consul {
+                let text = if place == SearchPlace::Consul {
                     "this agent may not look in Consul for a state that CTS has left: the task begins without one"
                 } else {
                     "this agent may not look in Consul for a state that an earlier release has left at another path"
@@ -244,7 +244,7 @@ impl<'a> StateSearch<'a> {
     }
 
     /// Fails the run, and holds its task.
-    async fn hold(&self, doubt: &Doubt) -> Result<Migration, Stopped> {
+    async fn hold(&self, doubt: &SearchDoubt) -> Result<Migration, Stopped> {
         let StateMigration { run, workspace, .. } = self.states;
         // It only validates the module.
         if run.start.kind == RunKind::Prepare {
@@ -253,15 +253,15 @@ impl<'a> StateSearch<'a> {
         let finds =
             |what| format!("the task has run before, but {} finds {what} in {}", run.me, self.states.own_access());
         let why = match doubt {
-            Doubt::SharedWith(other) => shared(&run.start.task, other),
-            Doubt::Missing => finds("no state"),
-            Doubt::Outdated => finds("another or an older state"),
-            Doubt::OutOfReach => self.elsewhere("and has no access to the former"),
-            Doubt::InNeither => self.elsewhere("and finds the state in neither"),
-            Doubt::TwoStates => self.elsewhere("which has another state with resources"),
+            SearchDoubt::SharedWith(other) => shared(&run.start.task, other),
+            SearchDoubt::Missing => finds("no state"),
+            SearchDoubt::Outdated => finds("another or an older state"),
+            SearchDoubt::OutOfReach => self.elsewhere("and has no access to the former"),
+            SearchDoubt::InNeither => self.elsewhere("and finds the state in neither"),
+            SearchDoubt::TwoStates => self.elsewhere("which has another state with resources"),
         };
         let (text, claim) = match doubt {
-            Doubt::SharedWith(_) => (why.clone(), Some(Claim::Refused)),
+            SearchDoubt::SharedWith(_) => (why.clone(), Some(Claim::Refused)),
             _ => (not_found(&run.start.task, &why), None),
         };
         workspace.record.claim(run, claim).await?;
@@ -273,14 +273,14 @@ impl<'a> StateSearch<'a> {
         let start = self.states.run.start;
         let error = |place| self.errors.get(&place).cloned().unwrap_or_default();
         Err(match failure {
-            Failure::Unreadable(Place::Recorded) if start.kind == RunKind::Prepare => {
+            Failure::Unreadable(SearchPlace::Recorded) if start.kind == RunKind::Prepare => {
                 return self.states.bring(None).await;
             }
             // The backend may answer the next attempt, so the task is only marked.
-            Failure::Unreadable(Place::Recorded) => {
+            Failure::Unreadable(SearchPlace::Recorded) => {
                 let why = self.elsewhere("and cannot read the former");
                 self.place_hold(&not_found(&start.task, &why), false).await;
-                Stopped::Failed(format!("{}\n\n{why}", error(Place::Recorded)))
+                Stopped::Failed(format!("{}\n\n{why}", error(SearchPlace::Recorded)))
             }
             Failure::Unreadable(place) => Stopped::Failed(error(place)),
             Failure::InOtherCluster => unseen(self.states.run),
@@ -305,13 +305,13 @@ impl<'a> StateSearch<'a> {
     }
 }
 
-fn difference(last: &Backend, own: &Backend) -> Difference {
+fn difference(last: &Backend, own: &Backend) -> BackendDifference {
     if last_backend::is_same(last, own) {
-        Difference::None
+        BackendDifference::None
     } else if last_backend::differs_in_access(last, own) {
-        Difference::WayToConsul
+        BackendDifference::WayToConsul
     } else {
-        Difference::Other
+        BackendDifference::Other
     }
 }
 
@@ -337,17 +337,19 @@ fn not_found(task: &str, why: &str) -> String {
     )
 }
 
-fn unreadable(run: &RunContext<'_>, old: &Chosen, place: Place, step: StepKind, said: &str) -> Stopped {
+fn unreadable(run: &RunContext<'_>, old: &Chosen, place: SearchPlace, step: StepKind, said: &str) -> Stopped {
     let error = format!("error tf-{} for '{}': {said}", step.as_str(), run.start.task);
     let way = match place {
         // This is the plan's first `init`, so the mistake is probably in the module.
-        Place::Own if run.start.is_speculative() => return Stopped::Failed(error),
-        Place::Own | Place::Cluster | Place::Recorded => "without that state everything may be created again",
-        Place::Consul => "CTS may have left one there, and without it everything would be created again",
-        Place::FormerPath => {
+        SearchPlace::Own if run.start.is_speculative() => return Stopped::Failed(error),
+        SearchPlace::Own | SearchPlace::Cluster | SearchPlace::Recorded => {
+            "without that state everything may be created again"
+        }
+        SearchPlace::Consul => "CTS may have left one there, and without it everything would be created again",
+        SearchPlace::FormerPath => {
             "an earlier release may have left one there, and without it everything would be created again"
         }
-        Place::Directory => &format!(
+        SearchPlace::Directory => &format!(
             "the last run used it, and without that state everything may be created again. Only if the configured backend \
              already has the right state, remove {}",
             run.task_dir.join(".terraform").display()
@@ -373,7 +375,7 @@ fn unseen(run: &RunContext<'_>) -> Stopped {
 }
 
 /// The error for a state that left the cluster for a place that this agent does not know.
-fn lost(task: &str, stored: &Summary) -> Stopped {
+fn lost(task: &str, stored: &StateSummary) -> Stopped {
     let newest = stored.versions.first().map_or(0, |version| version.version);
     Stopped::Failed(format!(
         "the state of task {task} was moved from the cluster to another backend, and this agent does not find it there: \

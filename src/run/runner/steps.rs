@@ -1,6 +1,6 @@
 //! Carries out the steps that [`quorate_terraform::Run`] decides on, from `init` to the handlers.
 
-use quorate_core::attempt::{self, Review, SavedPlan};
+use quorate_core::attempt::{self, PlanSource, SavedPlan};
 use quorate_core::coordinator::{Plan, TrialResult};
 use quorate_core::revision::Deploying;
 use quorate_core::task::{Outcome, RunKind};
@@ -49,8 +49,8 @@ impl Steps<'_> {
         }
         let lacks_state =
             approved.is_some() && self.workspace.is_kept() && self.states.stored_state().await?.current.is_none();
-        let review = Review::of(approved.as_ref(), saved.as_ref(), run.secrets.is_dynamic(), lacks_state);
-        if let Review::Stored(plan) | Review::First(plan) = review
+        let review = PlanSource::of(approved.as_ref(), saved.as_ref(), run.secrets.is_dynamic(), lacks_state);
+        if let PlanSource::Stored(plan) | PlanSource::First(plan) = review
             && last_planner::is_other_than(run, plan.run).await
         {
             run.note("another plan was made in this directory: planning once more, only for the files that data sources write");
@@ -70,7 +70,7 @@ impl Steps<'_> {
         &self,
         migration: Migration,
         kind: RunKind,
-        reviewed: Option<Review<'_>>,
+        reviewed: Option<PlanSource<'_>>,
     ) -> Result<(Outcome, Option<TrialResult>), Stopped> {
         let (workspace, run, task) = (self.workspace, self.workspace.run, &self.workspace.run.start.task);
         last_planner::note(run).await?;
@@ -153,7 +153,7 @@ impl Steps<'_> {
         &self,
         steps: &mut quorate_terraform::Run,
         json: Vec<u8>,
-        reviewed: Option<Review<'_>>,
+        reviewed: Option<PlanSource<'_>>,
     ) -> Result<Option<String>, Stopped> {
         let verdict = match self.first_run {
             Some(first_run) => Box::pin(first_run.judge(&json)).await?,
@@ -183,7 +183,7 @@ impl Steps<'_> {
         &self,
         migration: Migration,
         kind: RunKind,
-        reviewed: Option<Review<'_>>,
+        reviewed: Option<PlanSource<'_>>,
     ) -> Result<quorate_terraform::Run, Stopped> {
         let (workspace, run) = (self.workspace, self.workspace.run);
         let init_needed = migration.init_needed || !workspace.skips_init().await?;
@@ -194,9 +194,9 @@ impl Steps<'_> {
         Ok(match kind {
             RunKind::Apply | RunKind::FirstApply => match reviewed {
                 None => steps,
-                Some(Review::New | Review::SameAs(_)) => steps.reviewed(),
-                Some(Review::Saved(plan)) => steps.with_saved_plan(plan.text.clone()),
-                Some(Review::Stored(_) | Review::First(_)) => steps.approved(),
+                Some(PlanSource::New | PlanSource::SameAs(_)) => steps.reviewed(),
+                Some(PlanSource::Saved(plan)) => steps.with_saved_plan(plan.text.clone()),
+                Some(PlanSource::Stored(_) | PlanSource::First(_)) => steps.approved(),
             },
             RunKind::Inspect if run.deploying() == Some(Deploying::Plan) => steps.saving(),
             RunKind::Inspect => steps.inspecting(),

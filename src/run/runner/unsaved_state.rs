@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime};
 use quorate_core::definition::spec::{TaskSpec, Work};
 use quorate_core::hold::{Hold, Reason, dismiss_command};
 use quorate_core::journal;
-use quorate_core::state::{Caller, Request, StateAnswer, StateCall, StateService, quoted};
+use quorate_core::state::{StateAnswer, StateCall, StateCaller, StateRequest, StateService, quoted};
 use quorate_core::task::ObstacleKind;
 use quorate_guardian::Exit;
 use quorate_proto::{MemberId, hex};
@@ -92,8 +92,9 @@ impl StateGuard<'_> {
 
     /// Holds the task of a run. Without a leader, this goes on in the background.
     pub(super) async fn hold(&self, hold: Hold) {
-        let request = Request::Hold(hold.of_run(self.run.start.run, self.run.me));
-        let call = StateCall { task: self.run.start.task.clone(), caller: Caller::Agent(self.run.me.clone()), request };
+        let request = StateRequest::Hold(hold.of_run(self.run.start.run, self.run.me));
+        let call =
+            StateCall { task: self.run.start.task.clone(), caller: StateCaller::Agent(self.run.me.clone()), request };
         if is_unanswered(&self.ask_with_authority(&call).await) {
             let service = self.service.clone();
             let pending = self.run.processes.exits.begin_delivery(self.run.start.run);
@@ -125,10 +126,10 @@ impl StateGuard<'_> {
         deliveries
     }
 
-    /// See [`Request::Settle`].
+    /// See [`StateRequest::Settle`].
     async fn settle(&self) -> StateAnswer {
-        let caller = Caller::Run { token: self.run.token(), agent: self.run.me.clone() };
-        self.ask_with_authority(&StateCall { task: self.run.start.task.clone(), caller, request: Request::Settle })
+        let caller = StateCaller::Run { token: self.run.token(), agent: self.run.me.clone() };
+        self.ask_with_authority(&StateCall { task: self.run.start.task.clone(), caller, request: StateRequest::Settle })
             .await
     }
 

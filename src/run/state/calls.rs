@@ -124,7 +124,7 @@ impl Routes<'_> {
 
 #[cfg(test)]
 mod tests {
-    use quorate_core::state::{Caller, Request};
+    use quorate_core::state::{StateCaller, StateRequest};
 
     use super::*;
 
@@ -146,7 +146,7 @@ mod tests {
     #[tokio::test]
     async fn a_request_goes_through_the_member_that_reaches_the_leader() {
         let (agent, at) = (MemberId::new("a4").unwrap(), |port| SocketAddr::from(([127, 0, 0, 1], port)));
-        let call = StateCall { task: "fw".into(), caller: Caller::Operator, request: Request::Dismiss };
+        let call = StateCall { task: "fw".into(), caller: StateCaller::Operator, request: StateRequest::Dismiss };
         let routes = |members| Routes { connections: &CutLink, agent: &agent, leader: Some(at(1)), members };
         assert_eq!(routes(vec![at(3), at(2)]).send(&call).await, Some(StateAnswer::Done));
         assert_eq!(routes(vec![at(3)]).send(&call).await, None);

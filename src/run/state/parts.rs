@@ -9,7 +9,7 @@ use quorate_core::records::STAGED;
 use quorate_core::state::holds::mebibytes;
 use quorate_core::state::parts::{Assembly, Manifest, PART_SIZE, PLAIN_MAX, PartError, PartSet, compress};
 use quorate_core::state::{
-    Answering, CONTENT_MAX, Caller, ContentError, Request, StateAnswer, StateCall, StateService, WHOLE_MAX,
+    Answering, CONTENT_MAX, ContentError, StateAnswer, StateCall, StateCaller, StateRequest, StateService, WHOLE_MAX,
 };
 use quorate_core::task::TaskName;
 use quorate_proto::Epoch;
@@ -56,7 +56,7 @@ pub(super) async fn upload(service: &dyn StateService, value: &[u8]) -> Result<M
     while let Some(compressing) = next {
         let bytes = compressing.await.map_err(stopping)?;
         next = begin(number + 1);
-        match service.handle(about_part(Request::PutPart { parts: manifest.parts, number, bytes })).await {
+        match service.handle(about_part(StateRequest::PutPart { parts: manifest.parts, number, bytes })).await {
             StateAnswer::Done => number += 1,
             refusal => return Err(refusal),
         }
@@ -69,7 +69,7 @@ pub(super) async fn download(service: &dyn StateService, manifest: Manifest) -> 
     let broken = |error: PartError| StateAnswer::Broken(format!("the stored state or plan cannot be read: {error}"));
     let mut assembly = Assembly::new(manifest);
     for number in 0..manifest.parts.count {
-        let part = match service.handle(about_part(Request::GetPart { parts: manifest.parts, number })).await {
+        let part = match service.handle(about_part(StateRequest::GetPart { parts: manifest.parts, number })).await {
             StateAnswer::Content { content, .. } => content,
             StateAnswer::Nothing => return Err(broken(PartError::Missing(number))),
             refusal => return Err(refusal),
@@ -80,8 +80,8 @@ pub(super) async fn download(service: &dyn StateService, manifest: Manifest) -> 
 }
 
 /// Parts belong to no task. The call with their manifest says who asks.
-fn about_part(request: Request) -> StateCall {
-    StateCall { task: TaskName::default(), caller: Caller::Operator, request }
+fn about_part(request: StateRequest) -> StateCall {
+    StateCall { task: TaskName::default(), caller: StateCaller::Operator, request }
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "it is an argument of `map_err`")]
@@ -193,8 +193,8 @@ impl<R: Registers> StateService for StoredParts<'_, R> {
     fn handle(&self, call: StateCall) -> Answering<'_> {
         Box::pin(async move {
             let answer = match call.request {
-                Request::PutPart { parts, number, bytes } => self.put(parts, number, bytes).await,
-                Request::GetPart { parts, number } => self.get(&parts.key(number)).await.map(|part| {
+                StateRequest::PutPart { parts, number, bytes } => self.put(parts, number, bytes).await,
+                StateRequest::GetPart { parts, number } => self.get(&parts.key(number)).await.map(|part| {
                     part.map_or(StateAnswer::Nothing, |content| StateAnswer::Content { md5: [0; 16], content })
                 }),
                 other => Err(StateAnswer::Invalid(format!("{other:?} is not about a part"))),

@@ -9,7 +9,9 @@ use std::fmt;
 use std::io::Write as _;
 use std::net::SocketAddr;
 
-use quorate_core::state::{Answering, CONTENT_MAX, Credentials, Request, StateAnswer, StateCall, StateService};
+use quorate_core::state::{
+    Answering, CONTENT_MAX, StateAnswer, StateCall, StateCredentials, StateRequest, StateService,
+};
 use quorate_peer::control::Contact;
 use quorate_proto::MemberId;
 use quorate_proto::bincode_derive::{Decode, Encode};
@@ -30,7 +32,7 @@ pub struct RelaySettings {
     /// The port that the runs know.
     pub port: u16,
     /// The credentials of the runs.
-    pub credentials: Credentials,
+    pub credentials: StateCredentials,
 }
 
 /// Sends the requests of runs to the leader, wherever it is.
@@ -61,7 +63,7 @@ impl StateService for StateRelay {
     fn handle_borrowed<'a>(&'a self, call: &'a StateCall) -> Answering<'a> {
         Box::pin(async move {
             let answer = parts::call(&self.0, call, CONTENT_MAX).await;
-            if matches!((&call.request, &answer), (Request::Put { .. }, StateAnswer::Done)) {
+            if matches!((&call.request, &answer), (StateRequest::Put { .. }, StateAnswer::Done)) {
                 print_stderr(format_args!("the state of task {:?} is stored without {}", call.task, self.0.agent));
             }
             answer

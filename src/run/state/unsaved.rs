@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_core::state::{
-    CONTENT_MAX, Caller, Content, Request, SetAside, StateAnswer, StateCall, StateService, Token,
+    CONTENT_MAX, SetAside, StateAnswer, StateCall, StateCaller, StateMetadata, StateRequest, StateService, Token,
 };
 use quorate_core::task::{RunId, TaskName};
 use quorate_proto::{Epoch, MemberId, hex};
@@ -56,7 +56,7 @@ impl UnsavedState {
             let token = backend_http::last_run(&dir).unwrap_or_else(unknown);
             let (run, note) = (hex(&token.run.into_bytes()), token.epoch.to_string());
             let picked_up =
-                backend_http::pick_up_errored(&dir, &run, &note, |content| Content::of_file(content).is_ok());
+                backend_http::pick_up_errored(&dir, &run, &note, |content| StateMetadata::of_file(content).is_ok());
             let unreadable =
                 |error: &std::io::Error| warn!(task = task.as_str(), %error, "an unsaved state cannot be read");
             // A run leaves one file. A second one is of unknown age, so no apply is known to be later.
@@ -77,15 +77,15 @@ impl UnsavedState {
         found_by: Token,
     ) -> Option<Self> {
         let (path, content) = (file.path.display().to_string(), std::mem::take(&mut file.content));
-        let head = Content::of_file(&content);
+        let head = StateMetadata::of_file(&content);
         let head = head.inspect_err(|error| warn!(task, path, %error, "an unsaved state is not valid")).ok()?;
         let run = run_in_name(&file.path).unwrap_or(found_by.run);
         let token = Token { epoch: Epoch(file.note.parse().unwrap_or_default()), run };
         let aside = SetAside::of(&head, token, agent.clone(), path.clone(), now_ms());
         warn!(task, path, "a run could not write its state: {}", aside.text(task));
         let content = if content.len() > CONTENT_MAX { Vec::new() } else { content };
-        let request = Request::Rescue { aside: aside.clone(), content };
-        let rescue = StateCall { task: task.into(), caller: Caller::Agent(agent.clone()), request };
+        let request = StateRequest::Rescue { aside: aside.clone(), content };
+        let rescue = StateCall { task: task.into(), caller: StateCaller::Agent(agent.clone()), request };
         Some(Self { service: service.clone(), file, rescue, aside, is_reported: false })
     }
 
@@ -109,7 +109,7 @@ impl UnsavedState {
             return delivery;
         }
         if delivery != Delivery::Stored {
-            let request = Request::SetAside(self.aside.clone());
+            let request = StateRequest::SetAside(self.aside.clone());
             match self
                 .service
                 .handle(StateCall { task: task.clone(), caller: self.rescue.caller.clone(), request })

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use quorate_core::revision::{Content, ModuleSnapshot, Package};
+use quorate_core::revision::{ModuleSnapshot, Package, RevisionContent};
 
 use super::files::{Files, PackError};
 use super::install::{InstallError, Installation};
@@ -20,7 +20,7 @@ pub(super) struct Capture<'a> {
     pub(super) installation: &'a Installation<'a>,
     pub(super) modules: &'a Installed,
     pub(super) list: &'a Manifest,
-    pub(super) content: &'a mut Content,
+    pub(super) content: &'a mut RevisionContent,
     pub(super) warnings: Vec<String>,
 }
 

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use quorate_core::revision::Content;
+use quorate_core::revision::RevisionContent;
 use serde_json::Value;
 
 use super::installed::Installed;
@@ -32,7 +32,7 @@ const LOCAL: [&str; 11] = [
 ];
 
 /// Whether a called module in these stored files may ask a server. `None`: the cluster has not stored all of them.
-pub fn stored_modules_ask_server(content: &Content) -> Option<bool> {
+pub fn stored_modules_ask_server(content: &RevisionContent) -> Option<bool> {
     let manifest = Manifest::parse(content.manifest.as_deref()?)?;
     let mut packs = BTreeMap::new();
     for (key, packed) in &content.packages {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read as _};
 use std::path::Path;
 
-use quorate_core::revision::{Digest, FILES_SIZE_MAX, Listing};
+use quorate_core::revision::{Digest, FILES_SIZE_MAX, FileHashes};
 
 use super::pack::{self, Item, Pack, Packer, UNPACKED_MAX};
 use super::path_uses::{Access, PathUse};
@@ -164,7 +164,7 @@ impl Files {
         unused::find(&paths, &self.uses, |path| tree.text(path.as_bytes()).ok())
     }
 
-    pub(super) fn listing(&self) -> Listing {
+    pub(super) fn listing(&self) -> FileHashes {
         self.versions().map(|(entry, version)| (entry.name().into_owned(), listed(entry.kind, version))).collect()
     }
 
@@ -313,7 +313,7 @@ pub(super) fn former_digest(tree: &Tree) -> io::Result<Digest> {
 }
 
 /// The files of a pack that are compared.
-pub fn list_packed(packed: &[u8]) -> io::Result<Listing> {
+pub fn list_packed(packed: &[u8]) -> io::Result<FileHashes> {
     let listed = |item: Item| {
         let version = (*blake3::hash(&item.content).as_bytes(), item.mode);
         (String::from_utf8_lossy(&item.path).into_owned(), listed(item.kind, version))

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use quorate_core::revision::{Content, Definition, Digest, ModuleSnapshot, Package};
+use quorate_core::revision::{Digest, ModuleDefinition, ModuleSnapshot, Package, RevisionContent};
 
 use super::capture::Capture;
 use super::files::{Files, Modes};
@@ -102,7 +102,7 @@ pub struct Installation<'a> {
     /// The name of the task.
     pub task: &'a str,
     /// The definition of the revision, with this agent's place of a local module.
-    pub definition: &'a Definition,
+    pub definition: &'a ModuleDefinition,
     /// This agent's local packages.
     pub sources: &'a Sources,
     /// Runs have another user, who can make links in the directory. So their targets are not stored.
@@ -114,7 +114,11 @@ pub struct Installation<'a> {
 impl Installation<'_> {
     /// Makes the directory have this revision. Without `content` it succeeds only if little is to do. Returns the keys of
     /// the packages that it has unpacked.
-    pub fn install(&self, revision: &ModuleSnapshot, content: Option<&Content>) -> Result<Vec<String>, InstallError> {
+    pub fn install(
+        &self,
+        revision: &ModuleSnapshot,
+        content: Option<&RevisionContent>,
+    ) -> Result<Vec<String>, InstallError> {
         let (directory, modules) = (Directory::existing(self.dir)?, self.modules()?);
         let mut now = Marks { manifest: self.manifest_digest(revision), ..Marks::default() };
         let mut is_current = modules.marks.manifest == now.manifest && modules.manifest().is_ok();
@@ -167,7 +171,7 @@ impl Installation<'_> {
         &'p self,
         key: &str,
         package: &'p Package,
-        content: Option<&Content>,
+        content: Option<&RevisionContent>,
         modules: &Installed,
         now: &mut Marks,
     ) -> Result<Option<&'p str>, InstallError> {
@@ -228,7 +232,7 @@ impl Installation<'_> {
         &self,
         modules: &Installed,
         revision: &ModuleSnapshot,
-        content: &Content,
+        content: &RevisionContent,
     ) -> Result<(), InstallError> {
         let mut list = match content.manifest.as_deref().filter(|_| !self.is_unpinned(revision)) {
             Some(stored) => {
@@ -305,7 +309,11 @@ impl Installation<'_> {
 
     /// Completes a draft with what is in the directory. The packages that the draft has put there stay as they are.
     /// Returns warnings about what is stored and what is not.
-    pub fn capture(&self, draft: &mut ModuleSnapshot, content: &mut Content) -> Result<Vec<String>, InstallError> {
+    pub fn capture(
+        &self,
+        draft: &mut ModuleSnapshot,
+        content: &mut RevisionContent,
+    ) -> Result<Vec<String>, InstallError> {
         let modules = &self.modules()?;
         let mut list = modules.manifest()?;
         // Another task may have used the directory before.
@@ -362,7 +370,7 @@ impl Installation<'_> {
 }
 
 /// Whether a copy of the local package at `path` would mean something else than these files in their place.
-fn needs_own_directory(key: &str, path: &str, files: &Files, content: &Content) -> bool {
+fn needs_own_directory(key: &str, path: &str, files: &Files, content: &RevisionContent) -> bool {
     match content.manifest.as_deref().and_then(Manifest::parse) {
         Some(list) => placement::depends_on_place(Path::new(path), &list, key),
         // Before the first `init`, nobody knows which of its directories are called.

@@ -6,7 +6,7 @@
 
 use std::path::{Component, Path, PathBuf};
 
-use quorate_core::revision::Content;
+use quorate_core::revision::RevisionContent;
 
 use super::installed::Installed;
 use super::manifest::{Manifest, Module};
@@ -68,7 +68,7 @@ impl Placement {
 
     /// Compares the paths that are arguments of resources with those where the revision was made. `data_dir`: what
     /// runs have in place of `.terraform`.
-    pub fn check_paths(&self, content: &Content, data_dir: &Path) -> Result<(), MovedModule> {
+    pub fn check_paths(&self, content: &RevisionContent, data_dir: &Path) -> Result<(), MovedModule> {
         let data_dir = data_dir.strip_prefix(".").unwrap_or(data_dir);
         let stored = content.manifest.as_deref().and_then(Manifest::parse).unwrap_or_default();
         for here in self.list.modules.iter().filter(|module| module.is_relative()) {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use chrono::DateTime;
 use quorate_base::clock;
-use quorate_core::revision::{Content, Digest, Listing, Package};
+use quorate_core::revision::{Digest, FileHashes, Package, RevisionContent};
 use tracing::{info, warn};
 
 use super::files::{self, Files, PackError, PackageDigests};
@@ -105,7 +105,7 @@ impl Sources {
     }
 
     /// The files of a package. `None`: they cannot be read.
-    pub fn list(&self, path: &str) -> Option<Listing> {
+    pub fn list(&self, path: &str) -> Option<FileHashes> {
         Some(self.read(path).ok()?.1.listing())
     }
 
@@ -126,7 +126,7 @@ impl Sources {
     }
 
     /// Reads a package, and puts its files into `content` under this key if they can be stored.
-    pub fn pack(&self, key: &str, path: &str, content: &mut Content) -> io::Result<Package> {
+    pub fn pack(&self, key: &str, path: &str, content: &mut RevisionContent) -> io::Result<Package> {
         let (tree, files) = self.read(path)?;
         let without_run_files = files.digest_without_run_files();
         Ok(Package { path: Some(path.to_owned()), without_run_files, ..store(key, &tree, &files, content).0 })
@@ -139,7 +139,7 @@ impl Sources {
         };
         let mut files = Files::read(&tree, entries, &inodes(lock(&self.variable_files.0).iter()));
         lock(&self.known(path)).outputs.clone().observe(&mut files);
-        match files.pack(&tree, Content::default().room()) {
+        match files.pack(&tree, RevisionContent::default().room()) {
             Ok(_) => files.exposed(Path::new(path)),
             Err(why) => vec![not_stored(path, &why)],
         }
@@ -226,7 +226,12 @@ impl Sources {
 }
 
 /// Describes a package, and puts its files into `content` if they can be stored.
-pub(super) fn store(key: &str, tree: &Tree, files: &Files, content: &mut Content) -> (Package, Result<(), PackError>) {
+pub(super) fn store(
+    key: &str,
+    tree: &Tree,
+    files: &Files,
+    content: &mut RevisionContent,
+) -> (Package, Result<(), PackError>) {
     content.packages.remove(key);
     let stored = files.pack(tree, content.room()).map(|packed| drop(content.packages.insert(key.to_owned(), packed)));
     (Package { digest: files.digest(), is_stored: stored.is_ok(), has_modes: true, ..Package::default() }, stored)

@@ -3,7 +3,7 @@ use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use quorate_core::revision::{Content, Definition, Digest, FILES_SIZE_MAX, ModuleSnapshot};
+use quorate_core::revision::{Digest, FILES_SIZE_MAX, ModuleDefinition, ModuleSnapshot, RevisionContent};
 use rand::{Rng as _, SeedableRng as _};
 
 use super::*;
@@ -46,7 +46,7 @@ fn unread_documents_and_files_that_appear_during_a_run_are_edits_but_no_code() {
         fs::write(site.module.join(name), text).unwrap();
         sources.digests(path).unwrap()
     };
-    let without_run_files = || sources.pack("edge", path, &mut Content::default()).unwrap().without_run_files;
+    let without_run_files = || sources.pack("edge", path, &mut RevisionContent::default()).unwrap().without_run_files;
     let first = write("main.tf", r#"locals { a = [file("${path.module}/motd.md"), file("${path.module}/answer")] }"#);
     let documented = write("README.md", "text");
     assert!(documented.whole != first.whole && documented.code == first.code);
@@ -109,7 +109,7 @@ fn a_download_is_captured_with_its_commit_and_its_links_are_not_followed() {
 #[test]
 fn a_download_that_is_not_stored_comes_back_after_a_draft() {
     let site = Site::new();
-    let definition = Definition { module: "git::x".to_owned(), ..Definition::default() };
+    let definition = ModuleDefinition { module: "git::x".to_owned(), ..ModuleDefinition::default() };
     let installation = Installation { definition: &definition, ..site.installation() };
     let download = |text: &str| {
         fs::create_dir_all(site.installed()).unwrap();
@@ -378,7 +378,7 @@ struct Site {
     root: tempfile::TempDir,
     dir: PathBuf,
     module: PathBuf,
-    definition: Definition,
+    definition: ModuleDefinition,
     sources: Arc<Sources>,
     program: Program,
 }
@@ -390,7 +390,7 @@ impl Site {
         fs::create_dir(&dir).unwrap();
         fs::create_dir(&module).unwrap();
         fs::write(module.join("main.tf"), "first").unwrap();
-        let definition = Definition { module: module.display().to_string(), ..Definition::default() };
+        let definition = ModuleDefinition { module: module.display().to_string(), ..ModuleDefinition::default() };
         let mut site = Self { root, dir, module, definition, sources: Arc::default(), program: Program::default() };
         site.restart();
         site
@@ -413,7 +413,7 @@ impl Site {
     }
 
     /// The revision and the warnings after an `init` that has installed the module with its nested module `part`.
-    fn captured(&self) -> (ModuleSnapshot, Content, Vec<String>) {
+    fn captured(&self) -> (ModuleSnapshot, RevisionContent, Vec<String>) {
         let (mut revision, mut content) = self.draft();
         self.installation().install(&revision, Some(&content)).unwrap();
         let list = serde_json::json!({"Modules": [
@@ -440,8 +440,8 @@ impl Site {
         self.dir.join(Path::new(".terraform/modules/edge"))
     }
 
-    fn draft(&self) -> (ModuleSnapshot, Content) {
-        let mut content = Content::default();
+    fn draft(&self) -> (ModuleSnapshot, RevisionContent) {
+        let mut content = RevisionContent::default();
         let package = self.sources.pack("edge", &self.definition.module, &mut content).unwrap();
         (ModuleSnapshot { packages: [("edge".to_owned(), package)].into(), ..ModuleSnapshot::default() }, content)
     }

@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_core::cluster::Now;
-use quorate_core::delegation::{Attempt, DelegatedRuns, Delegations, Inherited, Rule, Rules};
+use quorate_core::delegation::{
+    DelegatedRuns, DelegationRule, DelegationRules, Delegations, InheritedRun, RemoteAttempt,
+};
 use quorate_core::journal::{JournalEntry, Placed};
 use quorate_core::records::RUN;
 use quorate_core::task::RunId;
@@ -36,7 +38,7 @@ pub(crate) const LOST_BETWEEN: &str = "a lease ends between the journal and the 
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Bounds {
-    pub(crate) rules: Rules,
+    pub(crate) rules: DelegationRules,
     /// Seconds.
     pub(crate) until: u64,
     /// Runs that are ever decided.
@@ -89,7 +91,7 @@ pub(super) struct Executor {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(super) struct Writing {
     pub(super) leader: usize,
-    pub(super) it: Attempt,
+    pub(super) it: RemoteAttempt,
     pub(super) from: usize,
     pub(super) boot: u8,
     pub(super) asked: u64,
@@ -106,7 +108,7 @@ pub(crate) struct State {
     pub(super) runs: BTreeMap<String, Vec<u8>>,
     pub(super) writing: Option<Writing>,
     /// The run that the newest leader has found, and until when the task waits for it.
-    pub(super) inherited: Option<Inherited>,
+    pub(super) inherited: Option<InheritedRun>,
     pub(super) waits_until: Duration,
     /// The run that the newest leader executes itself.
     pub(super) local: Option<u8>,
@@ -194,8 +196,8 @@ pub(super) fn nonce(boot: u8) -> BootNonce {
     BootNonce([boot; 16])
 }
 
-pub(super) fn attempt(it: AttemptId, from: usize, boot: u8) -> Attempt {
-    Attempt { run: run(it.0), number: it.1.into(), executor: member(from), boot: nonce(boot) }
+pub(super) fn attempt(it: AttemptId, from: usize, boot: u8) -> RemoteAttempt {
+    RemoteAttempt { run: run(it.0), number: it.1.into(), executor: member(from), boot: nonce(boot) }
 }
 
 pub(super) fn epoch(leader: usize) -> Epoch {
@@ -249,9 +251,9 @@ impl State {
     }
 
     /// The rest of a leader's lease, and how long an active run may go on with it.
-    pub(super) fn lends(&self, leader: usize, rules: Rules) -> Option<(u64, Duration)> {
+    pub(super) fn lends(&self, leader: usize, rules: DelegationRules) -> Option<(u64, Duration)> {
         let left = self.left(leader);
-        let claims = left == 0 && leader <= self.leader && !rules.keep(Rule::LeaseBehindAuthority);
+        let claims = left == 0 && leader <= self.leader && !rules.keep(DelegationRule::LeaseBehindAuthority);
         let left = if claims { LEASE } else { left };
         (left > 0).then(|| (left, Duration::from_secs(left + KEEP)))
     }

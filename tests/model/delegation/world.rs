@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use quorate_core::cluster::leadership::Released;
-use quorate_core::delegation::{Answer, Assignment, Attempt, Inherited, Rule, RunDecision, RunsAnswer, Taken};
+use quorate_core::delegation::{
+    Assignment, AssignmentDecision, DelegationRule, InheritedRun, LeaderAnswer, RemoteAttempt, RunDecision, RunsAnswer,
+};
 use quorate_core::journal::{self, Journal};
 use quorate_core::task::RunId;
 use quorate_proto::Epoch;
@@ -23,7 +25,7 @@ pub(crate) struct World {
 impl World {
     fn assign(&self, state: &mut State, executor: usize, it: AttemptId) -> Option<()> {
         // Without the rule the leader decides again although a run of its own is not over.
-        let careless = !self.bounds.rules.keep(Rule::OneAssignment);
+        let careless = !self.bounds.rules.keep(DelegationRule::OneAssignment);
         let may = state.is_free() || careless && state.left(state.leader) > 0 && state.local.is_none();
         let to = &state.executors[executor];
         (may && to.alive).then_some(())?;
@@ -62,12 +64,12 @@ impl World {
         let over_for = |_| Duration::ZERO;
         let found = journal::unfinished(&journal, &Released::default(), &state.ended, epoch(state.leader), over_for);
         let wait = found.first().map_or(Duration::ZERO, |unfinished| unfinished.wait);
-        let wait = if self.bounds.rules.keep(Rule::WaitForAuthority) { wait } else { Duration::ZERO };
+        let wait = if self.bounds.rules.keep(DelegationRule::WaitForAuthority) { wait } else { Duration::ZERO };
         let until = at(state.now).mono + wait;
         state.waits_until = until;
         state.inherited = state.newest().filter(|entered| !entered.finished).and_then(|entered| {
             let boot = journal.0.get(TASK)?.placed.as_ref()?.boot;
-            Some(Inherited { run: entered.run, executor: entered.agent, boot, until })
+            Some(InheritedRun { run: entered.run, executor: entered.agent, boot, until })
         });
         Some(())
     }
@@ -113,7 +115,7 @@ impl World {
         let rules = self.bounds.rules;
         let Some((left, lasts)) = state.lends(leader, rules) else { return };
         let now = at(state.now).mono;
-        let attempts: Vec<Attempt> = runs.iter().map(|it| attempt(*it, from, boot)).collect();
+        let attempts: Vec<RemoteAttempt> = runs.iter().map(|it| attempt(*it, from, boot)).collect();
         let newest = state.leader;
         for it in attempts.iter().filter(|_| leader == newest) {
             let is_known = state.given[leader].executor(it.run).is_some();
@@ -122,7 +124,7 @@ impl World {
                 continue;
             }
             let (task, wait) = (TASK.to_owned(), journal::wait(Duration::from_secs(GRACE)));
-            let Attempt { run, number, executor, boot: nonce } = it.clone();
+            let RemoteAttempt { run, number, executor, boot: nonce } = it.clone();
             let assignment = Assignment { task: task.into(), run, attempt: number, executor, boot: nonce, wait };
             if state.given[leader].adopt(assignment, lasts, now) {
                 (state.inherited, state.waits_until) = (None, Duration::ZERO);
@@ -135,7 +137,7 @@ impl World {
         state.messages.insert(Message::Authority { to: from, boot, asked, about, epoch, left, said });
     }
 
-    fn answered(state: &mut State, (to, boot): (usize, u8), asked: u64, about: &[AttemptId], answer: &Answer) {
+    fn answered(state: &mut State, (to, boot): (usize, u8), asked: u64, about: &[AttemptId], answer: &LeaderAnswer) {
         let now = state.now;
         let it = &mut state.executors[to];
         if !it.alive || it.boot != boot {
@@ -171,7 +173,9 @@ impl World {
         match message {
             Message::Assign { to, it, epoch } => {
                 let here = &mut state.executors[to];
-                if here.alive && here.delegated.assigned(TASK, run(it.0), it.1.into(), Epoch(epoch)) == Taken::New {
+                if here.alive
+                    && here.delegated.assigned(TASK, run(it.0), it.1.into(), Epoch(epoch)) == AssignmentDecision::New
+                {
                     here.made.insert(it, false);
                     state.is_astray |= epoch < here.heard;
                     here.heard = here.heard.max(epoch);
@@ -187,7 +191,7 @@ impl World {
             Message::Authority { to, boot, asked, about, epoch, left, said } => {
                 let [runs, undecided] = said.map(|runs| runs.into_iter().map(run).collect());
                 let (left, keep) = (Duration::from_secs(left), Duration::from_secs(KEEP));
-                let answer = Answer { epoch: Epoch(epoch), left, keep, runs, undecided };
+                let answer = LeaderAnswer { epoch: Epoch(epoch), left, keep, runs, undecided };
                 Self::answered(state, (to, boot), asked, &about, &answer);
             }
             Message::Ended { from, boot, to, it } => {
@@ -209,7 +213,7 @@ impl World {
                 for over in state.given[leader].process_ended(&member(of), nonce(boot)) {
                     state.close((number(over.run), u8::try_from(over.attempt).unwrap()), TOLD);
                 }
-                let is_it = |it: &Inherited| it.executor == member(of) && it.boot == nonce(boot);
+                let is_it = |it: &InheritedRun| it.executor == member(of) && it.boot == nonce(boot);
                 if state.inherited.take_if(|it| is_it(it)).is_some() {
                     state.waits_until = Duration::ZERO;
                 }
@@ -291,7 +295,7 @@ impl World {
                 let here = &state.executors[executor];
                 let process = state.processes.get(&(executor, here.boot)).filter(|(made, _)| *made == it);
                 let stops = matches!(process, Some((_, Process::Stopping { .. })));
-                let may = process.is_none() || stops && !self.bounds.rules.keep(Rule::EndAfterReaping);
+                let may = process.is_none() || stops && !self.bounds.rules.keep(DelegationRule::EndAfterReaping);
                 (here.alive && here.made.contains_key(&it) && may).then_some(())?;
                 let boot = here.boot;
                 state.executors[executor].made.insert(it, true);
@@ -308,7 +312,7 @@ impl World {
                 let it = &state.executors[executor];
                 let boot = if it.alive { it.boot - 1 } else { it.boot };
                 let runs = state.processes.contains_key(&(executor, boot));
-                (boot > 0 && (!runs || !self.bounds.rules.keep(Rule::EndAfterReaping))).then_some(())?;
+                (boot > 0 && (!runs || !self.bounds.rules.keep(DelegationRule::EndAfterReaping))).then_some(())?;
                 state.messages.insert(Message::ProcessEnded { of: executor, boot });
             }
             _ => return None,

@@ -8,7 +8,7 @@ use std::time::Duration;
 use quorate_core::coordinator::{Answer, ChangeError, Request, RunMode};
 use quorate_core::definition::spec::Approval;
 use quorate_core::definition::{Cron, TaskSpec};
-use quorate_core::hold::{Change, Hold, Reason};
+use quorate_core::hold::{Hold, HoldChange, Reason};
 use quorate_core::rollout::Window;
 use quorate_core::rules::Rules;
 
@@ -134,7 +134,7 @@ impl World {
             }
             Trouble::Held => {
                 let hold = Hold::new(GUARDED, Reason::UnsavedState, "not saved".to_owned());
-                self.send_request(leader, Request::ChangeHolds { task, changes: vec![Change::Place(hold)] });
+                self.send_request(leader, Request::ChangeHolds { task, changes: vec![HoldChange::Place(hold)] });
             }
             Trouble::LeaderDies => {
                 self.hosts[leader.host].away_until = Real::MAX / 2;
@@ -175,7 +175,9 @@ impl World {
                 self.reviews.approved.insert(plan);
                 Request::Decide { by, task: task.into(), plan, approved: true }
             }
-            ["state", "dismiss", task] => Request::ChangeHolds { task: task.into(), changes: vec![Change::Dismiss] },
+            ["state", "dismiss", task] => {
+                Request::ChangeHolds { task: task.into(), changes: vec![HoldChange::Dismiss] }
+            }
             _ => return self.check_advice(false, &format!("`{command}` does not fit these troubles")),
         };
         let command = command.to_owned();

@@ -7,7 +7,9 @@ use std::collections::BTreeMap;
 use quorate_core::delegation::calls::{Call, Reply};
 use quorate_core::state::StateFile;
 use quorate_core::task::{Outcome, Start};
-use quorate_core::workspace::search::{self, Decision, Difference, Found, InCluster, LastInit, Place, Places};
+use quorate_core::workspace::search::{
+    self, BackendDifference, Found, InCluster, LastInit, Places, SearchDecision, SearchPlace,
+};
 use quorate_core::workspace::{Access, Location};
 
 use super::terraform::State;
@@ -38,12 +40,12 @@ impl Backends {
     }
 }
 
-fn access_to<'a>(places: &'a Places<'_>, place: Place) -> &'a Access {
+fn access_to<'a>(places: &'a Places<'_>, place: SearchPlace) -> &'a Access {
     match place {
-        Place::Own => &places.own,
-        Place::Recorded => places.recorded.as_ref().unwrap(),
-        Place::Directory => &places.directory.as_ref().unwrap().access,
-        Place::Cluster | Place::Consul | Place::FormerPath => panic!("{place:?} was not offered"),
+        SearchPlace::Own => &places.own,
+        SearchPlace::Recorded => places.recorded.as_ref().unwrap(),
+        SearchPlace::Directory => &places.directory.as_ref().unwrap().access,
+        SearchPlace::Cluster | SearchPlace::Consul | SearchPlace::FormerPath => panic!("{place:?} was not offered"),
     }
 }
 
@@ -59,7 +61,7 @@ impl World {
         let own = backend_of(life);
         let record = start.workspace.as_deref().cloned().unwrap_or_default();
         let last = self.backends.directories.get(&life.host).cloned();
-        let difference = if last.as_ref() == Some(&own) { Difference::None } else { Difference::Other };
+        let difference = if last.as_ref() == Some(&own) { BackendDifference::None } else { BackendDifference::Other };
         let places = Places {
             task: EXTERNAL,
             record: &record,
@@ -68,22 +70,24 @@ impl World {
             directory: last.map(|access| LastInit { access, difference }),
             recorded: record.location().cloned().map(|location| Access { location, ..own.clone() }),
             left_over: Vec::new(),
-            is_initialised: difference == Difference::None,
+            is_initialised: difference == BackendDifference::None,
             is_clustered: true,
             plans: true,
         };
         let mut read = BTreeMap::new();
         let (from, mut workspace) = loop {
             match search::decide(&places, &read) {
-                (Decision::Read(place), _) => {
+                (SearchDecision::Read(place), _) => {
                     let fails = start.attempt == 0 && !self.is_calm() && self.rng.percent(10);
                     let found = if fails { Found::Unreadable } else { self.backends.read(access_to(&places, place)) };
                     assert!(read.insert(place, found).is_none(), "{place:?} is read twice");
                 }
-                (Decision::Use | Decision::UseAfterReset, record) => break (Place::Own, record),
-                (Decision::Copy(from), record) => break (from, record),
-                (Decision::Fail(why), _) => return self.end(life, run, Outcome::Failure(format!("{why:?}"))),
-                (Decision::Hold(why), _) => return self.fail("state location", format!("held without need: {why:?}")),
+                (SearchDecision::Use | SearchDecision::UseAfterReset, record) => break (SearchPlace::Own, record),
+                (SearchDecision::Copy(from), record) => break (from, record),
+                (SearchDecision::Fail(why), _) => return self.end(life, run, Outcome::Failure(format!("{why:?}"))),
+                (SearchDecision::Hold(why), _) => {
+                    return self.fail("state location", format!("held without need: {why:?}"));
+                }
             }
         };
         self.backends.directories.insert(life.host, own.clone());

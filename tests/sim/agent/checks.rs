@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use chrono::{DateTime, TimeDelta, Utc};
-use quorate_core::coordinator::{RunReport, Stored};
+use quorate_core::coordinator::{RecoveredData, RunReport};
 use quorate_core::definition::{Data, Query, TaskSpec};
 use quorate_core::records::Values;
 use quorate_core::task::{Outcome, RunId, Seen, Start, TaskName};
@@ -206,7 +206,7 @@ impl World {
         if self.checks.manual_run_at.max(self.checks.restored_at) < self.checks.requested_at {
             return Err(("request", format!("no run follows the request of {:?}", self.checks.requested_at)));
         }
-        let histories = Stored::decode(&values).histories;
+        let histories = RecoveredData::decode(&values).histories;
         for (run, task) in &self.checks.runs {
             let events = histories.get(task).map_or(0, |it| it.events.iter().filter(|event| event.id == *run).count());
             if events != 1 {

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_core::attempt::{self, Review, SavedPlan, Verdict};
+use quorate_core::attempt::{self, PlanSource, SavedPlan, Verdict};
 use quorate_core::coordinator::{Deployment, Plan, TrialResult};
 use quorate_core::revision::{Deploying, Digest};
 use quorate_core::task::{RunId, Start};
@@ -73,7 +73,7 @@ impl World {
         let saved = process.saved_plans.begin(start, order.id(), order.deploying).filter(|it| it.fits(fingerprint));
         let (mut applied, has_inputs) = (&now, |plan: &str| plan.lines().next() == now.lines().next());
         if attempt::is_reviewed(start, order.deploying) {
-            if let Review::Saved(plan) = Review::of(None, saved.as_ref(), self.has_dynamic_secrets(), false) {
+            if let PlanSource::Saved(plan) = PlanSource::of(None, saved.as_ref(), self.has_dynamic_secrets(), false) {
                 self.stats.count("saved plans applied");
                 applied = &plan.text;
                 if !has_inputs(applied) || self.has_dynamic_secrets() {

@@ -6,7 +6,9 @@ use std::rc::Rc;
 
 use quorate_core::delegation::calls::{Call, Reply, RunEnd, RunQuery};
 use quorate_core::delegation::exits::Receipt;
-use quorate_core::delegation::{Answer, DelegatedRuns, DelegationTiming, Rules, RunDecision, Taken};
+use quorate_core::delegation::{
+    AssignmentDecision, DelegatedRuns, DelegationRules, DelegationTiming, LeaderAnswer, RunDecision,
+};
 use quorate_core::task::{Outcome, RunId, Start};
 use quorate_proto::MemberId;
 
@@ -29,7 +31,11 @@ pub(super) struct Executor {
 
 impl Executor {
     pub(super) fn new(timing: DelegationTiming) -> Self {
-        Self { runs: DelegatedRuns::new(Rules::default(), timing.keep), queries: BTreeMap::new(), is_stopping: false }
+        Self {
+            runs: DelegatedRuns::new(DelegationRules::default(), timing.keep),
+            queries: BTreeMap::new(),
+            is_stopping: false,
+        }
     }
 
     pub(super) fn stop(&mut self) {
@@ -102,7 +108,7 @@ impl World {
         let (began, asked) = (start.began(self.time(leader.host).wall).timestamp_micros(), self.time(life.host).now);
         let executor = &mut self.process(life).unwrap().executor;
         let Start { run, attempt, epoch, .. } = *start;
-        if executor.is_stopping || executor.runs.assigned(&start.slot, run, attempt, epoch) != Taken::New {
+        if executor.is_stopping || executor.runs.assigned(&start.slot, run, attempt, epoch) != AssignmentDecision::New {
             return false;
         }
         let query = RunQuery {
@@ -220,7 +226,7 @@ impl World {
     }
 }
 
-fn authority(reply: Option<Reply>) -> Option<Answer> {
+fn authority(reply: Option<Reply>) -> Option<LeaderAnswer> {
     let Reply::Authority { epoch, left, keep, runs, undecided } = reply? else { return None };
-    Some(Answer { epoch, left, keep, runs, undecided })
+    Some(LeaderAnswer { epoch, left, keep, runs, undecided })
 }

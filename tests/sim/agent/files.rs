@@ -8,8 +8,8 @@ use quorate_core::coordinator::{Answer, ChangeError, Request, own_process};
 use quorate_core::delegation::calls::{Call, Reply};
 use quorate_core::records::tasks::{self, StoredTasks};
 use quorate_core::records::{REVISION_CONTENT, Register, Values};
-use quorate_core::revision::{Content, Digest, Layer, Order, Package, Packed};
-use quorate_core::roster::{self, ModuleCopies, ModuleCopy, Report, TaskRevision, ToRead};
+use quorate_core::revision::{Digest, Layer, Package, PackedModule, RevisionContent, RevisionOrder};
+use quorate_core::roster::{self, FilesReport, ModuleCopies, ModuleCopy, TaskRevision, ToRead};
 use quorate_core::rules::Rule;
 use quorate_core::task::{Outcome, RunId, Start};
 
@@ -20,7 +20,7 @@ use super::world::{Life, World};
 /// The revision of one attempt.
 #[derive(Debug, Clone)]
 pub(super) struct Pinned {
-    pub(super) order: Order,
+    pub(super) order: RevisionOrder,
     pub(super) revision: Arc<TaskRevision>,
 }
 
@@ -30,18 +30,21 @@ pub(super) fn is_valid(module: u64) -> bool {
 }
 
 /// A local module. `path`: its directory on an agent.
-pub(super) fn pack(task: &str, path: Option<String>, module: u64) -> Packed {
+pub(super) fn pack(task: &str, path: Option<String>, module: u64) -> PackedModule {
     let digest = Digest::of(&module);
-    Packed {
+    PackedModule {
         packages: [(task.to_owned(), Package { digest, is_stored: true, path, ..Package::default() })].into(),
-        content: Content { packages: [(task.to_owned(), module.to_le_bytes().into())].into(), ..Content::default() },
+        content: RevisionContent {
+            packages: [(task.to_owned(), module.to_le_bytes().into())].into(),
+            ..RevisionContent::default()
+        },
         listing: [("main.tf".to_owned(), digest)].into(),
         module_hash: Some((digest, digest)),
-        ..Packed::default()
+        ..PackedModule::default()
     }
 }
 
-fn number_in(content: &Content, key: &str) -> Option<u64> {
+fn number_in(content: &RevisionContent, key: &str) -> Option<u64> {
     Some(u64::from_le_bytes(content.packages.get(key)?[..].try_into().unwrap()))
 }
 
@@ -121,7 +124,8 @@ impl World {
         let (mut roster, agent) = (self.stored_roster(life), self.hosts[life.host].id.to_string());
         roster.set_copies(self.read_modules(life.host, roster.to_read()));
         let (instance, generation) = own_process(self.process(life).unwrap().cluster.view());
-        let report = Report { instance, sequence: (generation, self.number()), ..roster.compare_files(&agent).report };
+        let report =
+            FilesReport { instance, sequence: (generation, self.number()), ..roster.compare_files(&agent).report };
         self.call_leader(
             life,
             leader,
@@ -197,7 +201,7 @@ impl World {
     }
 
     /// The files of a revision, from the registers of the leader.
-    fn content(&mut self, life: Life, run: RunId, revision: &TaskRevision) -> Option<Content> {
+    fn content(&mut self, life: Life, run: RunId, revision: &TaskRevision) -> Option<RevisionContent> {
         let leader = self.leader_of(life, run)?;
         let values = self.own_values(leader, &[REVISION_CONTENT.register]);
         let layer = |it: &Layer| it.unstored.as_deref().cloned().or_else(|| REVISION_CONTENT.get(&values, &it.key));

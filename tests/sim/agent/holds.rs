@@ -1,7 +1,7 @@
 //! Holds of the module that come and go, and the promise that it does not apply meanwhile.
 
 use quorate_core::coordinator::{Answer, ChangeError, Request};
-use quorate_core::hold::{Change, Hold, Reason};
+use quorate_core::hold::{Hold, HoldChange, Reason};
 use quorate_core::task::Start;
 
 use super::scenario::{MODULE, MS};
@@ -38,7 +38,7 @@ impl World {
                 }
             };
             let hold = Hold::new(MODULE, Reason::UnsavedState, "not saved".to_owned());
-            let changes = vec![if places { Change::Place(hold) } else { Change::Dismiss }];
+            let changes = vec![if places { HoldChange::Place(hold) } else { HoldChange::Dismiss }];
             world.request(life, Request::ChangeHolds { task: MODULE.into(), changes }, Box::new(then));
         });
     }

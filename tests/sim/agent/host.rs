@@ -12,14 +12,14 @@ use quorate_core::cluster::settings::{LeadershipMode, Profile};
 use quorate_core::cluster::{self, Cluster, Durable, Event, Lease, Now, leadership, version};
 use quorate_core::commit::{CommitQueue, Finished, Freshness, ProposeError};
 use quorate_core::coordinator::{
-    self, Answer, CallId, ChangeError, Coordinator, Load, Mode, Output, Snapshot, Stored, Time,
+    self, Answer, CallId, ChangeError, Coordinator, Load, Mode, Output, RecoveredData, Snapshot, Time,
 };
 use quorate_core::definition::Data;
 use quorate_core::definition::spec::Executor as Capacity;
 use quorate_core::delegation::DelegationTiming;
 use quorate_core::delegation::calls::{Call, Reply};
 use quorate_core::records::Values;
-use quorate_core::task::{self, RunId};
+use quorate_core::task::{self, RunId, SchedulerSettings};
 use quorate_proto::identity::{AgentRole, Versions};
 use quorate_proto::message::{Entry, INLINE_MAX, Put, Value};
 use quorate_proto::seal::{KIND_CONTROL, KIND_RENEWAL, PLAIN_MAX};
@@ -202,7 +202,7 @@ impl World {
             clustered: agents > 1,
             is_witness: false,
             keeps_states: true,
-            tasks: task::Settings::default(),
+            tasks: SchedulerSettings::default(),
             executor: self.scenario.delegates.then(|| Capacity { labels: BTreeMap::new(), capacity: 2 }),
             delegation,
             machine: quorate_core::roster::Machine::default(),
@@ -624,7 +624,7 @@ impl World {
                         return world.with_coordinator(life, |it, time| it.handle_stored(epoch, unreadable, time));
                     }
                     world.check_restored(life, epoch, &values);
-                    let mut stored = Stored::decode(&values);
+                    let mut stored = RecoveredData::decode(&values);
                     let wanted = stored.tasks.roster(world.process(life).unwrap().coordinator.roster()).to_read();
                     stored.copies = world.read_modules(life.host, wanted);
                     world.process(life).unwrap().told.committed = values;

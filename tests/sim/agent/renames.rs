@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use quorate_core::coordinator::{Request, StatesRead};
 use quorate_core::hold::Reason;
-use quorate_core::state::{self, Caller, StateAnswer, StateCall, rename};
+use quorate_core::state::{StateAnswer, StateCall, StateCaller, StateRequest, rename};
 use quorate_core::task::TaskName;
 use quorate_proto::Epoch;
 
@@ -44,7 +44,7 @@ impl World {
             let newest = old.versions.first().map_or(0, |it| it.version);
             if old.current.is_some() { world.copy_state(life, newest) } else { world.remove_state(life, newest) }
         };
-        self.later(life, 0, move |world| world.ask_state(life, MODULE, state::Request::Show, Box::new(then)));
+        self.later(life, 0, move |world| world.ask_state(life, MODULE, StateRequest::Show, Box::new(then)));
     }
 
     fn copy_state(&mut self, life: Life, version: u64) {
@@ -56,10 +56,10 @@ impl World {
         let then = move |world: &mut Self, answer| {
             if let StateAnswer::Content { content, .. } = answer {
                 let content = rename::for_task(&content, MODULE, RENAMED).unwrap();
-                world.ask_state(life, RENAMED, state::Request::Push { content, force: false }, Box::new(pushed));
+                world.ask_state(life, RENAMED, StateRequest::Push { content, force: false }, Box::new(pushed));
             }
         };
-        self.ask_state(life, MODULE, state::Request::Get { version: Some(version) }, Box::new(then));
+        self.ask_state(life, MODULE, StateRequest::Get { version: Some(version) }, Box::new(then));
     }
 
     fn remove_state(&mut self, life: Life, newest: u64) {
@@ -69,11 +69,11 @@ impl World {
                 world.send_request(life, Request::StateGone { task: MODULE.into(), to: Some(RENAMED.into()) });
             }
         };
-        self.ask_state(life, MODULE, state::Request::Remove { newest }, Box::new(then));
+        self.ask_state(life, MODULE, StateRequest::Remove { newest }, Box::new(then));
     }
 
-    fn ask_state(&mut self, life: Life, task: &str, request: state::Request, then: Then<StateAnswer>) {
-        self.serve_state(life, StateCall { task: task.into(), caller: Caller::Operator, request }, then);
+    fn ask_state(&mut self, life: Life, task: &str, request: StateRequest, then: Then<StateAnswer>) {
+        self.serve_state(life, StateCall { task: task.into(), caller: StateCaller::Operator, request }, then);
     }
 
     /// As `agent::driver::states_read`.

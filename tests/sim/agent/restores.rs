@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use quorate_core::cluster::leadership::restore::{DONE_KEY, PENDING_KEY, Restore, STAGED_PREFIX, staged_key};
 use quorate_core::commit::ProposeError;
 use quorate_core::coordinator::Request;
-use quorate_core::hold::{Change, Hold};
+use quorate_core::hold::{Hold, HoldChange};
 use quorate_core::records::{Pause, RECOVERED, Values};
 use quorate_core::restore::{self, Selection};
 use quorate_core::task::{RunId, Start, TaskName};
@@ -102,7 +102,7 @@ impl World {
 
     fn mark_lost_apply(&mut self, life: Life) {
         let run = RunId::from_u128(self.number().into());
-        let changes = vec![Change::Place(Hold::lost_apply(MODULE, run, &"n1"))];
+        let changes = vec![HoldChange::Place(Hold::lost_apply(MODULE, run, &"n1"))];
         let then = move |world: &mut Self, result: Result<_, _>| {
             world.restores.marked = result.ok().map(|_| run).or(world.restores.marked);
         };

@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_core::attempt::{self, Verdict};
+use quorate_core::attempt::{self, PlanSource, Verdict};
 use quorate_core::coordinator::{Answer, ChangeError, Request};
-use quorate_core::definition::spec::Review;
+use quorate_core::definition::spec::ReviewSettings;
 use quorate_core::delegation::calls::{Call, Reply};
-use quorate_core::records::{PLAN, plans};
+use quorate_core::records::PLAN;
+use quorate_core::records::plans::{self, PlanRecord};
 use quorate_core::task::{Outcome, RunId, RunKind, Start, Trigger};
 
 use super::checks::{Broken, consul_value};
@@ -24,9 +25,9 @@ pub(super) struct Reviews {
     /// The definition for which each was made.
     specs: BTreeMap<RunId, std::sync::Arc<quorate_core::definition::TaskSpec>>,
     /// Their records.
-    records: BTreeMap<RunId, plans::Record>,
+    records: BTreeMap<RunId, PlanRecord>,
     /// The review that each plan has passed.
-    passed: BTreeMap<RunId, Review>,
+    passed: BTreeMap<RunId, ReviewSettings>,
     /// The plans whose state a person has replaced by one with the same serial.
     replaced: BTreeSet<RunId>,
     /// The plan that each living run has got to apply.
@@ -140,8 +141,8 @@ impl World {
         }
         let wanted = (reviews.serial, consul_value(start).unwrap());
         let approved = reviews.given.get(&start.run).map(|plan| &reviews.records[plan]);
-        let applies = match attempt::Review::of(approved, None, is_dynamic, wanted.0 == 0) {
-            attempt::Review::Stored(plan) | attempt::Review::First(plan) if reviews.plans[&plan.run] == wanted => true,
+        let applies = match PlanSource::of(approved, None, is_dynamic, wanted.0 == 0) {
+            PlanSource::Stored(plan) | PlanSource::First(plan) if reviews.plans[&plan.run] == wanted => true,
             review => {
                 Verdict::of(start, None, "", 0, false) == Verdict::Apply
                     || review.covers(&plan_json(wanted)) == Some(true)
@@ -169,7 +170,7 @@ impl World {
         let call = match outcome {
             Outcome::Planned(_) => {
                 let (fingerprint, changes) = (self.fingerprint_of(life, run), plan_json(self.reviews.plans[&run]));
-                let record = plans::Record { run, fingerprint, changes, ..plans::sample(0) };
+                let record = PlanRecord { run, fingerprint, changes, ..plans::sample(0) };
                 let plan = PLAN.put(REVIEWED, &record).value.unwrap();
                 self.reviews.specs.insert(run, start.spec.clone());
                 self.reviews.records.insert(run, record);

@@ -14,8 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_core::coordinator::{Answer, ChangeError, DeployOptions, Deployment, Request};
 use quorate_core::definition::TaskSpec;
 use quorate_core::definition::spec::{ModuleInput, Work};
-use quorate_core::revision::{Cause, Digest};
-use quorate_core::roster::{Difference, Source, TaskRevision, plain_variables};
+use quorate_core::revision::{Digest, RevisionCause};
+use quorate_core::roster::{ReloadDiff, Source, TaskRevision, plain_variables};
 use quorate_core::task::manual::{ManualRun, TerraformCommand};
 use quorate_core::task::{RunKind, Start};
 
@@ -211,7 +211,7 @@ impl World {
         self.acknowledge(done.to.number, asked);
     }
 
-    pub(super) fn note_reloaded(&mut self, difference: &Difference, asked: Real) {
+    pub(super) fn note_reloaded(&mut self, difference: &ReloadDiff, asked: Real) {
         self.acknowledge(difference.revisions.get(SITE).copied().unwrap_or_default(), asked);
     }
 
@@ -243,7 +243,7 @@ impl World {
         match self.site.changes.iter().position(|files| is_of(newest, *files)) {
             Some(place) => drop(self.site.changes.remove(place)),
             // A restore creates the tasks that its snapshot lacks.
-            None if newest.cause == Cause::First && self.scenario.restores() => {}
+            None if newest.cause == RevisionCause::First && self.scenario.restores() => {}
             None => self.fail("new revision", format!("nobody has changed the files that make {newest:?}")),
         }
     }

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use quorate_core::commit::ProposeError;
 use quorate_core::coordinator::{self, Answer, ChangeError};
-use quorate_core::hold::Change;
+use quorate_core::hold::HoldChange;
 use quorate_core::records::{RUN, STATE_CONTENT, Values};
-use quorate_core::state::holds::{Cause, HoldChanges};
+use quorate_core::state::holds::{HoldCause, HoldChanges};
 use quorate_core::state::{
-    self, Caller, Decision, Document, Fence, Leadership, Request, StateAnswer, StateCall, Token,
+    self, Fence, Leadership, StateAnswer, StateCall, StateCaller, StateDecision, StateIndex, StateRequest, Token,
 };
 use quorate_core::task::TaskName;
 
@@ -27,9 +27,9 @@ struct Served {
 }
 
 /// The decision of the real state service about a call, from these registers.
-fn decide(call: StateCall, values: &Values, leadership: &Leadership) -> (Decision, HoldChanges) {
-    let (task, cause, index) = (call.task.clone(), Cause::of(&call), state::index_key(&call.task));
-    let before = Document::decode(values.get(&index).map(Vec::as_slice)).unwrap();
+fn decide(call: StateCall, values: &Values, leadership: &Leadership) -> (StateDecision, HoldChanges) {
+    let (task, cause, index) = (call.task.clone(), HoldCause::of(&call), state::index_key(&call.task));
+    let before = StateIndex::decode(values.get(&index).map(Vec::as_slice)).unwrap();
     let content = state::needs(&call, &before).and_then(|key| values.get(&key).cloned());
     let fence =
         RUN.get(values, &task).map(|it| Fence { token: Token { epoch: it.epoch, run: it.run }, finished: it.finished });
@@ -38,7 +38,7 @@ fn decide(call: StateCall, values: &Values, leadership: &Leadership) -> (Decisio
         return (decision, HoldChanges::default());
     }
     let written = decision.writes.iter().find(|entry| entry.key == index);
-    let after = written.map_or_else(|| before.clone(), |entry| Document::decode(entry.value.as_deref()).unwrap());
+    let after = written.map_or_else(|| before.clone(), |entry| StateIndex::decode(entry.value.as_deref()).unwrap());
     (decision, cause.changes(&task, &before, &after, state::CONTENT_MAX as u64))
 }
 
@@ -71,7 +71,7 @@ impl World {
             if !world.is_served(&served) {
                 return;
             }
-            let settles = call.request == Request::Settle;
+            let settles = call.request == StateRequest::Settle;
             let (mut decision, HoldChanges { placed, released }) = decide(call, &values, &served.leadership);
             if placed.is_empty() && !(settles && decision.answer == StateAnswer::Done) {
                 return world.write_state(served, decision, released, then);
@@ -85,8 +85,14 @@ impl World {
         self.read_each(life, prefixes, Values::new(), Box::new(serve));
     }
 
-    fn write_state(&mut self, served: Served, decision: Decision, released: Vec<Change>, then: Then<StateAnswer>) {
-        let (Decision { answer, writes }, life, epoch) = (decision, served.life, served.leadership.epoch);
+    fn write_state(
+        &mut self,
+        served: Served,
+        decision: StateDecision,
+        released: Vec<HoldChange>,
+        then: Then<StateAnswer>,
+    ) {
+        let (StateDecision { answer, writes }, life, epoch) = (decision, served.life, served.leadership.epoch);
         let has_writes = !writes.is_empty();
         let written = move |world: &mut Self, outcome: Result<(), ProposeError>| match outcome {
             Err(error) => then(world, StateAnswer::Unknown(error.to_string())),
@@ -103,7 +109,7 @@ impl World {
     fn change_state_holds(
         &mut self,
         served: Served,
-        changes: Vec<Change>,
+        changes: Vec<HoldChange>,
         next: impl FnOnce(&mut Self, Served, Option<String>) + 'static,
     ) {
         if !self.is_served(&served) {
@@ -136,7 +142,11 @@ impl World {
         task: &str,
         values: &Values,
     ) -> Result<BTreeSet<u64>, String> {
-        let call = StateCall { task: task.into(), caller: Caller::Operator, request: Request::Get { version: None } };
+        let call = StateCall {
+            task: task.into(),
+            caller: StateCaller::Operator,
+            request: StateRequest::Get { version: None },
+        };
         match decide(call, values, &self.leadership(life).ok_or("nobody leads")?).0.answer {
             StateAnswer::Content { content, .. } => Ok(State::decode(&content).resources),
             StateAnswer::Nothing => Ok(BTreeSet::new()),

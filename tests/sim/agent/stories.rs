@@ -1,7 +1,7 @@
 //! What operators do to roll files out, each with the revision that they expect. Files are numbers.
 
 use quorate_core::coordinator::Request;
-use quorate_core::hold::Change;
+use quorate_core::hold::HoldChange;
 use quorate_core::roster::Source;
 use quorate_core::rules::Rules;
 
@@ -166,7 +166,7 @@ impl World {
             TakesSnapshot => {
                 self.send_request(
                     leader.unwrap(),
-                    Request::ChangeHolds { task: SITE.into(), changes: vec![Change::Dismiss] },
+                    Request::ChangeHolds { task: SITE.into(), changes: vec![HoldChange::Dismiss] },
                 );
             }
             Deploys => self.deploy(leader.unwrap(), SENT),

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_core::coordinator::{Answer, ChangeError, DeployOptions, Request, RunMode};
-use quorate_core::hold::Change;
+use quorate_core::hold::HoldChange;
 use quorate_core::roster::Source;
 use quorate_core::task::{ObstacleKind, RunKind, Start, TaskName, TaskReport};
 
@@ -146,7 +146,9 @@ impl World {
             ["task", "delete", name] => Request::Delete { by, task: name.into() },
             // `holds` ends its own hold.
             ["state", "dismiss", MODULE] if self.scenario.has_holds() => return,
-            ["state", "dismiss", name] => Request::ChangeHolds { task: name.into(), changes: vec![Change::Dismiss] },
+            ["state", "dismiss", name] => {
+                Request::ChangeHolds { task: name.into(), changes: vec![HoldChange::Dismiss] }
+            }
             [] if behind.reason.kind == ObstacleKind::FilesWait => return self.copy_files(&behind.reason.text),
             // Nobody waits for a tick in the year 2090.
             [] if behind.reason.until().is_some_and(|end| (end - self.wall()).num_days() > 0) => {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate_core::state::{Caller, Request, StateAnswer, StateCall, Token};
+use quorate_core::state::{StateAnswer, StateCall, StateCaller, StateRequest, Token};
 use serde_json::{Value, json};
 
 use super::scenario::{MS, SECOND};
@@ -87,15 +87,15 @@ impl World {
         apply.ask_at = now + PATIENCE;
         let info = json!({"ID": number.to_string(), "Operation": "OperationTypeApply"}).to_string().into_bytes();
         let request = match step {
-            Step::Lock => Request::Lock { info },
-            Step::Get => Request::Get { version: None },
+            Step::Lock => StateRequest::Lock { info },
+            Step::Get => StateRequest::Get { version: None },
             Step::Put => {
-                Request::Put { lock_id: Some(number.to_string()), content: apply.state.encode(&child.start.task) }
+                StateRequest::Put { lock_id: Some(number.to_string()), content: apply.state.encode(&child.start.task) }
             }
-            Step::Unlock | Step::Over(_) => Request::Unlock { info },
+            Step::Unlock | Step::Over(_) => StateRequest::Unlock { info },
         };
         let (host, token) = (child.life.host, Token { epoch: child.start.epoch, run: child.start.run });
-        let caller = Caller::Run { token, agent: self.hosts[host].id.clone() };
+        let caller = StateCaller::Run { token, agent: self.hosts[host].id.clone() };
         let call = StateCall { task: child.start.task.clone(), caller, request };
         let then = move |world: &mut Self, answer| world.handle_state_answer(number, step, answer);
         self.send(host, leader, move |world| world.serve_state(leader, call, Box::new(then)));

@@ -6,8 +6,8 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use quorate_core::hold::{Change, Hold};
-use quorate_core::state::{Caller, Content, Request, SetAside, StateAnswer, StateCall, Token};
+use quorate_core::hold::{Hold, HoldChange};
+use quorate_core::state::{SetAside, StateAnswer, StateCall, StateCaller, StateMetadata, StateRequest, Token};
 use quorate_core::task::{Outcome, RunId, Start};
 
 use super::checks::Broken;
@@ -48,12 +48,12 @@ impl Unsaved {
     }
 
     /// A leader gets these changes of the holds.
-    pub(super) fn note_changes(&mut self, changes: &[Change]) {
+    pub(super) fn note_changes(&mut self, changes: &[HoldChange]) {
         for change in changes {
             match change {
-                Change::Place(hold) => self.named.extend(hold.run),
-                Change::Dismiss => self.dismissed.extend(&self.named),
-                Change::Release(_) | Change::Saved { .. } => {}
+                HoldChange::Place(hold) => self.named.extend(hold.run),
+                HoldChange::Dismiss => self.dismissed.extend(&self.named),
+                HoldChange::Release(_) | HoldChange::Saved { .. } => {}
             }
         }
     }
@@ -129,8 +129,8 @@ impl World {
                 then(world, answer);
             }
         };
-        let caller = Caller::Run { token, agent: self.hosts[life.host].id.clone() };
-        self.ask_leader(life, caller, Request::Settle, Box::new(next));
+        let caller = StateCaller::Run { token, agent: self.hosts[life.host].id.clone() };
+        self.ask_leader(life, caller, StateRequest::Settle, Box::new(next));
     }
 
     /// `withheld`: the run whose exit report waits for the first answer.
@@ -148,9 +148,9 @@ impl World {
 
     fn deliver_file(&mut self, life: Life, file: usize, then: Then<Delivery>) {
         let (File { state, token, .. }, agent) = (&self.unsaved.files[file], self.hosts[life.host].id.clone());
-        let (content, caller) = (state.encode(MODULE), Caller::Agent(agent.clone()));
-        let aside = SetAside::of(&Content::of(&content).unwrap(), *token, agent, file.to_string(), 0);
-        let (rescue, reporter) = (Request::Rescue { aside: aside.clone(), content }, caller.clone());
+        let (content, caller) = (state.encode(MODULE), StateCaller::Agent(agent.clone()));
+        let aside = SetAside::of(&StateMetadata::of(&content).unwrap(), *token, agent, file.to_string(), 0);
+        let (rescue, reporter) = (StateRequest::Rescue { aside: aside.clone(), content }, caller.clone());
         let next = move |world: &mut Self, answer| {
             let delivery = match answer {
                 StateAnswer::Done => {
@@ -173,13 +173,13 @@ impl World {
                 world.unsaved.files[file].is_reported |= is_done;
                 then(world, if is_done { delivery } else { Delivery::Unanswered });
             };
-            world.ask_leader(life, reporter, Request::SetAside(aside), Box::new(reported));
+            world.ask_leader(life, reporter, StateRequest::SetAside(aside), Box::new(reported));
         };
         self.ask_leader(life, caller, rescue, Box::new(next));
     }
 
     /// One call about the state, with a timeout.
-    fn ask_leader(&mut self, life: Life, caller: Caller, request: Request, then: Then<StateAnswer>) {
+    fn ask_leader(&mut self, life: Life, caller: StateCaller, request: StateRequest, then: Then<StateAnswer>) {
         let (then, text) = (Rc::new(Cell::new(Some(then))), format!("n{} {caller:?} {request:?}", life.host + 1));
         let answer = move |world: &mut Self, answer: StateAnswer| {
             if let Some(then) = then.take() {
@@ -220,17 +220,17 @@ impl World {
             };
             state.serial += 1;
             state.resources.extend(found);
-            let push = Request::Push { content: state.encode(MODULE), force: false };
+            let push = StateRequest::Push { content: state.encode(MODULE), force: false };
             let pushed = move |world: &mut Self, answer| {
                 if answer == StateAnswer::Done {
                     world.stats.count("imports");
                     world.checks.resources.extend(state.resources);
-                    world.ask_leader(life, Caller::Operator, Request::Dismiss, Box::new(|_, _| {}));
+                    world.ask_leader(life, StateCaller::Operator, StateRequest::Dismiss, Box::new(|_, _| {}));
                 }
             };
-            world.ask_leader(life, Caller::Operator, push, Box::new(pushed));
+            world.ask_leader(life, StateCaller::Operator, push, Box::new(pushed));
         };
-        self.ask_leader(life, Caller::Operator, Request::Get { version: None }, Box::new(pulled));
+        self.ask_leader(life, StateCaller::Operator, StateRequest::Get { version: None }, Box::new(pulled));
     }
 
     /// `stored`: the resources in the state of this leader.

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use quorate_proto::MemberId;
 
-use super::{AbilityReport, Decision, PATIENCE};
+use super::{AbilityDecision, AbilityReport, PATIENCE};
 use crate::cluster::View;
 use crate::records::{RESIGNATIONS, Resignations};
 
@@ -87,7 +87,7 @@ impl Rotation {
     }
 
     /// Records that this leader resigns, if the cluster version has such records.
-    pub(super) fn resign(&mut self, view: &View) -> Option<Decision> {
+    pub(super) fn resign(&mut self, view: &View) -> Option<AbilityDecision> {
         let me = &view.observer;
         let generation = generation_of(me, view).filter(|_| view.version.number >= RESIGNATIONS.register.version)?;
         let record = self.resignations.entry(me.clone()).or_default();
@@ -96,17 +96,17 @@ impl Rotation {
         record.hit_limit |= self.own.failures.hit_limit;
         record.failed_checks.extend(self.own.failures.other_checks.iter().cloned());
         record.blocked_tasks = record.blocked_tasks.max(self.own.tasks_to_avoid().len());
-        Some(Decision::StoreResignations(record.clone()))
+        Some(AbilityDecision::StoreResignations(record.clone()))
     }
 
     /// Drops the records of processes that are gone. A proven leader keeps only those of lower IDs, which would otherwise
     /// take leadership back and fail again.
-    pub(super) fn forget_outdated(&mut self, view: &View) -> Vec<Decision> {
+    pub(super) fn forget_outdated(&mut self, view: &View) -> Vec<AbilityDecision> {
         let is_proven = self.longest_healthy >= PROVEN;
         let mut forgotten = Vec::new();
         self.resignations.retain(|id, record| {
             let stays = generation_of(id, view) == Some(record.generation) && (!is_proven || *id < view.observer);
-            forgotten.extend((!stays).then(|| Decision::ForgetResignations(id.clone())));
+            forgotten.extend((!stays).then(|| AbilityDecision::ForgetResignations(id.clone())));
             stays
         });
         forgotten

@@ -4,7 +4,7 @@ use quorate_proto::Epoch;
 use quorate_proto::message::Voter;
 
 use super::Ability::{Able, Unable, Unknown, Unneeded};
-use super::Decision::{HandOver, Mark, Unmark};
+use super::AbilityDecision::{HandOver, Mark, Unmark};
 use super::*;
 use crate::cluster::ClusterVersion;
 use crate::cluster::leadership::fixtures::{id, process};
@@ -231,18 +231,18 @@ impl Leader {
     }
 
     /// The voters report this every two seconds.
-    fn hear(&mut self, reports: [Ability; 3], seconds: u64) -> Vec<Decision> {
+    fn hear(&mut self, reports: [Ability; 3], seconds: u64) -> Vec<AbilityDecision> {
         self.hear_reports(reports.map(|ability| AbilityReport { ability, ..AbilityReport::default() }), seconds)
     }
 
     /// Returns only the marks and transfers.
-    fn hear_reports(&mut self, reports: [AbilityReport; 3], seconds: u64) -> Vec<Decision> {
+    fn hear_reports(&mut self, reports: [AbilityReport; 3], seconds: u64) -> Vec<AbilityDecision> {
         let mut decisions = self.decide_on(reports, seconds);
         decisions.retain(|it| matches!(it, Mark(_) | Unmark(_) | HandOver(_)));
         decisions
     }
 
-    fn decide_on(&mut self, reports: [AbilityReport; 3], seconds: u64) -> Vec<Decision> {
+    fn decide_on(&mut self, reports: [AbilityReport; 3], seconds: u64) -> Vec<AbilityDecision> {
         let reports = ["a1", "a2", "a3"].map(id).into_iter().zip(reports).collect();
         let mut decisions = Vec::new();
         for _ in 0..seconds / 2 {

@@ -13,10 +13,10 @@
 use super::leader;
 use super::obstacles::hold_for_decision;
 use crate::coordinator::state::State;
-use crate::hold::{self, Reason};
+use crate::hold::{HoldChange, Reason};
 use crate::records::REVISION_CONTENT;
 use crate::records::tasks::DefinitionMatch;
-use crate::roster::{Hash, Reconciler, Report, Roster, Standing};
+use crate::roster::{FilesReport, Hash, Reconciler, Roster, Standing};
 use crate::task::{Obstacle, ObstacleKind, TaskName};
 
 /// A task that the former leader may have defined differently than this one.
@@ -72,7 +72,7 @@ pub(super) fn check_condition(name: &TaskName, stored: &Roster, state: &mut Stat
             hold_for_decision(name, "have another `condition` or `module_input` than its last runs", state);
         }
     } else if state.roster.has(name) {
-        state.change_holds(name, &hold::Change::Release(Reason::OutdatedFiles));
+        state.change_holds(name, &HoldChange::Release(Reason::OutdatedFiles));
     }
 }
 
@@ -128,7 +128,7 @@ fn try_confirm(name: &TaskName, doubt: &Unconfirmed, state: &mut State) -> bool 
         return true;
     }
     let own = state.roster.own();
-    let agrees = |report: &Report| report.tasks.get(name).and_then(|files| files.definition) == own.digest(name);
+    let agrees = |report: &FilesReport| report.tasks.get(name).and_then(|files| files.definition) == own.digest(name);
     // Agents may have their own arguments for a command, so they may never agree.
     let is_command = own.spec(name).is_some_and(|spec| spec.module().is_none());
     let is_agreed = silent_followers(state).next().is_none() && (is_command || reports.values().all(agrees));

@@ -5,7 +5,7 @@ use chrono::DateTime;
 use super::migration;
 use crate::coordinator::desired;
 use crate::coordinator::state::State;
-use crate::hold::{self, Hold, Reason, dismiss_command};
+use crate::hold::{Hold, HoldChange, Reason, dismiss_command};
 use crate::roster::{Adoption, Task, UntilReload};
 use crate::task::{Obstacle, ObstacleKind, TaskName};
 
@@ -115,7 +115,7 @@ pub(super) fn hold_for_decision(task: &TaskName, why: &str, state: &mut State) {
         dismiss_command(task),
     );
     let hold = Hold { command, ..Hold::new(task, Reason::OutdatedFiles, text) };
-    state.change_holds(task, &hold::Change::Place(hold));
+    state.change_holds(task, &HoldChange::Place(hold));
 }
 
 /// Updates the command in such a hold, because another leader, or this one after a reload, may need another.

@@ -3,7 +3,7 @@
 //! A pipeline sends every task at every merge. So a task whose files have not changed must be left alone.
 
 use super::{BatchMember, DeployOptions, DeployOutcome};
-use crate::coordinator::callers::Progress;
+use crate::coordinator::callers::RequestProgress;
 use crate::coordinator::state::State;
 use crate::coordinator::{Answer, ChangeError, definitions};
 use crate::definition::TaskSpec;
@@ -27,7 +27,7 @@ pub(super) fn skip(
     submission: &Submission,
     options: &DeployOptions,
     state: &mut State,
-) -> Result<Option<Progress>, ChangeError> {
+) -> Result<Option<RequestProgress>, ChangeError> {
     let task = &submission.spec.name;
     let Some(member) = options.batch else { return Ok(None) };
     let Some(outcome) = reason_to_skip(submission, member, state) else {
@@ -36,11 +36,11 @@ pub(super) fn skip(
     let mut deployment = super::unstored(submission, outcome);
     deployment.to = deployment.from.clone().unwrap_or(deployment.to);
     if !options.auto_approve {
-        return Ok(Some(Progress::Unchanged(Answer::Deployment(deployment))));
+        return Ok(Some(RequestProgress::Unchanged(Answer::Deployment(deployment))));
     }
     state.roster.note_deployed(submission, state.time.wall.timestamp());
     definitions::store(task, state);
-    Ok(Some(Progress::Changed(Answer::Deployment(deployment))))
+    Ok(Some(RequestProgress::Changed(Answer::Deployment(deployment))))
 }
 
 /// Returns why a batch leaves this task alone, if it does.

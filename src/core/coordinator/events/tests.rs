@@ -5,7 +5,7 @@ use crate::definition::TaskSpec;
 use crate::definition::spec::Work;
 use crate::hold::Reason;
 use crate::records::plans;
-use crate::task::{self};
+use crate::task::SchedulerSettings;
 
 const GOOD: RunResult = RunResult::Success;
 const BAD: RunResult = RunResult::Failure;
@@ -38,7 +38,7 @@ fn history(events: &[RunEvent]) -> SavedHistory {
 /// The task `web` with these events, and what a leader of epoch 9 finds.
 fn found(events: &[RunEvent]) -> (Tasks, Snapshot) {
     let spec = TaskSpec::new("web", Work::Command { argv: vec!["true".to_owned()] });
-    let mut tasks = Tasks::new(vec![spec], task::Settings::default(), [0; 32]);
+    let mut tasks = Tasks::new(vec![spec], SchedulerSettings::default(), [0; 32]);
     tasks.take_over().restore([("web".into(), history(events))].into(), &[].into());
     let snapshot = Snapshot { tasks: tasks.reports(), ..Snapshot::default() };
     (tasks, snapshot)

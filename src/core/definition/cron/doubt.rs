@@ -6,7 +6,7 @@ use super::Cron;
 
 /// A reason to look at a schedule again.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Doubt {
+pub struct ScheduleWarning {
     /// What is odd. It follows the words "the schedule".
     pub message: &'static str,
     /// What to write instead.
@@ -14,8 +14,8 @@ pub struct Doubt {
 }
 
 /// The doubts about a schedule at this time.
-pub fn doubts<Tz: TimeZone>(cron: &Cron, now: &DateTime<Tz>) -> Vec<Doubt> {
-    let never = cron.next_after(now).is_none().then(|| Doubt {
+pub fn doubts<Tz: TimeZone>(cron: &Cron, now: &DateTime<Tz>) -> Vec<ScheduleWarning> {
+    let never = cron.next_after(now).is_none().then(|| ScheduleWarning {
         message: "never runs",
         help: "no day to come matches it; of 6 or 7 fields, the last is the year".to_owned(),
     });
@@ -29,7 +29,7 @@ pub fn with_second_first(text: &str) -> Option<String> {
     Some(format!("{} *", fields.join(" "))).filter(|text| hour != "?" && month != "?" && Cron::parse(text).is_ok())
 }
 
-fn other_dialect(text: &str) -> Option<Doubt> {
+fn other_dialect(text: &str) -> Option<ScheduleWarning> {
     let fields: Vec<&str> = text.split_whitespace().collect();
     let (message, help) = match fields[..] {
         _ if fields.windows(2).any(|pair| pair[0].ends_with(',') || pair[1].starts_with(',')) => {
@@ -49,5 +49,5 @@ fn other_dialect(text: &str) -> Option<Doubt> {
         ),
         _ => return None,
     };
-    Some(Doubt { message, help })
+    Some(ScheduleWarning { message, help })
 }

@@ -23,7 +23,7 @@ const MONTHS: [&str; 12] = [
 const WEEKDAYS: [&str; 7] = ["sunday", "monday", "tuesday", "wednesday", "thursday", "friday", "saturday"];
 
 /// One kind of field.
-struct Kind {
+struct FieldKind {
     name: &'static str,
     min: u32,
     max: u32,
@@ -31,13 +31,13 @@ struct Kind {
     names: &'static [&'static str],
 }
 
-const SECOND: Kind = Kind { name: "second", min: 0, max: 59, names: &[] };
-const MINUTE: Kind = Kind { name: "minute", min: 0, max: 59, names: &[] };
-const HOUR: Kind = Kind { name: "hour", min: 0, max: 23, names: &[] };
-const MONTH_DAY: Kind = Kind { name: "day-of-month", min: 1, max: 31, names: &[] };
-const MONTH: Kind = Kind { name: "month", min: 1, max: 12, names: &MONTHS };
-const WEEKDAY: Kind = Kind { name: "day-of-week", min: 0, max: 6, names: &WEEKDAYS };
-const YEAR: Kind = Kind { name: "year", min: YEAR_MIN, max: YEAR_MAX, names: &[] };
+const SECOND: FieldKind = FieldKind { name: "second", min: 0, max: 59, names: &[] };
+const MINUTE: FieldKind = FieldKind { name: "minute", min: 0, max: 59, names: &[] };
+const HOUR: FieldKind = FieldKind { name: "hour", min: 0, max: 23, names: &[] };
+const MONTH_DAY: FieldKind = FieldKind { name: "day-of-month", min: 1, max: 31, names: &[] };
+const MONTH: FieldKind = FieldKind { name: "month", min: 1, max: 12, names: &MONTHS };
+const WEEKDAY: FieldKind = FieldKind { name: "day-of-week", min: 0, max: 6, names: &WEEKDAYS };
+const YEAR: FieldKind = FieldKind { name: "year", min: YEAR_MIN, max: YEAR_MAX, names: &[] };
 
 /// The most digits of a number: those of a year.
 const DIGITS_MAX: usize = 4;
@@ -56,7 +56,7 @@ impl Piece<'_> {
 }
 
 /// An entry of a field's list that every kind of field knows.
-enum Entry {
+enum FieldEntry {
     /// `*`, `?`.
     Any,
     /// `first..=last`, every `step`th.
@@ -137,7 +137,7 @@ fn pieces(text: &str, between: impl Fn(char) -> bool) -> Vec<Piece<'_>> {
 }
 
 /// The entries of a field's list; at least one.
-fn entries<'a>(field: &Piece<'a>, kind: &Kind) -> Result<Vec<Piece<'a>>, CronError> {
+fn entries<'a>(field: &Piece<'a>, kind: &FieldKind) -> Result<Vec<Piece<'a>>, CronError> {
     let mut found = pieces(field.text, |c| c == ',');
     for piece in &mut found {
         piece.at += field.at;
@@ -145,12 +145,12 @@ fn entries<'a>(field: &Piece<'a>, kind: &Kind) -> Result<Vec<Piece<'a>>, CronErr
     if found.is_empty() { Err(kind.refuse(field)) } else { Ok(found) }
 }
 
-fn mask(field: &Piece<'_>, kind: &Kind) -> Result<Mask, CronError> {
+fn mask(field: &Piece<'_>, kind: &FieldKind) -> Result<Mask, CronError> {
     let mut mask = 0;
     for piece in entries(field, kind)? {
         mask |= match kind.entry(&piece)?.ok_or_else(|| kind.refuse(&piece))? {
-            Entry::Any => bits(kind.min, kind.max, 1),
-            Entry::Span(first, last, step) => bits(first, last, step),
+            FieldEntry::Any => bits(kind.min, kind.max, 1),
+            FieldEntry::Span(first, last, step) => bits(first, last, step),
         };
     }
     Ok(mask)
@@ -160,8 +160,8 @@ fn month_days(field: &Piece<'_>) -> Result<MonthDays, CronError> {
     let mut days = MonthDays::default();
     for piece in entries(field, &MONTH_DAY)? {
         match MONTH_DAY.entry(&piece)? {
-            Some(Entry::Any) => days.any = true,
-            Some(Entry::Span(first, last, step)) => days.days |= bits(first, last, step),
+            Some(FieldEntry::Any) => days.any = true,
+            Some(FieldEntry::Span(first, last, step)) => days.days |= bits(first, last, step),
             None => match piece.text.to_ascii_lowercase().as_str() {
                 "l" => days.last = true,
                 "lw" => days.last_workday = true,
@@ -179,8 +179,8 @@ fn week_days(field: &Piece<'_>) -> Result<WeekDays, CronError> {
     let mut days = WeekDays::default();
     for piece in entries(field, &WEEKDAY)? {
         match WEEKDAY.entry(&piece)? {
-            Some(Entry::Any) => days.any = true,
-            Some(Entry::Span(first, last, step)) => days.days |= sunday_folded(bits(first, last, step)),
+            Some(FieldEntry::Any) => days.any = true,
+            Some(FieldEntry::Span(first, last, step)) => days.days |= sunday_folded(bits(first, last, step)),
             None => {
                 week_day_of_month(&piece.text.to_ascii_lowercase(), &mut days).ok_or_else(|| WEEKDAY.refuse(&piece))?;
             }
@@ -204,16 +204,16 @@ fn years(field: &Piece<'_>) -> Result<Option<BTreeSet<u32>>, CronError> {
     let mut years = BTreeSet::new();
     for piece in entries(field, &YEAR)? {
         match YEAR.entry(&piece)?.ok_or_else(|| YEAR.refuse(&piece))? {
-            Entry::Any => return Ok(None),
-            Entry::Span(first, last, step) => years.extend(span(first, last, step)),
+            FieldEntry::Any => return Ok(None),
+            FieldEntry::Span(first, last, step) => years.extend(span(first, last, step)),
         }
     }
     Ok(Some(years))
 }
 
-impl Kind {
+impl FieldKind {
     /// Reads one entry. `None`: it has no form that every kind of field knows.
-    fn entry(&self, piece: &Piece<'_>) -> Result<Option<Entry>, CronError> {
+    fn entry(&self, piece: &Piece<'_>) -> Result<Option<FieldEntry>, CronError> {
         let text = piece.text.to_ascii_lowercase();
         let (body, step) = match text.split_once('/') {
             Some((body, step)) => (body, Some(self.step(step, piece)?)),
@@ -221,8 +221,8 @@ impl Kind {
         };
         let every = step.unwrap_or(1);
         Ok(match (body, body.split_once('-')) {
-            ("*" | "?", _) if step.is_none() => Some(Entry::Any),
-            ("*", _) => Some(Entry::Span(self.min, self.max, every)),
+            ("*" | "?", _) if step.is_none() => Some(FieldEntry::Any),
+            ("*", _) => Some(FieldEntry::Span(self.min, self.max, every)),
             (_, Some((first, last))) => match (self.value(first), self.value(last)) {
                 (Some(first), Some(last)) => Some(self.range(first, last, every, piece)?),
                 _ => None,
@@ -230,7 +230,7 @@ impl Kind {
             (value, None) => self.value(value).map(|value| {
                 // With a step, a single value is a range to the end of the field. There a 7 is Sunday, the first day.
                 let first = if step.is_some() && value > self.max { self.min } else { value };
-                Entry::Span(first, if step.is_some() { self.max } else { first }, every)
+                FieldEntry::Span(first, if step.is_some() { self.max } else { first }, every)
             }),
         })
     }
@@ -241,7 +241,7 @@ impl Kind {
         })
     }
 
-    fn range(&self, first: u32, last: u32, step: u32, piece: &Piece<'_>) -> Result<Entry, CronError> {
+    fn range(&self, first: u32, last: u32, step: u32, piece: &Piece<'_>) -> Result<FieldEntry, CronError> {
         let (first, last) = match (self.max, first, last) {
             // A week may begin (7-1) and end (fri-sun) with Sunday.
             (6, 7, last) if last < 7 => (0, last),
@@ -251,7 +251,7 @@ impl Kind {
         if first > last {
             return Err(self.refuse_because(piece, "the range runs backwards".to_owned()));
         }
-        Ok(Entry::Span(first, last, step))
+        Ok(FieldEntry::Span(first, last, step))
     }
 
     /// A number or a name. A weekday may be 7.

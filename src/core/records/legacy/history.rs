@@ -28,13 +28,13 @@ use crate::task::drift::{DriftFound, DriftState};
 use crate::task::report::{EVENTS_MAX, RunEvent, RunResult};
 use crate::task::{LastSuccess, RunId, SavedHistory};
 
-const HISTORY: Record<Newest> = Record::binary("history/", 1);
+const HISTORY: Record<LegacyHead> = Record::binary("history/", 1);
 const HISTORY_BLOCKS: [Record<Block>; 3] = [
     Record::binary("history-0/", 5).owned_by(Owner::Task),
     Record::binary("history-1/", 5).owned_by(Owner::Task),
     Record::binary("history-2/", 5).owned_by(Owner::Task),
 ];
-const HISTORY_OLD: Record<Vec<Stored>> = Record::binary("history-old/", 1).owned_by(Owner::Task);
+const HISTORY_OLD: Record<Vec<LegacyEvent>> = Record::binary("history-old/", 1).owned_by(Owner::Task);
 const OUTCOMES: Record<Outcomes> = Record::binary("outcomes/", 6).owned_by(Owner::Task);
 const INPUT_CHANGES: Record<Vec<StoredChanges>> = Record::binary("changed/", 5).owned_by(Owner::Task);
 const RUN_EXECUTORS: Record<StoredExecutors> = Record::binary("made/", 5).owned_by(Owner::Task);
@@ -46,7 +46,7 @@ const DRIFTED_RESOURCES: Record<StoredResources> = Record::binary("drifted/", 6)
 const TERRAFORM_RUNS: Record<Vec<TerraformRun>> = Record::binary("terraform-runs/", 6);
 
 /// An event, its agent and its exit code.
-type TerraformRun = (Stored, Option<MemberId>, Option<i32>);
+type TerraformRun = (LegacyEvent, Option<MemberId>, Option<i32>);
 
 /// The registers that [`read`] needs beside `history/<task>`.
 pub(in crate::records) const REGISTERS: &[Register] = &[
@@ -76,10 +76,10 @@ const BLOCKS: u64 = HISTORY_BLOCKS.len() as u64;
 /// The newest register.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[bincode(crate = "quorate_proto::bincode_derive")]
-struct Newest {
+struct LegacyHead {
     count: u64,
     last_success: Option<[u8; 32]>,
-    events: Vec<Stored>,
+    events: Vec<LegacyEvent>,
 }
 
 /// A block of older events: the `number`th of the task.
@@ -87,13 +87,13 @@ struct Newest {
 #[bincode(crate = "quorate_proto::bincode_derive")]
 struct Block {
     number: u64,
-    events: Vec<Stored>,
+    events: Vec<LegacyEvent>,
 }
 
 /// An event; times are microseconds since 1970 in UTC.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[bincode(crate = "quorate_proto::bincode_derive")]
-struct Stored {
+struct LegacyEvent {
     id: RunId,
     outcome: StoredOutcome,
     start: i64,
@@ -117,7 +117,7 @@ enum StoredOutcome {
     Interrupted,
 }
 
-impl From<&RunEvent> for Stored {
+impl From<&RunEvent> for LegacyEvent {
     fn from(event: &RunEvent) -> Self {
         Self {
             id: event.id,
@@ -141,8 +141,8 @@ impl From<&RunEvent> for Stored {
     }
 }
 
-impl From<Stored> for RunEvent {
-    fn from(stored: Stored) -> Self {
+impl From<LegacyEvent> for RunEvent {
+    fn from(stored: LegacyEvent) -> Self {
         let (trigger, asked_by) = match stored.trigger.split_once(REQUESTER_SEPARATOR) {
             None => (stored.trigger, None),
             Some((trigger, by)) => (trigger.to_owned(), Some(by.to_owned())),
@@ -197,8 +197,9 @@ pub(in crate::records) fn entries(
 fn events_in_blocks(task: &str, kept: &SavedHistory, stored: u64) -> Vec<Entry> {
     let in_blocks = (kept.count - 1) / EVENTS_PER_BLOCK * EVENTS_PER_BLOCK;
     let recent = usize::try_from(kept.count - in_blocks).unwrap_or(1);
-    let events = |skip, take| kept.events.iter().skip(skip).take(take).map(Stored::from).collect::<Vec<_>>();
-    let newest = Newest { count: kept.count, last_success: kept.last_success.fingerprint, events: events(0, recent) };
+    let events = |skip, take| kept.events.iter().skip(skip).take(take).map(LegacyEvent::from).collect::<Vec<_>>();
+    let newest =
+        LegacyHead { count: kept.count, last_success: kept.last_success.fingerprint, events: events(0, recent) };
     let mut entries = vec![HISTORY.put(task, &newest)];
     let size = usize::try_from(EVENTS_PER_BLOCK).unwrap_or(usize::MAX);
     let unwritten =
@@ -213,14 +214,14 @@ fn events_of_version_1(task: &str, kept: &SavedHistory, stored: u64) -> Vec<Entr
     let older = (kept.count - 1) / FIRST_RECENT * FIRST_RECENT;
     let (mut events, mut outcomes) = (Vec::new(), Vec::new());
     for event in &kept.events {
-        let whole = Stored::from(event);
+        let whole = LegacyEvent::from(event);
         let outcome = if event.is_success() { StoredOutcome::Success } else { StoredOutcome::Failure };
         outcomes.extend((outcome != whole.outcome).then_some((whole.id, whole.outcome)));
-        events.push(Stored { outcome, ..whole });
+        events.push(LegacyEvent { outcome, ..whole });
     }
     let old = events.split_off(usize::try_from(kept.count - older).unwrap_or(1).min(events.len()));
     let mut entries =
-        vec![HISTORY.put(task, &Newest { count: kept.count, last_success: kept.last_success.fingerprint, events })];
+        vec![HISTORY.put(task, &LegacyHead { count: kept.count, last_success: kept.last_success.fingerprint, events })];
     entries.extend((stored <= older && !old.is_empty()).then(|| HISTORY_OLD.put(task, &old)));
     entries.extend((!outcomes.is_empty()).then(|| OUTCOMES.put(task, &Outcomes(outcomes))));
     entries
@@ -287,7 +288,10 @@ pub(in crate::records) fn read(task: &str, newest: &[u8], values: &Values) -> Op
     let known_ids: BTreeSet<RunId> = events.iter().map(|event| event.id).collect();
     events.extend(old.into_iter().filter(|event| !known_ids.contains(&event.id)));
     let outcomes: BTreeMap<_, _> = OUTCOMES.get(values, task).unwrap_or_default().0.into_iter().collect();
-    let whole = |event: Stored| Stored { outcome: outcomes.get(&event.id).copied().unwrap_or(event.outcome), ..event };
+    let whole = |event: LegacyEvent| LegacyEvent {
+        outcome: outcomes.get(&event.id).copied().unwrap_or(event.outcome),
+        ..event
+    };
     let mut events: VecDeque<RunEvent> = events.into_iter().take(EVENTS_MAX).map(whole).map(RunEvent::from).collect();
     add_changes(task, &mut events, values);
     resources::add_to_events(task, &mut events, values);
@@ -320,7 +324,8 @@ pub(in crate::records) fn check(values: &Values, undecodable: &mut Undecodable) 
 }
 
 pub(in crate::records) fn terraform_runs_entry(task: &str, runs: &TerraformRuns) -> Entry {
-    TERRAFORM_RUNS.put(task, &runs.events().map(|event| (Stored::from(&event), event.agent, event.exit_code)).collect())
+    TERRAFORM_RUNS
+        .put(task, &runs.events().map(|event| (LegacyEvent::from(&event), event.agent, event.exit_code)).collect())
 }
 
 pub(in crate::records) fn decode_terraform_runs(bytes: &[u8]) -> Option<TerraformRuns> {
@@ -420,12 +425,12 @@ mod tests {
 
     #[test]
     fn a_history_in_the_format_before_blocks_is_read() {
-        let old: Vec<Stored> = (1..=20).rev().map(|n| Stored::from(&event(n))).collect();
+        let old: Vec<LegacyEvent> = (1..=20).rev().map(|n| LegacyEvent::from(&event(n))).collect();
         let others = BTreeMap::from([("history-old/t".to_owned(), codec::encode(&old).unwrap())]);
-        let newest = Newest {
+        let newest = LegacyHead {
             count: 22,
             last_success: None,
-            events: (20..=22).rev().map(|n| Stored::from(&event(n))).collect(),
+            events: (20..=22).rev().map(|n| LegacyEvent::from(&event(n))).collect(),
         };
         let back = read("t", &codec::encode(&newest).unwrap(), &others);
         let old = (1..=22).rev().map(|n| RunEvent { agent: None, exit_code: None, ..event(n) });

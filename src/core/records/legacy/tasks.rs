@@ -13,7 +13,8 @@ use crate::definition::spec::{Condition, TerraformWork, Work};
 use crate::records::{Owner, REVISION_CONTENT, Record, Register, TASK, Undecodable, Values};
 use crate::revision::{Digest, Layer, ModuleSnapshot, RevisionId};
 use crate::roster::{
-    self, Differs, Files, Offers, Origin, OwnFiles, Secrets, Task, TaskId, TaskRevision, plain_variables,
+    self, Differs, Files, Offers, OwnFiles, Secrets, Task, TaskId, TaskOrigin, TaskRecord, TaskRevision,
+    plain_variables,
 };
 use crate::task::TaskName;
 
@@ -52,7 +53,7 @@ pub enum DefinitionMatch {
 /// The registers of one task in this form.
 #[derive(Debug, Clone, Default)]
 pub struct PartialTask {
-    pub(in crate::records) record: Option<roster::Record>,
+    pub(in crate::records) record: Option<TaskRecord>,
     module: Option<ModuleSnapshot>,
     watched: Option<Watched>,
     /// Those in the content of the module, if it was read.
@@ -61,24 +62,17 @@ pub struct PartialTask {
 
 impl PartialTask {
     /// A task whose module is not stored.
-    pub(in crate::records) fn new(record: &roster::Record) -> Self {
+    pub(in crate::records) fn new(record: &TaskRecord) -> Self {
         let (id, offers, secrets) = (TaskId::default(), Offers::default(), Secrets::default());
         Self {
-            record: Some(roster::Record {
-                id,
-                current: 0,
-                outcomes: BTreeMap::new(),
-                offers,
-                secrets,
-                ..record.clone()
-            }),
+            record: Some(TaskRecord { id, current: 0, outcomes: BTreeMap::new(), offers, secrets, ..record.clone() }),
             ..Self::default()
         }
     }
 
     /// The tasks with these records.
     pub(in crate::records) fn read(
-        records: &BTreeMap<TaskName, roster::Record>,
+        records: &BTreeMap<TaskName, TaskRecord>,
         values: &Values,
         undecodable: &mut Undecodable,
     ) -> BTreeMap<TaskName, Self> {
@@ -97,8 +91,8 @@ impl PartialTask {
 
     fn spec<'a>(&'a self, name: &str, own: &'a OwnFiles) -> Option<&'a TaskSpec> {
         match &self.record.as_ref().filter(|record| !record.deleted)?.origin {
-            Origin::Files { .. } => own.spec(name),
-            Origin::Api { spec, .. } => Some(spec),
+            TaskOrigin::Files { .. } => own.spec(name),
+            TaskOrigin::Api { spec, .. } => Some(spec),
         }
     }
 
@@ -148,7 +142,7 @@ impl PartialTask {
                 let revision = revision(spec);
                 let mut counted = revision.files();
                 record.current = revision.number;
-                if let Origin::Api { shadow, .. } = &record.origin {
+                if let TaskOrigin::Api { shadow, .. } = &record.origin {
                     (counted.definition, record.secrets) = (shadow.as_ref().and(hidden), Secrets::split(spec).1);
                     counted.settings = None;
                 } else {
@@ -174,14 +168,14 @@ impl PartialTask {
     }
 
     /// The stored record.
-    pub fn record(&self) -> Option<&roster::Record> {
+    pub fn record(&self) -> Option<&TaskRecord> {
         self.record.as_ref()
     }
 
     /// Compares this agent's definition with the stored hash.
     pub fn match_definition(&self, name: &str, own: &OwnFiles) -> DefinitionMatch {
         let Some((record, spec)) = self.record.as_ref().zip(self.spec(name, own)) else { return DefinitionMatch::Same };
-        let Origin::Files { hash, enabled } = &record.origin else { return DefinitionMatch::Same };
+        let TaskOrigin::Files { hash, enabled } = &record.origin else { return DefinitionMatch::Same };
         let has_hash = |spec: &TaskSpec| {
             roster::is_hash_of(hash, spec) || roster::is_hash_of(hash, &self.with_stored_module(spec, record))
         };
@@ -209,7 +203,7 @@ impl PartialTask {
     }
 
     /// This definition with the last leader's path of a local module, and with the source and the variables that are stored.
-    fn with_stored_module(&self, spec: &TaskSpec, record: &roster::Record) -> TaskSpec {
+    fn with_stored_module(&self, spec: &TaskSpec, record: &TaskRecord) -> TaskSpec {
         let mut spec = spec.clone();
         if let Some(module) = &self.module {
             roster::set_source(&mut spec, &module.definition, self.variables.as_ref());
@@ -244,14 +238,14 @@ impl PartialTask {
     /// How this agent's definition of the task differs from that in the leader's files.
     pub(in crate::records) fn differs(&self, own: Option<&TaskSpec>) -> Option<Differs> {
         match (&self.record.as_ref()?.origin, own) {
-            (Origin::Files { hash, .. } | Origin::Api { shadow: Some(hash), .. }, Some(own))
+            (TaskOrigin::Files { hash, .. } | TaskOrigin::Api { shadow: Some(hash), .. }, Some(own))
                 if roster::is_hash_of(hash, own) =>
             {
                 None
             }
             (_, Some(_)) => Some(Differs::Changed),
-            (Origin::Files { .. }, None) => Some(Differs::MissingHere),
-            (Origin::Api { .. }, None) => None,
+            (TaskOrigin::Files { .. }, None) => Some(Differs::MissingHere),
+            (TaskOrigin::Api { .. }, None) => None,
         }
     }
 
@@ -323,7 +317,7 @@ mod tests {
             spec.run.review.approval = approval;
             spec
         };
-        let mut record = roster::Record { deleted: false, ..roster::Record::default() };
+        let mut record = roster::TaskRecord { deleted: false, ..roster::TaskRecord::default() };
         record.follow_files(&spec(Approval::Always, "/one"));
         let matched = |own| {
             PartialTask::new(&record).match_definition("t", &OwnFiles::new(vec![own], roster::Machine::default()))

@@ -11,11 +11,11 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Answers, Link};
-use crate::definition::{Answer, Data, Instance, Query};
+use super::{AnswersByQuery, Link};
+use crate::definition::{Data, Instance, Query, QueryAnswer};
 use crate::ids::TaskName;
 use crate::rollout::instances::{IdSet, InstanceId, Instances, difference};
-use crate::rollout::progress::{Basis, Entry, Listed, entries, ids};
+use crate::rollout::progress::{Listed, ListedInstance, Provenance, entries, ids};
 use crate::rules::{Rule, Rules};
 
 /// Two different queries report a new instance at different times. If an earlier task has not seen an instance so long
@@ -27,7 +27,7 @@ const ANSWER_DELAY_MAX: Duration = Duration::from_secs(10);
 pub(super) struct Choice {
     pub(super) listed: Listed,
     /// The same instances in the form for runs and guards.
-    pub(super) answers: Answers,
+    pub(super) answers: AnswersByQuery,
     pub(super) instances: IdSet,
     pub(super) held_back: Vec<HeldBack>,
     /// An earlier task that may still turn out to watch one of the instances of the first answers.
@@ -98,7 +98,7 @@ impl Choice {
 /// All that a choice depends on.
 pub(super) struct Chooser<'a> {
     pub(super) links: &'a BTreeMap<TaskName, Link>,
-    pub(super) answers: &'a Answers,
+    pub(super) answers: &'a AnswersByQuery,
     /// The instances in those answers.
     pub(super) present: &'a BTreeMap<Query, Instances>,
     pub(super) is_failing: &'a dyn Fn(&Query) -> bool,
@@ -115,7 +115,7 @@ struct Other<'a> {
 }
 
 /// The instances that have left and that a task keeps, by their keys.
-type Kept<'a> = BTreeMap<String, Entry<'a>>;
+type Kept<'a> = BTreeMap<String, ListedInstance<'a>>;
 
 impl<'a> Chooser<'a> {
     /// Chooses for one task. `None`: an answer is missing.
@@ -136,7 +136,8 @@ impl<'a> Chooser<'a> {
             return Some(choice);
         }
 
-        let mut chosen: Vec<Entry<'_>> = entries(&present).filter(|it| !choice.waiting.contains_key(&it.id)).collect();
+        let mut chosen: Vec<ListedInstance<'_>> =
+            entries(&present).filter(|it| !choice.waiting.contains_key(&it.id)).collect();
         if !waiting.is_empty() && !leaving.is_empty() {
             let moved = moved(&leaving, &present);
             let gone = leaving.iter().filter(|it| !moved.contains(&it.id));
@@ -148,12 +149,20 @@ impl<'a> Chooser<'a> {
     }
 
     /// The instances of the source that a task does not get yet.
-    fn waiting<'b>(&self, link: &'a Link, present: &'b Listed, kept: &Kept<'_>, choice: &mut Choice) -> Vec<Entry<'b>> {
+    fn waiting<'b>(
+        &self,
+        link: &'a Link,
+        present: &'b Listed,
+        kept: &Kept<'_>,
+        choice: &mut Choice,
+    ) -> Vec<ListedInstance<'b>> {
         let earlier = self.others(link, &link.place.earlier, Rule::AdditionsForward);
         let new = match link.progress.basis {
             _ if earlier.is_empty() => IdSet::default(),
-            Basis::Restored => ids(present),
-            Basis::New | Basis::Joined | Basis::Success => Arc::new(difference(&ids(present), &link.possible)),
+            Provenance::Restored => ids(present),
+            Provenance::New | Provenance::Joined | Provenance::Success => {
+                Arc::new(difference(&ids(present), &link.possible))
+            }
         };
         let mut waiting = Vec::new();
         if new.is_empty() && kept.is_empty() {
@@ -177,7 +186,7 @@ impl<'a> Chooser<'a> {
     /// The time of each entry: the one that it had `before`, or now.
     fn first_times(
         &self,
-        entries: &[Entry<'_>],
+        entries: &[ListedInstance<'_>],
         before: Option<&BTreeMap<InstanceId, Duration>>,
     ) -> BTreeMap<InstanceId, Duration> {
         let since = |id| before.and_then(|it| it.get(&id).copied()).unwrap_or(self.now);
@@ -185,7 +194,7 @@ impl<'a> Chooser<'a> {
     }
 
     /// Those of the leaving instances that a later task must remove first.
-    fn kept_for_later_tasks(&self, link: &'a Link, leaving: &[Entry<'a>], choice: &mut Choice) -> Kept<'a> {
+    fn kept_for_later_tasks(&self, link: &'a Link, leaving: &[ListedInstance<'a>], choice: &mut Choice) -> Kept<'a> {
         let mut kept = Kept::new();
         if leaving.is_empty() {
             return kept;
@@ -194,7 +203,7 @@ impl<'a> Chooser<'a> {
             let irremovable = self.irremovable(later.link);
             for entry in leaving.iter().filter(|it| later.link.may_have(it.id) && !irremovable.contains(&it.id)) {
                 // The condition may have changed. An instance that it leaves out on purpose is not watched any more.
-                let is_watched = |it: &Entry<'_>| it.query == entry.query || !later.sees.contains(&it.id);
+                let is_watched = |it: &ListedInstance<'_>| it.query == entry.query || !later.sees.contains(&it.id);
                 let Some(entry) = link.place.watching(*entry).filter(is_watched) else { continue };
                 let limit = self.removal_limit(link, later.name, entry.instance);
                 match limit.map(|limit| choice.leaving[&entry.id].saturating_add(limit)) {
@@ -242,12 +251,12 @@ impl<'a> Chooser<'a> {
         &self,
         link: &Link,
         earlier: &[Other<'a>],
-        entry: Entry<'_>,
+        entry: ListedInstance<'_>,
         choice: &mut Choice,
     ) -> Option<&'a TaskName> {
-        let Entry { query, id, instance } = entry;
+        let ListedInstance { query, id, instance } = entry;
         // A task that waits for its first apply is inspected with what it will get.
-        let is_awaited = |other: &Other<'_>| link.is_unknown() && other.link.progress.basis != Basis::Success;
+        let is_awaited = |other: &Other<'_>| link.is_unknown() && other.link.progress.basis != Provenance::Success;
         for other in earlier.iter().filter(|other| !other.link.certain.contains(&id) && !is_awaited(other)) {
             let queries = &other.link.place.queries;
             if queries.contains(query) || other.sees.contains(&id) || other.link.possible.contains(&id) {
@@ -271,7 +280,7 @@ impl<'a> Chooser<'a> {
     }
 
     /// Makes the answers of a choice. Most equal that of the source or the last one, and share its memory.
-    fn fill(&self, choice: &mut Choice, present: &Listed, chosen: &[Entry<'_>], before: Option<&Choice>) {
+    fn fill(&self, choice: &mut Choice, present: &Listed, chosen: &[ListedInstance<'_>], before: Option<&Choice>) {
         let mut by_query = BTreeMap::<&Query, Vec<&Instance>>::new();
         for entries in chosen.chunk_by(|a, b| std::ptr::eq(a.query, b.query)) {
             by_query.entry(entries[0].query).or_default().extend(entries.iter().map(|it| it.instance));
@@ -289,7 +298,7 @@ impl<'a> Chooser<'a> {
                     _ => {
                         let list = Arc::new(own.into_iter().cloned().collect::<Vec<_>>());
                         let data = Arc::new(Data::Services(Arc::clone(&list)));
-                        (Instances::new(list, Some(source)), Answer::new(data, Some(answer)))
+                        (Instances::new(list, Some(source)), QueryAnswer::new(data, Some(answer)))
                     }
                 }
             };
@@ -314,7 +323,7 @@ impl<'a> Chooser<'a> {
 }
 
 /// The instances that a task may have and that its source does not list, the newest form of each first.
-fn leaving<'a>(link: &'a Link, present: &Listed) -> Vec<Entry<'a>> {
+fn leaving<'a>(link: &'a Link, present: &Listed) -> Vec<ListedInstance<'a>> {
     let gone = difference(&link.possible, &ids(present));
     if gone.is_empty() {
         return Vec::new();
@@ -323,7 +332,7 @@ fn leaving<'a>(link: &'a Link, present: &Listed) -> Vec<Entry<'a>> {
 }
 
 /// Those of the leaving instances that the source lists with another address or port.
-fn moved(leaving: &[Entry<'_>], present: &Listed) -> BTreeSet<InstanceId> {
+fn moved(leaving: &[ListedInstance<'_>], present: &Listed) -> BTreeSet<InstanceId> {
     let ids: BTreeSet<&String> = leaving.iter().map(|it| &it.instance.id).collect();
     let similar = entries(present).filter(|it| ids.contains(&it.instance.id));
     let keys: BTreeSet<String> = similar.map(|it| it.instance.key()).collect();
@@ -334,9 +343,9 @@ fn moved(leaving: &[Entry<'_>], present: &Listed) -> BTreeSet<InstanceId> {
 /// fewer than `min_instances`. Like that guard, this counts all its services together.
 fn keep_the_last<'a>(
     link: &Link,
-    gone: impl Iterator<Item = Entry<'a>>,
-    chosen: &[Entry<'_>],
-    waiting: &[Entry<'_>],
+    gone: impl Iterator<Item = ListedInstance<'a>>,
+    chosen: &[ListedInstance<'_>],
+    waiting: &[ListedInstance<'_>],
     kept: &mut Kept<'a>,
 ) {
     let mut emptied: BTreeSet<&String> = waiting.iter().map(|it| &it.instance.name).collect();

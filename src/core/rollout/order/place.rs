@@ -7,11 +7,11 @@ use crate::definition::{Query, TaskSpec};
 use crate::ids::TaskName;
 use crate::rollout::chain::Chains;
 use crate::rollout::instances::Instances;
-use crate::rollout::progress::{Entry, Listed};
+use crate::rollout::progress::{Listed, ListedInstance};
 
 /// The place of one task in its chain.
 #[derive(Debug, Default)]
-pub(super) struct Place {
+pub(super) struct ChainPosition {
     pub(super) after: BTreeSet<TaskName>,
     /// All tasks before it by `after`, also through others.
     pub(super) ancestors: BTreeSet<TaskName>,
@@ -29,22 +29,22 @@ pub(super) struct Place {
     pub(super) remove_within: Option<Duration>,
 }
 
-impl Place {
+impl ChainPosition {
     /// The instances that its queries list. `None`: an answer is missing.
     pub(super) fn listed(&self, present: &BTreeMap<Query, Instances>) -> Option<Listed> {
         self.queries.iter().map(|query| Some((query.clone(), present.get(query)?.clone()))).collect()
     }
 
     /// An applied instance under the query that has listed it, or under its successor if the condition has changed.
-    pub(super) fn watching<'a>(&'a self, entry: Entry<'a>) -> Option<Entry<'a>> {
+    pub(super) fn watching<'a>(&'a self, entry: ListedInstance<'a>) -> Option<ListedInstance<'a>> {
         let same = self.queries.iter().find(|query| *query == entry.query);
         let query = same.or_else(|| self.queries.iter().find(|query| query.may_list(&entry.instance.name)))?;
-        Some(Entry { query, ..entry })
+        Some(ListedInstance { query, ..entry })
     }
 }
 
 /// The places of the tasks that name another, are named, or store their outputs.
-pub(super) fn places(tasks: &[&TaskSpec]) -> BTreeMap<TaskName, Place> {
+pub(super) fn places(tasks: &[&TaskSpec]) -> BTreeMap<TaskName, ChainPosition> {
     let named: BTreeSet<&TaskName> = tasks.iter().flat_map(|task| task.depends_on()).collect();
     let is_linked =
         |task: &&TaskSpec| task.run.rollout.outputs || task.depends_on().next().is_some() || named.contains(&task.name);
@@ -52,14 +52,14 @@ pub(super) fn places(tasks: &[&TaskSpec]) -> BTreeMap<TaskName, Place> {
     let chains = Chains::new(linked());
     let mut places = BTreeMap::new();
     for task in linked() {
-        let place = Place {
+        let place = ChainPosition {
             after: task.run.rollout.after.clone(),
             ancestors: chains.earlier(task).map(|earlier| earlier.name.clone()).collect(),
             queries: task.queries().into_iter().filter(Query::lists_instances).collect(),
             exports: task.run.rollout.outputs,
             min_instances: task.guards.min_instances.map_or(0, |min| usize::try_from(min).unwrap_or(usize::MAX)),
             remove_within: task.run.rollout.remove_within,
-            ..Place::default()
+            ..ChainPosition::default()
         };
         places.insert(task.name.clone(), place);
     }

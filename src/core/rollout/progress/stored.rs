@@ -10,48 +10,48 @@ use std::sync::Arc;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::{Attempt, Basis, Listed, Progress, ids};
+use super::{ChainAttempt, ChainProgress, Listed, Provenance, ids};
 use crate::definition::Query;
 use crate::rollout::instances::{Chunk, InstanceId, Instances, difference};
 
 /// A record with more instances than this is packed.
 const PLAIN_MAX: usize = 1_000;
 
-/// The positions in [`Packed::chunks`] of the instances of each query.
+/// The positions in [`PackedProgress::chunks`] of the instances of each query.
 type Positions = Vec<(Query, Vec<usize>)>;
 
 #[derive(Serialize, Deserialize)]
-struct Stored {
+struct StoredProgress {
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    packed: Option<Packed>,
-    #[serde(flatten, with = "Progress")]
-    plain: Progress,
+    packed: Option<PackedProgress>,
+    #[serde(flatten, with = "ChainProgress")]
+    plain: ChainProgress,
 }
 
 #[derive(Serialize, Deserialize)]
-struct Packed {
+struct PackedProgress {
     /// An older leader keeps this field when it changes the record. The epochs differ then.
     epoch: u64,
-    basis: Basis,
+    basis: Provenance,
     chunks: Vec<Chunk>,
     possible: Positions,
     /// The possible instances that are not certain.
     doubtful: BTreeSet<InstanceId>,
-    attempt: Option<(Attempt, Positions)>,
+    attempt: Option<(ChainAttempt, Positions)>,
 }
 
-impl Serialize for Progress {
+impl Serialize for ChainProgress {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         if self.possible().nth(PLAIN_MAX).is_none() {
             return Self::serialize(self, serializer);
         }
-        Stored { packed: Some(Packed::of(self)), plain: self.without_instances() }.serialize(serializer)
+        StoredProgress { packed: Some(PackedProgress::of(self)), plain: self.without_instances() }.serialize(serializer)
     }
 }
 
-impl<'de> Deserialize<'de> for Progress {
+impl<'de> Deserialize<'de> for ChainProgress {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let Stored { packed, plain } = Stored::deserialize(deserializer)?;
+        let StoredProgress { packed, plain } = StoredProgress::deserialize(deserializer)?;
         match packed {
             Some(packed) if packed.epoch == plain.epoch => {
                 packed.unpack(plain).ok_or_else(|| D::Error::custom("a chunk of instances is damaged"))
@@ -61,8 +61,8 @@ impl<'de> Deserialize<'de> for Progress {
     }
 }
 
-impl Packed {
-    fn of(progress: &Progress) -> Self {
+impl PackedProgress {
+    fn of(progress: &ChainProgress) -> Self {
         let mut chunks = Vec::new();
         let mut known = BTreeMap::new();
         let mut position = |chunk: Chunk| {
@@ -84,7 +84,7 @@ impl Packed {
         Self { epoch: progress.epoch, basis: progress.basis, chunks, possible, doubtful, attempt }
     }
 
-    fn unpack(self, plain: Progress) -> Option<Progress> {
+    fn unpack(self, plain: ChainProgress) -> Option<ChainProgress> {
         let list = |(query, positions): (Query, Vec<usize>)| {
             let chunks: Option<Vec<&Chunk>> = positions.into_iter().map(|at| self.chunks.get(at)).collect();
             Some((query, Instances::from_chunks(&chunks?)?))
@@ -92,11 +92,11 @@ impl Packed {
         let unpack = |positions: Positions| positions.into_iter().map(list).collect::<Option<Listed>>();
         let possible = unpack(self.possible)?;
         let attempt = match self.attempt {
-            Some((attempt, positions)) => Some(Attempt { instances: unpack(positions)?, ..attempt }),
+            Some((attempt, positions)) => Some(ChainAttempt { instances: unpack(positions)?, ..attempt }),
             None => None,
         };
         let certain = Arc::new(&*ids(&possible) - &self.doubtful);
-        Some(Progress { basis: self.basis, certain, possible, attempt, ..plain })
+        Some(ChainProgress { basis: self.basis, certain, possible, attempt, ..plain })
     }
 }
 
@@ -120,7 +120,7 @@ mod tests {
             let stored = json!(progress);
             assert_eq!(stored.get("packed").is_some(), is_packed);
             assert!(stored.to_string().len() < 100_000);
-            assert_eq!(serde_json::from_str::<Progress>(&stored.to_string()).unwrap(), progress);
+            assert_eq!(serde_json::from_str::<ChainProgress>(&stored.to_string()).unwrap(), progress);
         }
     }
 
@@ -129,12 +129,12 @@ mod tests {
         let mut stored = json!(after_a_failure(3_000));
         assert_eq!(stored["basis"], "restored");
         stored["epoch"] = 2.into();
-        let read: Progress = serde_json::from_value(stored).unwrap();
-        assert_eq!((read.basis, read.possible().count()), (Basis::Restored, 0));
+        let read: ChainProgress = serde_json::from_value(stored).unwrap();
+        assert_eq!((read.basis, read.possible().count()), (Provenance::Restored, 0));
     }
 
-    fn after_a_failure(count: u16) -> Progress {
-        let mut progress = Progress::default();
+    fn after_a_failure(count: u16) -> ChainProgress {
+        let mut progress = ChainProgress::default();
         progress.begin(attempt(0..count));
         progress.end(Effect::Applied);
         progress.begin(attempt(1..count + 1));
@@ -142,10 +142,10 @@ mod tests {
         progress
     }
 
-    fn attempt(ports: Range<u16>) -> Attempt {
+    fn attempt(ports: Range<u16>) -> ChainAttempt {
         let list: Vec<_> = ports.map(|port| Instance { port, ..Instance::default() }).collect();
         let instances = vec![(ServiceQuery::default().into(), Instances::new(list.into(), None))];
         let unknown = UnknownFields::default();
-        Attempt { run: RunId::from_u128(1), instances, serves: BTreeMap::new(), outputs: None, unknown }
+        ChainAttempt { run: RunId::from_u128(1), instances, serves: BTreeMap::new(), outputs: None, unknown }
     }
 }

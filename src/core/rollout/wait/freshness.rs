@@ -12,7 +12,7 @@ const RETRY: Duration = Duration::from_secs(3);
 
 /// How fresh the answer to each query is.
 #[derive(Debug, Default)]
-pub(super) struct Freshness {
+pub(super) struct QueryFreshness {
     queries: BTreeMap<Query, Times>,
     due: BTreeSet<Query>,
 }
@@ -26,7 +26,7 @@ struct Times {
     fresh: Option<Duration>,
 }
 
-impl Freshness {
+impl QueryFreshness {
     pub(super) fn note_change(&mut self, query: &Query, now: Duration) {
         self.queries.entry(query.clone()).or_default().changed = Some(now);
     }

@@ -1,7 +1,7 @@
 //! The answers of the state machine: adopt, wait or ignore.
 
-use super::{Files, Standing, Subject};
-use crate::revision::{Cause, Digest};
+use super::{AdoptionContext, Files, Standing};
+use crate::revision::{Digest, RevisionCause};
 use crate::roster::TaskRevision;
 use crate::roster::supplied::portable;
 use crate::roster::task_revision::PROVIDERS_PART;
@@ -11,7 +11,7 @@ use crate::rules::Rule;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Decision {
     /// These files take effect. The leader has them too.
-    Adopt(Files, Effect),
+    Adopt(Files, AdoptionEffect),
     /// The change is pending until these agents have loaded it.
     Wait(Vec<String>),
     /// The files change nothing.
@@ -20,7 +20,7 @@ pub enum Decision {
 
 /// What adopted files do to their task.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Effect {
+pub enum AdoptionEffect {
     /// They create or change the task.
     Revise {
         /// The new revision.
@@ -47,7 +47,7 @@ pub enum Ignored {
     StaleReading,
 }
 
-impl Subject<'_> {
+impl AdoptionContext<'_> {
     /// Decides on the files that `agent` last reported.
     pub(in crate::roster) fn decide(&self, agent: &str) -> Decision {
         let offers = &self.task.record.offers;
@@ -95,7 +95,7 @@ impl Subject<'_> {
         let files = self.own_files();
         if leader.stores_modules {
             if let Some(files) = self.under_override(&files) {
-                return Decision::Adopt(files, Effect::KeepOverride);
+                return Decision::Adopt(files, AdoptionEffect::KeepOverride);
             }
             if self.own_copy().is_some_and(|copy| copy.packed.is_none() && copy.differs_from(task)) {
                 return Decision::Ignore(Ignored::StaleReading);
@@ -104,13 +104,13 @@ impl Subject<'_> {
         if !roster.rules.keep(Rule::FilesMayGoBack) && task.revisions.iter().any(|earlier| earlier.files() == files) {
             return Decision::Ignore(Ignored::Outdated);
         }
-        let Some(mut revision) = self.own_revision() else { return Decision::Adopt(files, Effect::Remove) };
+        let Some(mut revision) = self.own_revision() else { return Decision::Adopt(files, AdoptionEffect::Remove) };
         let source = |it: &TaskRevision| it.providers.definition(&it.spec).map(|it| it.digest());
         let has_same_source = task.wanted().is_some_and(|wanted| source(wanted) == source(&revision));
-        revision.cause = if has_same_source { Cause::Edit } else { Cause::Definition };
+        revision.cause = if has_same_source { RevisionCause::Edit } else { RevisionCause::Definition };
         revision.by = format!("files of {}", leader.agents.leader);
         let with_definition = roster.own.defines(name, task);
-        Decision::Adopt(files, Effect::Revise { revision: revision.into(), with_definition })
+        Decision::Adopt(files, AdoptionEffect::Revise { revision: revision.into(), with_definition })
     }
 
     /// The files to record if an operator has overridden the leader's `files`, and nobody has edited the task in them since.

@@ -11,7 +11,7 @@ use crate::task::TaskName;
 
 /// What a follower tells the leader about its files.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Report {
+pub struct FilesReport {
     /// Its name.
     pub agent: String,
     /// Its data directory.

@@ -118,9 +118,9 @@ enum Answer {
 impl Answer {
     fn matches(&self, decision: &Decision) -> bool {
         match self {
-            Adopt => matches!(decision, Decision::Adopt(_, Effect::Revise { .. })),
-            Remove => matches!(decision, Decision::Adopt(_, Effect::Remove)),
-            KeepOverride => matches!(decision, Decision::Adopt(_, Effect::KeepOverride)),
+            Adopt => matches!(decision, Decision::Adopt(_, AdoptionEffect::Revise { .. })),
+            Remove => matches!(decision, Decision::Adopt(_, AdoptionEffect::Remove)),
+            KeepOverride => matches!(decision, Decision::Adopt(_, AdoptionEffect::KeepOverride)),
             Wait(agents) => matches!(decision, Decision::Wait(missing) if missing.join(" ") == *agents),
             Ignore(why) => *decision == Decision::Ignore(*why),
         }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::*;
 use crate::definition::spec::GlobalDefault;
-use crate::revision::{Package, Packed};
+use crate::revision::{Package, PackedModule};
 
 use RevisionOutcome::{Failed, NotRun, Succeeded};
 
@@ -238,11 +238,11 @@ impl Cluster {
         let code = Digest::of(&(code, 0));
         let package =
             Package { digest, path: Some("/m".to_owned()), without_run_files: Some(code), ..Package::default() };
-        let packed = Packed {
+        let packed = PackedModule {
             packages: [("m".to_owned(), package)].into(),
             listing: [("main.tf".to_owned(), code), ("README.md".to_owned(), digest)].into(),
             unused: ["README.md".to_owned()].into(),
-            ..Packed::default()
+            ..PackedModule::default()
         };
         ModuleCopy {
             paths: [("m".to_owned(), "/m".to_owned())].into(),

@@ -171,7 +171,8 @@ fn agents_that_differed_before_the_upgrade_run_their_own_after_it() {
             ..site.roster_of(agent).compare_files(AGENTS[agent]).report.tasks["t"].clone()
         });
         site.cluster.roster.edit(&"t".into(), 0, |task| task.record.offers = Offers::new(first.clone(), first));
-        let report = Report { agent: "a2".to_owned(), tasks: [("t".into(), second)].into(), ..Report::default() };
+        let report =
+            FilesReport { agent: "a2".to_owned(), tasks: [("t".into(), second)].into(), ..FilesReport::default() };
         site.cluster.reconciler().note_report(&report, Standing::NewMachine);
         site.report(1, Standing::Follower);
         site.runs(["a", "b", "a"], 1);

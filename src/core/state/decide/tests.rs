@@ -31,11 +31,11 @@ impl World {
         }
     }
 
-    fn document(&self) -> Document {
-        Document::decode(self.registers.get(&index_key("fw")).map(Vec::as_slice)).unwrap()
+    fn document(&self) -> StateIndex {
+        StateIndex::decode(self.registers.get(&index_key("fw")).map(Vec::as_slice)).unwrap()
     }
 
-    fn ask(&mut self, caller: Caller, request: Request) -> StateAnswer {
+    fn ask(&mut self, caller: StateCaller, request: StateRequest) -> StateAnswer {
         let call = StateCall { task: "fw".into(), caller, request };
         let document = self.document();
         let content = needs(&call, &document).and_then(|key| self.registers.get(&key).cloned());
@@ -46,15 +46,15 @@ impl World {
             lists_orphans: self.lists_orphans,
             restored: self.restored,
         };
-        let Decision { answer, writes } = decide(call, document, content, self.fence, &leadership, 1000);
+        let StateDecision { answer, writes } = decide(call, document, content, self.fence, &leadership, 1000);
         for Entry { key, value } in writes {
             self.registers.insert(key, value.unwrap());
         }
         answer
     }
 
-    fn run(&mut self, token: Token, request: Request) -> StateAnswer {
-        self.ask(Caller::Run { token, agent: agent("a1") }, request)
+    fn run(&mut self, token: Token, request: StateRequest) -> StateAnswer {
+        self.ask(StateCaller::Run { token, agent: agent("a1") }, request)
     }
 
     fn start(&mut self, token: Token) {
@@ -66,23 +66,23 @@ impl World {
     }
 
     fn lock(&mut self, token: Token, id: &str) -> StateAnswer {
-        self.run(token, Request::Lock { info: info(id) })
+        self.run(token, StateRequest::Lock { info: info(id) })
     }
 
     fn put(&mut self, token: Token, id: &str, content: Vec<u8>) -> StateAnswer {
-        self.run(token, Request::Put { lock_id: Some(id.to_owned()), content })
+        self.run(token, StateRequest::Put { lock_id: Some(id.to_owned()), content })
     }
 
     fn push(&mut self, content: Vec<u8>, force: bool) -> StateAnswer {
-        self.ask(Caller::Operator, Request::Push { content, force })
+        self.ask(StateCaller::Operator, StateRequest::Push { content, force })
     }
 
     fn get(&mut self, token: Token) -> StateAnswer {
-        self.run(token, Request::Get { version: None })
+        self.run(token, StateRequest::Get { version: None })
     }
 
     fn current(&mut self) -> Option<Vec<u8>> {
-        match self.ask(Caller::Operator, Request::Get { version: None }) {
+        match self.ask(StateCaller::Operator, StateRequest::Get { version: None }) {
             StateAnswer::Content { content, .. } => Some(content),
             StateAnswer::Nothing => None,
             other => panic!("{other:?}"),
@@ -130,7 +130,7 @@ fn there_is_no_state_before_the_first_write_and_after_a_deletion() {
     assert_eq!(world.get(token(1, 1)), StateAnswer::Nothing);
     world.lock(token(1, 1), "l");
     assert_eq!(world.put(token(1, 1), "l", state("a", 1, "")), StateAnswer::Done);
-    assert_eq!(world.run(token(1, 1), Request::Delete { lock_id: Some("l".to_owned()) }), StateAnswer::Done);
+    assert_eq!(world.run(token(1, 1), StateRequest::Delete { lock_id: Some("l".to_owned()) }), StateAnswer::Done);
     assert_eq!(world.get(token(1, 1)), StateAnswer::Nothing);
 }
 
@@ -149,7 +149,7 @@ fn an_interrupted_first_apply_does_not_read_its_blank_state_back() {
 
         // The next attempt of the run, and the next run, get what is stored.
         let mut later = world.clone();
-        later.run(run, Request::Unlock { info: info("l") });
+        later.run(run, StateRequest::Unlock { info: info("l") });
         later.lock(run, "m");
         assert!(matches!(later.get(run), StateAnswer::Content { .. }));
         assert!(matches!(later.put(run, "m", state("b", 2, "")), StateAnswer::Conflict(_)));
@@ -178,7 +178,7 @@ fn encrypted_states_are_stored_and_restored_byte_for_byte() {
     assert!(matches!(world.push(encrypted("", "pushed"), false), StateAnswer::Conflict(_)));
     assert_eq!(world.push(encrypted("", "pushed"), true), StateAnswer::Done);
     assert_eq!(world.current(), Some(encrypted("", "pushed")));
-    assert_eq!(world.ask(Caller::Operator, Request::Restore { version: 2 }), StateAnswer::Done);
+    assert_eq!(world.ask(StateCaller::Operator, StateRequest::Restore { version: 2 }), StateAnswer::Done);
     assert_eq!(world.current(), Some(again));
 }
 
@@ -227,8 +227,8 @@ fn a_state_without_lineage_is_named_when_a_person_pushes_it() {
     let mut world = World::new();
     world.lock(token(1, 1), "l");
     assert!(matches!(world.put(token(1, 1), "l", nameless.clone()), StateAnswer::Invalid(_)));
-    let aside = SetAside::of(&Content::of(&nameless).unwrap(), token(1, 1), agent("a1"), "/e".to_owned(), 0);
-    world.ask(Caller::Agent(agent("a1")), Request::SetAside(aside));
+    let aside = SetAside::of(&StateMetadata::of(&nameless).unwrap(), token(1, 1), agent("a1"), "/e".to_owned(), 0);
+    world.ask(StateCaller::Agent(agent("a1")), StateRequest::SetAside(aside));
     world.finish();
     for _ in 0..2 {
         assert_eq!(world.push(nameless.clone(), false), StateAnswer::Done, "repeated it is the same");
@@ -265,10 +265,10 @@ fn ten_versions_are_kept_and_the_oldest_gives_way() {
     assert_eq!(numbers, (7..=16).collect::<Vec<_>>());
     assert_eq!(world.registers.len() as u64, 1 + VERSIONS);
     for number in numbers {
-        let answer = world.ask(Caller::Operator, Request::Get { version: Some(number) });
+        let answer = world.ask(StateCaller::Operator, StateRequest::Get { version: Some(number) });
         assert!(matches!(answer, StateAnswer::Content { content, .. } if content == state("a", number + 4, "")));
     }
-    assert_eq!(world.ask(Caller::Operator, Request::Get { version: Some(6) }), StateAnswer::Nothing);
+    assert_eq!(world.ask(StateCaller::Operator, StateRequest::Get { version: Some(6) }), StateAnswer::Nothing);
 }
 
 #[test]
@@ -277,29 +277,32 @@ fn an_old_version_comes_back_as_a_new_one() {
     for serial in 6..=15 {
         world.put(token(1, 1), "l", state("a", serial, ""));
     }
-    let restore = Request::Restore { version: 2 };
-    assert!(matches!(world.ask(Caller::Operator, restore.clone()), StateAnswer::Conflict(_)), "a run is in flight");
+    let restore = StateRequest::Restore { version: 2 };
+    assert!(
+        matches!(world.ask(StateCaller::Operator, restore.clone()), StateAnswer::Conflict(_)),
+        "a run is in flight"
+    );
     world.finish();
     // Version 2 is in the slot that the new version 12 takes: 12 % 10 == 2.
-    assert_eq!(world.ask(Caller::Operator, restore), StateAnswer::Done);
+    assert_eq!(world.ask(StateCaller::Operator, restore), StateAnswer::Done);
     assert_eq!(world.current(), Some(state("a", 6, "")));
     assert_eq!(world.document().current, Some(12));
-    let answer = world.ask(Caller::Operator, Request::Restore { version: 99 });
+    let answer = world.ask(StateCaller::Operator, StateRequest::Restore { version: 99 });
     assert!(matches!(answer, StateAnswer::Invalid(why) if why.ends_with("there are: 3, 4, 5, 6, 7, 8, 9, 10, 11, 12")));
     // The current content is not written again.
-    assert_eq!(world.ask(Caller::Operator, Request::Restore { version: 12 }), StateAnswer::Done);
+    assert_eq!(world.ask(StateCaller::Operator, StateRequest::Restore { version: 12 }), StateAnswer::Done);
     assert_eq!(world.document().newest, 12);
 }
 
 #[test]
 fn deleted_state_can_be_restored() {
     let mut world = locked();
-    assert_eq!(world.run(token(1, 1), Request::Delete { lock_id: None }), StateAnswer::Done);
+    assert_eq!(world.run(token(1, 1), StateRequest::Delete { lock_id: None }), StateAnswer::Done);
     assert_eq!(world.current(), None);
-    assert_eq!(world.run(token(1, 1), Request::Delete { lock_id: Some("l".to_owned()) }), StateAnswer::Done);
+    assert_eq!(world.run(token(1, 1), StateRequest::Delete { lock_id: Some("l".to_owned()) }), StateAnswer::Done);
     assert_eq!(world.put(token(1, 1), "l", state("b", 1, "")), StateAnswer::Done, "a new life");
     world.finish();
-    assert_eq!(world.ask(Caller::Operator, Request::Restore { version: 1 }), StateAnswer::Done);
+    assert_eq!(world.ask(StateCaller::Operator, StateRequest::Restore { version: 1 }), StateAnswer::Done);
     assert_eq!(world.current(), Some(state("a", 5, "")));
 }
 
@@ -311,11 +314,11 @@ fn the_lock_has_one_holder() {
     let refused = StateAnswer::Locked { info: info("l") };
     assert_eq!(world.lock(one, "m"), refused);
     assert_eq!(world.put(one, "m", state("a", 6, "")), refused);
-    assert_eq!(world.run(one, Request::Put { lock_id: None, content: state("a", 6, "") }), refused);
-    assert_eq!(world.run(one, Request::Delete { lock_id: Some("m".to_owned()) }), refused);
-    assert_eq!(world.run(one, Request::Unlock { info: info("m") }), refused);
-    assert_eq!(world.run(one, Request::Unlock { info: info("l") }), StateAnswer::Done);
-    assert_eq!(world.run(one, Request::Unlock { info: info("l") }), StateAnswer::Done, "repeated");
+    assert_eq!(world.run(one, StateRequest::Put { lock_id: None, content: state("a", 6, "") }), refused);
+    assert_eq!(world.run(one, StateRequest::Delete { lock_id: Some("m".to_owned()) }), refused);
+    assert_eq!(world.run(one, StateRequest::Unlock { info: info("m") }), refused);
+    assert_eq!(world.run(one, StateRequest::Unlock { info: info("l") }), StateAnswer::Done);
+    assert_eq!(world.run(one, StateRequest::Unlock { info: info("l") }), StateAnswer::Done, "repeated");
     assert!(matches!(world.put(one, "l", state("a", 6, "")), StateAnswer::Conflict(_)), "without the lock");
     assert_eq!(world.lock(one, "m"), StateAnswer::Done);
 }
@@ -327,7 +330,7 @@ fn a_dead_runs_lock_is_taken_over_by_the_next_run() {
         let mut world = locked();
         world.start(next);
         assert!(matches!(world.put(next, "l", state("a", 6, "")), StateAnswer::Conflict(_)), "not its lock");
-        assert_eq!(world.run(next, Request::Unlock { info: info("l") }), StateAnswer::Locked { info: info("l") });
+        assert_eq!(world.run(next, StateRequest::Unlock { info: info("l") }), StateAnswer::Locked { info: info("l") });
         assert_eq!(world.lock(next, "m"), StateAnswer::Done);
         assert_eq!(world.put(next, "m", state("a", 6, "")), StateAnswer::Done);
         let lock = world.document().lock.unwrap();
@@ -395,17 +398,17 @@ fn operator_requests_wait_for_runs_and_clear_their_locks() {
 fn a_state_set_aside_is_shown_until_it_is_pushed_or_dismissed() {
     let mut world = locked();
     let aside = |serial: u64, path: &str| {
-        let content = Content::of(&state("a", serial, "")).unwrap();
-        Request::SetAside(SetAside::of(&content, token(1, 1), agent("a1"), path.to_owned(), 7))
+        let content = StateMetadata::of(&state("a", serial, "")).unwrap();
+        StateRequest::SetAside(SetAside::of(&content, token(1, 1), agent("a1"), path.to_owned(), 7))
     };
-    let report = |world: &mut World, request| world.ask(Caller::Agent(agent("a1")), request);
+    let report = |world: &mut World, request| world.ask(StateCaller::Agent(agent("a1")), request);
     assert_eq!(report(&mut world, aside(5, "/e")), StateAnswer::Done, "it was saved after all");
     assert!(world.document().set_aside.is_empty());
     for serial in [6, 7, 6] {
         assert_eq!(report(&mut world, aside(serial, "/w/errored.tfstate")), StateAnswer::Done);
     }
     assert_eq!(world.document().set_aside.len(), 2);
-    let StateAnswer::Shown(summary) = world.ask(Caller::Operator, Request::Show) else { panic!("not shown") };
+    let StateAnswer::Shown(summary) = world.ask(StateCaller::Operator, StateRequest::Show) else { panic!("not shown") };
     assert_eq!(
         summary.errored[1].text,
         "task fw: a run of a1 (epoch 1) could not save its state (lineage a, serial 6); look at it, then on a1 run: \
@@ -418,7 +421,7 @@ fn a_state_set_aside_is_shown_until_it_is_pushed_or_dismissed() {
         report(&mut world, aside(serial, "/w/errored.tfstate"));
     }
     assert_eq!(world.document().set_aside.len(), SET_ASIDE_MAX);
-    assert_eq!(world.ask(Caller::Operator, Request::Dismiss), StateAnswer::Done);
+    assert_eq!(world.ask(StateCaller::Operator, StateRequest::Dismiss), StateAnswer::Done);
     assert!(world.document().set_aside.is_empty());
     assert_eq!(world.current(), Some(state("a", 6, "")), "nothing is pushed by itself");
 }
@@ -426,16 +429,16 @@ fn a_state_set_aside_is_shown_until_it_is_pushed_or_dismissed() {
 #[test]
 fn calls_outside_the_rights_of_the_caller_are_refused() {
     let mut world = locked();
-    let run = Caller::Run { token: token(1, 1), agent: agent("a1") };
-    let push = Request::Push { content: state("a", 9, ""), force: true };
+    let run = StateCaller::Run { token: token(1, 1), agent: agent("a1") };
+    let push = StateRequest::Push { content: state("a", 9, ""), force: true };
     for (caller, request) in [
         (run.clone(), push.clone()),
-        (run.clone(), Request::Restore { version: 1 }),
-        (run.clone(), Request::Dismiss),
-        (run, Request::Get { version: Some(1) }),
-        (Caller::Agent(agent("a1")), push),
-        (Caller::Operator, Request::Put { lock_id: Some("l".to_owned()), content: state("a", 9, "") }),
-        (Caller::Operator, Request::Lock { info: info("x") }),
+        (run.clone(), StateRequest::Restore { version: 1 }),
+        (run.clone(), StateRequest::Dismiss),
+        (run, StateRequest::Get { version: Some(1) }),
+        (StateCaller::Agent(agent("a1")), push),
+        (StateCaller::Operator, StateRequest::Put { lock_id: Some("l".to_owned()), content: state("a", 9, "") }),
+        (StateCaller::Operator, StateRequest::Lock { info: info("x") }),
     ] {
         let before = world.registers.clone();
         assert!(matches!(world.ask(caller, request), StateAnswer::Invalid(_)));
@@ -447,7 +450,7 @@ fn calls_outside_the_rights_of_the_caller_are_refused() {
 fn lock_info_is_bounded() {
     let mut world = World::new();
     for bad in [&b""[..], b"{}", b"[]", br#"{"ID":""}"#, &vec![b' '; LOCK_INFO_MAX + 1], &info(&"x".repeat(129))] {
-        assert!(matches!(world.run(token(1, 1), Request::Lock { info: bad.to_vec() }), StateAnswer::Invalid(_)));
+        assert!(matches!(world.run(token(1, 1), StateRequest::Lock { info: bad.to_vec() }), StateAnswer::Invalid(_)));
     }
     assert!(world.registers.is_empty());
 }
@@ -465,9 +468,9 @@ fn invalid_names_do_not_become_keys() {
         lists_orphans: true,
         restored: Epoch(0),
     };
-    let push = Request::Push { content: state("a", 1, ""), force: true };
-    let call = StateCall { task: "fw/3".into(), caller: Caller::Operator, request: push };
-    let Decision { answer, writes } = decide(call, Document::default(), None, None, &leadership, 0);
+    let push = StateRequest::Push { content: state("a", 1, ""), force: true };
+    let call = StateCall { task: "fw/3".into(), caller: StateCaller::Operator, request: push };
+    let StateDecision { answer, writes } = decide(call, StateIndex::default(), None, None, &leadership, 0);
     assert!(matches!(answer, StateAnswer::Invalid(_)) && writes.is_empty());
 }
 
@@ -483,13 +486,13 @@ fn a_damaged_content_is_not_handed_out() {
     }
 }
 
-fn every_request(id: &str) -> Vec<Request> {
+fn every_request(id: &str) -> Vec<StateRequest> {
     vec![
-        Request::Get { version: None },
-        Request::Put { lock_id: Some(id.to_owned()), content: state("a", 90, "stale") },
-        Request::Delete { lock_id: Some(id.to_owned()) },
-        Request::Lock { info: info("stale") },
-        Request::Lock { info: info(id) },
-        Request::Unlock { info: info(id) },
+        StateRequest::Get { version: None },
+        StateRequest::Put { lock_id: Some(id.to_owned()), content: state("a", 90, "stale") },
+        StateRequest::Delete { lock_id: Some(id.to_owned()) },
+        StateRequest::Lock { info: info("stale") },
+        StateRequest::Lock { info: info(id) },
+        StateRequest::Unlock { info: info(id) },
     ]
 }

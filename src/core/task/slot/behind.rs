@@ -4,10 +4,10 @@ use chrono::{DateTime, Local, TimeDelta};
 
 use super::Slot;
 use crate::task::sync::{Behind, Timestamp, WARN_BEHIND, Warning};
-use crate::task::{Obstacle, Output};
+use crate::task::{Obstacle, TaskOutput};
 
-/// Updates [`Slot::behind`] and the time of the next review. Returns what people must be told.
-pub(in crate::task) fn review(slot: &mut Slot, now: DateTime<Local>) -> Option<Output> {
+/// Updates [`Slot::behind`] and the time of the next scheduling pass. Returns what people must be told.
+pub(in crate::task) fn update(slot: &mut Slot, now: DateTime<Local>) -> Option<TaskOutput> {
     if let Some(since) = slot.history.saved().sync.behind_since()
         && let Some(reason) = slot.reason()
     {
@@ -18,18 +18,18 @@ pub(in crate::task) fn review(slot: &mut Slot, now: DateTime<Local>) -> Option<O
 }
 
 /// Shows the task as in sync. Returns the notice for people who were warned about it.
-fn show_in_sync(slot: &mut Slot, now: DateTime<Local>) -> Option<Output> {
+fn show_in_sync(slot: &mut Slot, now: DateTime<Local>) -> Option<TaskOutput> {
     slot.behind = None;
-    slot.review_at = match &slot.schedule.cron {
+    slot.next_pass_at = match &slot.schedule.cron {
         Some(cron) if slot.misses_ticks() => cron.next_after(&now),
         _ => None,
     };
     slot.history.sync_mut().counts_from = None;
-    slot.history.sync_mut().warning.take().map(|_| Output::InSync(slot.name().clone()))
+    slot.history.sync_mut().warning.take().map(|_| TaskOutput::InSync(slot.name().clone()))
 }
 
 /// Shows the task as behind. Returns a warning when it becomes overdue, and for each new reason that needs a person.
-fn show_behind(slot: &mut Slot, since: Timestamp, reason: Obstacle, now: DateTime<Local>) -> Option<Output> {
+fn show_behind(slot: &mut Slot, since: Timestamp, reason: Obstacle, now: DateTime<Local>) -> Option<TaskOutput> {
     let patience = TimeDelta::from_std(slot.definition.spec.run.warn_behind.unwrap_or(WARN_BEHIND)).ok();
     let sync = slot.history.sync_mut();
     sync.counts_from =
@@ -46,8 +46,8 @@ fn show_behind(slot: &mut Slot, since: Timestamp, reason: Obstacle, now: DateTim
         sync.warning = Some(warning);
     }
     behind.warning.clone_from(&sync.warning);
-    let told = warns.then(|| Output::Behind(slot.name().clone(), behind.clone()));
+    let told = warns.then(|| TaskOutput::Behind(slot.name().clone(), behind.clone()));
     slot.behind = Some(behind);
-    slot.review_at = overdue_at.filter(|at| *at > now);
+    slot.next_pass_at = overdue_at.filter(|at| *at > now);
     told
 }

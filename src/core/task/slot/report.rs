@@ -1,10 +1,10 @@
 //! Explains a task to people: its report, what it waits for, and which command would help. Nothing here changes it.
 
-use super::{BufferState, Run, Slot, Step};
+use super::{BufferState, Run, RunPhase, Slot};
 use crate::definition::retry_later;
 use crate::definition::spec::Work;
 use crate::hold::Hold;
-use crate::task::obstacle::{Wait, Waiver};
+use crate::task::obstacle::{WaitKind, Waiver};
 use crate::task::report::{ActiveRun, Activity, RunResult, Status, TaskReport};
 use crate::task::{Obstacle, ObstacleKind, RunKind};
 
@@ -80,8 +80,8 @@ impl Slot {
                 if why.is_permanent() { NoExecutor } else { Queued }.by_itself(why.to_string())
             }
             (Some(run), _) if !run.kind.is_shown() => Running.by_itself("an inspection of the task is running"),
-            (Some(Run { step: Step::Started, .. }), _) => Running.by_itself("the task is running"),
-            (Some(Run { step: Step::Pausing(until), .. }), _) => {
+            (Some(Run { step: RunPhase::Started, .. }), _) => Running.by_itself("the task is running"),
+            (Some(Run { step: RunPhase::Pausing(until), .. }), _) => {
                 Retry.until(until.wall, "an attempt has failed, and a retry follows")
             }
             (None, Some(BufferState::Buffering { ends, .. })) => {
@@ -141,7 +141,7 @@ impl Slot {
         match kind {
             ObstacleKind::Disabled | ObstacleKind::Paused | ObstacleKind::NoInputs => true,
             // No run is needed, so what would delay one is not the reason.
-            _ if self.history.saved().sync.differs_since.is_none() => kind.wait() == Wait::Behind,
+            _ if self.history.saved().sync.differs_since.is_none() => kind.wait() == WaitKind::Behind,
             // The instances may be back before the next run is due, and a plan may have the loss already.
             ObstacleKind::Guard => is_idle && !self.has_plan() || self.due().is_some(),
             // Its end alone starts nothing.

@@ -7,7 +7,7 @@ use chrono::{DateTime, Local};
 use quorate_proto::{Epoch, MemberId};
 
 use super::Moment;
-use crate::task::applied::Basis;
+use crate::task::applied::AttemptBasis;
 use crate::task::input_changes::InputChanges;
 use crate::task::output::Trigger;
 use crate::task::report::{RunEvent, RunResult};
@@ -25,22 +25,22 @@ pub(in crate::task) struct Run {
     pub(in crate::task) kind: RunKind,
     pub(in crate::task) epoch: Epoch,
     pub(in crate::task) began: DateTime<Local>,
-    pub(in crate::task) attempt: Attempt,
+    pub(in crate::task) attempt: CurrentAttempt,
     /// Why each of its attempts has failed.
     pub(in crate::task) errors: Vec<String>,
-    pub(in crate::task) request: RunRequest,
+    pub(in crate::task) request: RunTickets,
     /// Inputs that have changed since the run before; `None`: unknown.
     pub(in crate::task) changed: Option<Arc<InputChanges>>,
     /// The resources that its attempts have changed; `None`: unknown.
     pub(in crate::task) resources: Option<ResourceChanges>,
     /// The caller that cancelled it.
     pub(in crate::task) cancelled: Option<String>,
-    pub(in crate::task) approval: Approval,
+    pub(in crate::task) approval: ApprovalUse,
     /// What it was for is gone, so no attempt follows the present one.
     pub(in crate::task) replaced: Option<Replaced>,
     /// It has left a mark on its task. Another attempt would not know what this one has made.
     pub(in crate::task) is_marked: bool,
-    pub(in crate::task) step: Step,
+    pub(in crate::task) step: RunPhase,
 }
 
 /// What a reload has replaced during a run.
@@ -54,7 +54,7 @@ pub(in crate::task) enum Replaced {
 
 /// What a run has done with an approved plan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::task) enum Approval {
+pub(in crate::task) enum ApprovalUse {
     Unused,
     /// The present attempt has used it up.
     Used,
@@ -66,11 +66,11 @@ pub(in crate::task) enum Approval {
 
 /// The newest attempt of a run.
 #[derive(Debug, Default)]
-pub(in crate::task) struct Attempt {
+pub(in crate::task) struct CurrentAttempt {
     /// The first attempt has the number 0.
     pub(in crate::task) number: u32,
     /// Its inputs.
-    pub(in crate::task) basis: Basis,
+    pub(in crate::task) basis: AttemptBasis,
     /// When its process ended, while this is being stored on a majority.
     pub(in crate::task) ended: Option<DateTime<Local>>,
     pub(in crate::task) executor: Option<MemberId>,
@@ -82,7 +82,7 @@ pub(in crate::task) struct Attempt {
 
 /// The requests for a run. It is empty if there are none.
 #[derive(Debug, Default)]
-pub(in crate::task) struct RunRequest {
+pub(in crate::task) struct RunTickets {
     /// The requests that wait for its end.
     pub(in crate::task) tickets: Vec<u64>,
     /// The caller that requested it.
@@ -98,16 +98,16 @@ impl Run {
             kind: RunKind::of(trigger),
             epoch,
             began,
-            attempt: Attempt::default(),
+            attempt: CurrentAttempt::default(),
             errors: Vec::new(),
-            approval: Approval::Unused,
-            request: RunRequest::default(),
+            approval: ApprovalUse::Unused,
+            request: RunTickets::default(),
             changed: None,
             resources: None,
             cancelled: None,
             replaced: None,
             is_marked: false,
-            step: Step::Started,
+            step: RunPhase::Started,
         }
     }
 
@@ -130,7 +130,7 @@ impl Run {
 }
 
 #[derive(Debug, Clone, Copy)]
-pub(in crate::task) enum Step {
+pub(in crate::task) enum RunPhase {
     /// A process is under way.
     Started,
     /// Pauses until then.

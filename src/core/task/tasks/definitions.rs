@@ -5,16 +5,16 @@ use std::collections::BTreeSet;
 use crate::definition::spec::Condition;
 use crate::definition::{Cron, TaskSpec};
 use crate::rules::{Rule, Rules};
-use crate::task::comparison::Comparison;
+use crate::task::comparison::SyncCheck;
 use crate::task::holds::Holds;
 use crate::task::outbox::Outbox;
 use crate::task::report::RunResult;
 use crate::task::scheduler::Scheduler;
-use crate::task::slot::{Moment, Replaced, Slot, Stage};
+use crate::task::slot::{Moment, Replaced, Slot, TaskLifecycle};
 use crate::task::slots::{SlotId, Slots};
 use crate::task::sources::Sources;
 use crate::task::timers::Timers;
-use crate::task::{Level, Outcome, Output, RevisionKey, TaskError, TaskName, Trigger};
+use crate::task::{Level, Outcome, RevisionKey, TaskError, TaskName, TaskOutput, Trigger};
 
 /// Changes which tasks there are and what they are. Every other part forgets a removed task here.
 pub(crate) struct DefinitionHandler<'a> {
@@ -62,7 +62,7 @@ impl DefinitionHandler<'_> {
         slot.history.attempts_mut().includes_manual_edit = slot.definition.spec.module().is_some();
         drop_pending(slot, at);
         self.outbox.log(Level::Info, slot.name(), None, if enabled { "enabled" } else { "disabled" }.to_owned());
-        self.slots.request_review();
+        self.slots.request_pass();
         Ok(())
     }
 
@@ -70,7 +70,7 @@ impl DefinitionHandler<'_> {
     pub(crate) fn set_revision(&mut self, task: &str, key: RevisionKey) {
         if let Some(id) = self.slots.named_if(task, |slot| slot.definition.revision != Some(key)) {
             self.slots[id].definition.revision = Some(key);
-            self.slots.request_review();
+            self.slots.request_pass();
         }
     }
 
@@ -109,7 +109,7 @@ impl DefinitionHandler<'_> {
                 slot.add_trigger(Trigger::Reload, None, at);
             }
         }
-        self.slots.request_review();
+        self.slots.request_pass();
     }
 
     /// The slot in which this definition can be tried. An unknown task becomes provisional, until [`Self::confirm`] or
@@ -117,7 +117,7 @@ impl DefinitionHandler<'_> {
     pub(super) fn slot_for_trial(&mut self, spec: &TaskSpec) -> SlotId {
         self.slots.existing(&spec.name).unwrap_or_else(|_| {
             let id = self.define(spec.clone());
-            self.slots[id].definition.stage = Stage::Provisional;
+            self.slots[id].definition.stage = TaskLifecycle::Provisional;
             id
         })
     }
@@ -126,13 +126,13 @@ impl DefinitionHandler<'_> {
     pub(crate) fn confirm(&mut self, task: &str) {
         let Some(id) = self.slots.named_if(task, |slot| !slot.definition.is_removed()) else { return };
         let mut slot = self.slots.remove(id);
-        slot.definition.stage = Stage::Created;
+        slot.definition.stage = TaskLifecycle::Created;
         self.sources.order.undefine();
         if !self.rules.keep(Rule::FirstRunSeesChanges) {
             slot.pending = None;
         }
         self.slots.push(slot);
-        self.slots.request_review();
+        self.slots.request_pass();
     }
 
     /// Removes all provisional tasks.
@@ -146,10 +146,10 @@ impl DefinitionHandler<'_> {
     /// Handles the ticks up to now before a definition changes, because they belong to the old schedule.
     fn catch_up(&mut self, at: Moment) {
         if self.rules.keep(Rule::ScheduleFromNow) {
-            let comparison = Comparison { sources: self.sources, rules: self.rules };
+            let comparison = SyncCheck { sources: self.sources, rules: self.rules };
             self.timers.advance(self.slots, comparison, self.scheduler, self.outbox, at);
         }
-        self.slots.request_review();
+        self.slots.request_pass();
     }
 
     /// Defines these tasks in this order, and removes all others except provisional ones.
@@ -172,7 +172,7 @@ impl DefinitionHandler<'_> {
                 continue;
             }
             let slot = self.slots.remove(id);
-            if slot.definition.stage == Stage::Provisional {
+            if slot.definition.stage == TaskLifecycle::Provisional {
                 self.slots.push(slot);
             } else {
                 self.retire(slot);
@@ -209,7 +209,7 @@ impl DefinitionHandler<'_> {
         }
         slot.set_spec(spec);
         slot.schedule.set(cron);
-        slot.definition.stage = Stage::Created;
+        slot.definition.stage = TaskLifecycle::Created;
         self.slots.push(slot)
     }
 
@@ -229,12 +229,13 @@ impl DefinitionHandler<'_> {
         slot.requests.refuse("the task is gone");
         if let Some(trial) = slot.trial.take() {
             let outcome = Outcome::Interrupted("the task is gone".to_owned());
-            self.outbox.push(Output::Tried { run: trial.id, outcome });
+            self.outbox.push(TaskOutput::Tried { run: trial.id, outcome });
         }
         self.outbox.report_served(&mut slot);
         if slot.is_started() {
             slot.end_lease();
-            slot.definition.stage = if slot.definition.is_hidden() { Stage::Discarded } else { Stage::Removed };
+            slot.definition.stage =
+                if slot.definition.is_hidden() { TaskLifecycle::Discarded } else { TaskLifecycle::Removed };
             self.slots.push(slot);
         } else {
             self.slots.keep_remains(slot.name().clone(), slot.history);

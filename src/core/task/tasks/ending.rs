@@ -12,8 +12,8 @@ use crate::task::drift::DriftState;
 use crate::task::outbox::Outbox;
 use crate::task::report::RunResult;
 use crate::task::scheduler::Scheduler;
-use crate::task::slot::{Approval, Moment, Replaced, Run, Slot, Step};
-use crate::task::{Level, Outcome, Output, RunId, RunKind, Trigger};
+use crate::task::slot::{ApprovalUse, Moment, Replaced, Run, RunPhase, Slot};
+use crate::task::{Level, Outcome, RunId, RunKind, TaskOutput, Trigger};
 
 /// The minimum time from the start of an interrupted attempt to its repeat, so that a lasting cause makes no busy loop.
 const INTERRUPTED_PAUSE: Duration = Duration::from_secs(1);
@@ -100,7 +100,7 @@ impl Ending<'_> {
     /// Ends a run whose plan waits. If the apply of the approved plan has failed before, the run is a failure nevertheless.
     fn planned(&mut self, text: String) {
         if let Some(run) = &mut self.slot.run
-            && let Approval::Failed { exit_code } = run.approval
+            && let ApprovalUse::Failed { exit_code } = run.approval
         {
             run.attempt.exit_code = exit_code;
             self.log(Level::Info, text);
@@ -170,13 +170,13 @@ impl Ending<'_> {
         let Some(run) = &mut slot.run else { return };
         run.errors.push(cause.to_owned());
         slot.history.attempts_mut().add_partial(run.began, run.attempt.basis.answers.clone());
-        if run.approval == Approval::Used {
-            run.approval = Approval::Failed { exit_code: run.attempt.exit_code };
+        if run.approval == ApprovalUse::Used {
+            run.approval = ApprovalUse::Failed { exit_code: run.attempt.exit_code };
         }
         let may_go_on = self.scheduler.lease == Some(run.epoch) && is_wanted && run.replaced.is_none();
         if may_go_on && !self.is_held && !run.is_marked && run.attempt.number < retry.retries {
             let wait = self.scheduler.back_off(retry, run.attempt.number);
-            run.step = Step::Pausing(at.plus(wait));
+            run.step = RunPhase::Pausing(at.plus(wait));
             run.attempt.number += 1;
             let text = format!("run failed, tries again in {:.1} s: {cause}", wait.as_secs_f64());
             self.log(Level::Warn, text);
@@ -232,7 +232,7 @@ impl Ending<'_> {
             _ if kind == Some(RunKind::Terraform) => {
                 let event = slot.run.take().map(|run| run.event(result, error, at.wall));
                 if let Some(event) = event {
-                    self.outbox.push(Output::TerraformEnded(slot.name().clone(), event));
+                    self.outbox.push(TaskOutput::TerraformEnded(slot.name().clone(), event));
                 }
             }
             Outcome::Unchanged => slot.run = None,
@@ -247,7 +247,7 @@ impl Ending<'_> {
             }
             _ => slot.run = None,
         }
-        self.outbox.push(Output::Tried { run: self.run, outcome });
+        self.outbox.push(TaskOutput::Tried { run: self.run, outcome });
     }
 
     fn log(&mut self, level: Level, text: String) {

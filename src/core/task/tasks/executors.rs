@@ -18,14 +18,14 @@ impl ExecutorHandler<'_> {
     /// Sets the other members that execute runs.
     pub(crate) fn set_members(&mut self, here: BTreeMap<MemberId, Executor>) {
         if self.assigner.as_mut().is_some_and(|assigner| assigner.handle_members(here)) {
-            self.slots.request_review();
+            self.slots.request_pass();
         }
     }
 
     /// Sets the tasks for which each of these members is ineligible. Their runs go to other members where possible.
     pub(crate) fn set_unfit(&mut self, unfit: BTreeMap<MemberId, BTreeSet<TaskName>>) {
         if self.assigner.as_mut().is_some_and(|assigner| assigner.set_unfit(unfit)) {
-            self.slots.request_review();
+            self.slots.request_pass();
         }
     }
 
@@ -33,13 +33,13 @@ impl ExecutorHandler<'_> {
     pub(crate) fn handle_refusal(&mut self, task: &str, member: &MemberId, why: String, at: Moment) {
         let Some(assigner) = &mut self.assigner else { return };
         assigner.refused(task, member, why, at.mono);
-        self.slots.request_review();
+        self.slots.request_pass();
     }
 
     /// Sets whether a member is drained. A drained member finishes its runs and gets no new ones.
     pub(crate) fn drain(&mut self, member: &MemberId, drained: bool) {
         let Some(assigner) = &mut self.assigner else { return };
         assigner.drain(member, drained);
-        self.slots.request_review();
+        self.slots.request_pass();
     }
 }

@@ -24,7 +24,7 @@ impl HistoryHandler<'_> {
     pub(crate) fn note_state_edited(&mut self, task: &str) {
         if let Some(history) = self.slots.history_mut(task) {
             history.note_state_edited();
-            self.slots.request_review();
+            self.slots.request_pass();
         }
     }
 
@@ -61,7 +61,7 @@ impl HistoryHandler<'_> {
     ) -> bool {
         let was_stale = self.slots.get_mut(task).is_some_and(|slot| slot.handle_late_exit(run, exited, at));
         if was_stale {
-            self.slots.request_review();
+            self.slots.request_pass();
         }
         was_stale
     }

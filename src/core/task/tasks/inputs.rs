@@ -7,7 +7,7 @@ use std::time::Duration;
 use crate::cluster::Feature;
 use crate::definition::spec::{Buffer, Condition};
 use crate::definition::{Data, Fault, Query, TaskSpec};
-use crate::rollout::Changed;
+use crate::rollout::ChangedInputs;
 use crate::task::scheduler::Scheduler;
 use crate::task::slot::{Moment, Slot};
 use crate::task::slots::{SlotId, Slots};
@@ -28,7 +28,7 @@ pub(crate) struct InputHandler<'a> {
 
 /// Where the change of a chain's inputs comes from.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Origin {
+pub(super) enum ChangeOrigin {
     /// A new answer. Buffer periods apply.
     Source,
     /// Another task passes it on, so it has waited already.
@@ -54,7 +54,7 @@ impl InputHandler<'_> {
                 self.note_change(id, watches.then_some(Trigger::Members), at);
             }
         }
-        self.slots.request_review();
+        self.slots.request_pass();
     }
 
     /// Handles a complete new answer. If it differs from the one before, the tasks run whose condition it concerns.
@@ -77,8 +77,8 @@ impl InputHandler<'_> {
                 self.note_change(id, trigger_for_change(&spec.condition, query, before, data), at);
             }
         }
-        self.choose_for_chains(Origin::Source, at);
-        self.slots.request_review();
+        self.choose_for_chains(ChangeOrigin::Source, at);
+        self.slots.request_pass();
     }
 
     /// Sets the queries that fail at the moment, and why, for people. Their last answers stay valid.
@@ -86,7 +86,7 @@ impl InputHandler<'_> {
         for query in self.sources.set_faults(faults) {
             self.touch_users(&query);
         }
-        self.slots.request_review();
+        self.slots.request_pass();
     }
 
     /// Forgets all answers. Their watches have ended, so the answers would become outdated without notice.
@@ -96,7 +96,7 @@ impl InputHandler<'_> {
     }
 
     /// Chooses the inputs of the tasks in chains, and triggers them. Returns the slots that it has touched.
-    pub(super) fn choose_for_chains(&mut self, origin: Origin, at: Moment) -> Vec<SlotId> {
+    pub(super) fn choose_for_chains(&mut self, origin: ChangeOrigin, at: Moment) -> Vec<SlotId> {
         if !self.scheduler.leads() || !self.scheduler.version.allows(Feature::Rollout) {
             return Vec::new();
         }
@@ -112,7 +112,7 @@ impl InputHandler<'_> {
         touched
     }
 
-    /// Has the tasks with this query reviewed, and the inputs of their chains chosen again. Returns those tasks.
+    /// Touches the tasks with this query, and has the inputs of their chains chosen again. Returns those tasks.
     fn touch_users(&mut self, query: &Query) -> Vec<SlotId> {
         let users = self.slots.users(query);
         for &id in &users {
@@ -162,21 +162,21 @@ impl InputHandler<'_> {
 }
 
 /// Triggers a task for which its chain has chosen other inputs, or whose earlier task has succeeded.
-fn trigger_in_chain(slot: &mut Slot, changed: &Changed, origin: Origin, at: Moment) {
+fn trigger_in_chain(slot: &mut Slot, changed: &ChangedInputs, origin: ChangeOrigin, at: Moment) {
     if !slot.definition.enabled || slot.definition.is_removed() {
         return;
     }
     let is_scheduled = matches!(slot.definition.spec.condition, Condition::Schedule { .. });
     // A change that was held back stays as old as it is.
     if changed.has_other_instances
-        && origin == Origin::Chain
+        && origin == ChangeOrigin::Chain
         && !is_scheduled
         && let Some(since) = slot.history.saved().sync.obstructed
     {
         slot.history.sync_mut().differs_since.get_or_insert(since);
     }
     let spec = &slot.definition.spec;
-    let buffer = if origin == Origin::Source { spec.buffer } else { None };
+    let buffer = if origin == ChangeOrigin::Source { spec.buffer } else { None };
     if changed.is_due {
         slot.add_trigger(Trigger::After, None, at);
     } else if spec.condition.queries().iter().any(|query| changed.queries.contains(query)) {

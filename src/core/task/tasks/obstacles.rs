@@ -17,7 +17,7 @@ impl ObstacleHandler<'_> {
     /// Sets the stored holds and marks of a task. A released task keeps its triggers, and runs again if its last run had failed.
     pub(crate) fn set_holds(&mut self, task: &str, holds: &[Hold], at: Moment) {
         let is_released = self.holds.set(task, holds);
-        self.slots.request_review();
+        self.slots.request_pass();
         let Some(id) = self.slots.named(task) else { return };
         let slot = &mut self.slots[id];
         if let Some(run) = &mut slot.run {

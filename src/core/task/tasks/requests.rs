@@ -8,7 +8,7 @@ use crate::task::manual::ManualRun;
 use crate::task::outbox::Outbox;
 use crate::task::report::{Activity, RunEvent, RunResult};
 use crate::task::scheduler::Scheduler;
-use crate::task::slot::{Moment, Replaced, Slot, Step, Trial};
+use crate::task::slot::{Moment, PendingTrial, Replaced, RunPhase, Slot};
 use crate::task::slots::{SlotId, Slots};
 use crate::task::sources::Sources;
 use crate::task::{Accepted, ObstacleKind, Outcome, RunId, RunKind, TaskName, Trigger, gate, guards};
@@ -44,7 +44,7 @@ pub(crate) struct RequestHandler<'a> {
 
 impl RequestHandler<'_> {
     /// Runs a task at once. If it has a process, it runs once more afterwards. Between two attempts, the next attempt
-    /// begins now. Returns a ticket: [`Output::Served`](crate::task::Output::Served) says how the run ended. The ticket
+    /// begins now. Returns a ticket: [`Output::Served`](crate::task::TaskOutput::Served) says how the run ended. The ticket
     /// is forgotten when the lease ends. `by`: who requests the run, for people and for its event. During a hand-over
     /// the run does not start, so the caller must store the request for the next leader.
     pub(crate) fn trigger(&mut self, task: &str, by: Option<String>, at: Moment) -> Result<u64, TaskError> {
@@ -100,7 +100,7 @@ impl RequestHandler<'_> {
         if slot.run.is_none() || slot.is_started() {
             slot.add_trigger(Trigger::Request, None, at);
         }
-        self.slots.request_review();
+        self.slots.request_pass();
         Ok(*self.last_ticket)
     }
 
@@ -127,19 +127,19 @@ impl RequestHandler<'_> {
         {
             pending.trigger = Trigger::Request;
         }
-        self.slots.request_review();
+        self.slots.request_pass();
     }
 
     /// Sets whether the next run of a task finds an approved plan.
     pub(crate) fn set_approved(&mut self, task: &str, is_approved: bool) {
         if let Some(id) = self.slots.named_if(task, |slot| slot.is_approved != is_approved) {
             self.slots[id].is_approved = is_approved;
-            self.slots.request_review();
+            self.slots.request_pass();
         }
     }
 
     /// Gives the requests of the run that has just failed one more run, with the same waivers. Call it before
-    /// the next review, which would answer them.
+    /// the next scheduling pass, which would answer them.
     pub(crate) fn reopen_requests(&mut self, task: &str, at: Moment) {
         let Some(id) = self.slots.named_if(task, |slot| slot.definition.may_run()) else { return };
         let slot = &mut self.slots[id];
@@ -155,7 +155,7 @@ impl RequestHandler<'_> {
     pub(crate) fn end_retries(&mut self, task: &str, at: Moment) {
         let Some(id) = self.slots.named_if(task, |slot| slot.own_run().is_some() && !slot.is_started()) else { return };
         ending::end_retries(&mut self.slots[id], self.outbox, at);
-        self.slots.request_review();
+        self.slots.request_pass();
     }
 
     /// Checks that a trial run of this task can be queued: this agent leads, and the task has no other run.
@@ -195,9 +195,10 @@ impl RequestHandler<'_> {
         let slot = &mut self.slots[id];
         // The trial run goes first. It may have an executor, so it needs its targets.
         slot.unplaced = None;
-        slot.trial = Some(Trial { id: run, kind, trigger, manual, spec: spec.into(), by, since: at.mono, forced });
+        slot.trial =
+            Some(PendingTrial { id: run, kind, trigger, manual, spec: spec.into(), by, since: at.mono, forced });
         self.slots.reindex(id);
-        self.slots.request_review();
+        self.slots.request_pass();
         run
     }
 
@@ -212,7 +213,7 @@ impl RequestHandler<'_> {
         let run = slot.trial.as_ref()?.id;
         self.outbox.drop_trial(slot, Outcome::Cancelled(by.to_owned()));
         // It may have been at the head of a target's queue.
-        self.slots.request_review();
+        self.slots.request_pass();
         Some((run, false))
     }
 
@@ -234,7 +235,7 @@ impl RequestHandler<'_> {
         let by = run.cancelled.get_or_insert_with(|| by.to_owned()).clone();
         let cancelling = Cancelling {
             event: run.event(RunResult::Cancelled, Some(by.clone()), at.wall),
-            started: matches!(run.step, Step::Started),
+            started: matches!(run.step, RunPhase::Started),
             queued: pending,
             promised: !slot.requests.tickets.is_empty(),
             before,
@@ -244,7 +245,7 @@ impl RequestHandler<'_> {
         if !cancelling.started {
             ending::cut_short(slot, RunResult::Cancelled, &by, self.outbox, at);
         }
-        self.slots.request_review();
+        self.slots.request_pass();
         Ok(cancelling)
     }
 

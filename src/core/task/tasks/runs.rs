@@ -7,7 +7,7 @@ use crate::definition::Fingerprint;
 use crate::revision::RevisionId;
 use crate::rollout::{Order, Outputs, Targets};
 use crate::task::resource_changes::ResourceChanges;
-use crate::task::slot::Approval;
+use crate::task::slot::ApprovalUse;
 use crate::task::slots::Slots;
 use crate::task::{Moment, RunId, TaskName};
 
@@ -23,7 +23,7 @@ impl RunHandler<'_> {
     /// Notes that the attempt entered the journal, which starts the `min_interval` of its targets.
     pub(crate) fn note_begun(&mut self, at: Moment) {
         if self.targets.note_begun(self.id, at.mono) {
-            self.slots.request_review();
+            self.slots.request_pass();
         }
     }
 
@@ -50,7 +50,7 @@ impl RunHandler<'_> {
     /// Notes that the attempt consumed an approved plan.
     pub(crate) fn use_approval(&mut self) {
         if let Some(run) = self.slots.run_mut(self.id) {
-            run.approval = Approval::Used;
+            run.approval = ApprovalUse::Used;
         }
     }
 

@@ -13,18 +13,18 @@ use quorate_proto::{Epoch, MemberId};
 use crate::definition::Fingerprint;
 use crate::definition::spec::Executor;
 use crate::rollout::{Effect, Order, Targets};
-use crate::task::applied::Basis;
+use crate::task::applied::AttemptBasis;
 use crate::task::outbox::Outbox;
 use crate::task::report::RunEvent;
 use crate::task::scheduler::Scheduler;
-use crate::task::slot::{Attempt, BufferState, Moment, PendingTrigger, Run, RunRequest, RunWait, Slot};
+use crate::task::slot::{BufferState, CurrentAttempt, Moment, PendingTrigger, Run, RunTickets, RunWait, Slot};
 use crate::task::slots::Slots;
 use crate::task::sources::Sources;
-use crate::task::{Accepted, Level, Output, RunId, SavedHistory, TaskName, Trigger};
+use crate::task::{Accepted, Level, RunId, SavedHistory, TaskName, TaskOutput, Trigger};
 
 /// A run that a former leader started and whose end nobody saw.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Unfinished {
+pub struct FormerRunWait {
     /// Name of the task.
     pub task: TaskName,
     /// It may live until this moment of `Now::mono` (W in docs/protocol.md, "Runs and fencing").
@@ -112,8 +112,8 @@ impl TakeOverHandler<'_> {
     // With the lease.
 
     /// Makes tasks wait for their unfinished runs, and triggers those that a new leader must run.
-    pub(super) fn begin(&mut self, unfinished: Vec<Unfinished>, at: Moment) {
-        for Unfinished { task, until, text } in unfinished {
+    pub(super) fn begin(&mut self, unfinished: Vec<FormerRunWait>, at: Moment) {
+        for FormerRunWait { task, until, text } in unfinished {
             let Some(slot) = self.slots.get_mut(&task) else {
                 self.outbox.log(Level::Warn, &task, None, "has an unfinished run but is not configured".to_owned());
                 continue;
@@ -127,7 +127,7 @@ impl TakeOverHandler<'_> {
                 trigger_first_run(slot, self.outbox, at);
             }
         }
-        self.slots.request_review();
+        self.slots.request_pass();
     }
 
     // The runs of former leaders.
@@ -141,13 +141,13 @@ impl TakeOverHandler<'_> {
         let own = slot.requests.tickets.extract_if(.., |it| tickets.contains(it)).collect();
         let is_promised = slot.definition.enabled && !slot.requests.tickets.is_empty();
         let asked_by = if is_promised { slot.requests.asked_by.clone() } else { slot.requests.asked_by.take() };
-        let basis = Basis {
+        let basis = AttemptBasis {
             instances: instances.or_else(|| slot.history.saved().last_success.instances.clone()),
-            ..Basis::default()
+            ..AttemptBasis::default()
         };
         slot.run = Some(Run {
-            attempt: Attempt { number: attempt, basis, ..Attempt::default() },
-            request: RunRequest { tickets: own, asked_by },
+            attempt: CurrentAttempt { number: attempt, basis, ..CurrentAttempt::default() },
+            request: RunTickets { tickets: own, asked_by },
             ..Run::new(run, trigger, epoch, began)
         });
         if trigger != Trigger::DriftCheck {
@@ -168,7 +168,7 @@ impl TakeOverHandler<'_> {
             assigner.assign(&task, run, executor);
         }
         self.slots.reindex(id);
-        self.slots.request_review();
+        self.slots.request_pass();
         true
     }
 
@@ -177,20 +177,20 @@ impl TakeOverHandler<'_> {
         if let Some(id) = self.slots.named_if(task, |slot| slot.run.is_none()) {
             self.slots[id].former_run = Some(RunWait::new(until, format!("waiting for the run of {executor}"), at));
         }
-        self.slots.request_review();
+        self.slots.request_pass();
     }
 
     /// Ends the wait of a task for a former leader's run, which is known to be over.
     pub(crate) fn end_wait_for_former_run(&mut self, task: &str) {
         if self.slots.named(task).and_then(|id| self.slots[id].former_run.take()).is_some() {
-            self.slots.request_review();
+            self.slots.request_pass();
         }
     }
 
     /// Frees the targets of a former leader's run that is certainly over. Its success counts for its chain.
     pub(crate) fn release_former_run(&mut self, task: &TaskName, run: RunId, has_succeeded: bool) {
         if self.scheduler.targets.release(run) || has_succeeded {
-            self.slots.request_review();
+            self.slots.request_pass();
         }
         if has_succeeded {
             self.sources.order.end(task, run, Effect::Applied);
@@ -201,9 +201,9 @@ impl TakeOverHandler<'_> {
     pub(crate) fn record_former_run(&mut self, task: &str, event: RunEvent) -> bool {
         let Ok(id) = self.slots.existing(task) else { return false };
         let slot = &mut self.slots[id];
-        let is_news = slot.history.record_once(event, Basis::default());
+        let is_news = slot.history.record_once(event, AttemptBasis::default());
         if is_news && slot.history.take_change() {
-            self.outbox.push(Output::Recorded(slot.name().clone()));
+            self.outbox.push(TaskOutput::Recorded(slot.name().clone()));
             self.outbox.changed();
         }
         is_news

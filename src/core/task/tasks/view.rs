@@ -16,7 +16,7 @@ use crate::task::gate::Gate;
 use crate::task::holds::Holds;
 use crate::task::report::ActiveRun;
 use crate::task::scheduler::Scheduler;
-use crate::task::slot::{Definition, Moment, Replaced, Run, Slot, Stage};
+use crate::task::slot::{Moment, Replaced, Run, Slot, TaskDefinition, TaskLifecycle};
 use crate::task::slots::Slots;
 use crate::task::sources::Sources;
 use crate::task::{
@@ -39,7 +39,7 @@ impl<'a> TasksView<'a> {
     /// [`Self::being_removed`] has the removed ones.
     pub(crate) fn specs(self) -> impl Iterator<Item = Arc<TaskSpec>> {
         let present = self.slots.iter().map(|slot| &slot.definition).filter(|definition| definition.exists());
-        present.map(|Definition { spec, enabled, .. }| {
+        present.map(|TaskDefinition { spec, enabled, .. }| {
             if spec.enabled == *enabled {
                 Arc::clone(spec)
             } else {
@@ -60,7 +60,7 @@ impl<'a> TasksView<'a> {
 
     /// Whether this name belongs to a task that is tried before its creation.
     pub(crate) fn is_provisional(self, task: &str) -> bool {
-        self.slots.named_if(task, |slot| slot.definition.stage == Stage::Provisional).is_some()
+        self.slots.named_if(task, |slot| slot.definition.stage == TaskLifecycle::Provisional).is_some()
     }
 
     /// The removed tasks whose process has not exited yet.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::access::{Role, ScopedRoles};
 use crate::definition::{Instance, PodEndpoints, Presence, Query, SourceId};
-use crate::rollout::wait::{self, Candidates, Facts, InstanceName, Location, Question, Status, WaitError};
+use crate::rollout::wait::{self, Candidates, Facts, InstanceLocation, InstanceName, Question, WaitError, WaitStatus};
 use crate::task::holds::Holds;
 use crate::task::slot::{Moment, Slot};
 use crate::task::slots::Slots;
@@ -20,7 +20,7 @@ pub(crate) struct WaitHandler<'a> {
 
 impl WaitHandler<'_> {
     /// Says how far the tasks have come that a caller waits for. It starts no run.
-    pub(crate) fn ask(&mut self, question: &Question, at: Moment) -> Result<Status, WaitError> {
+    pub(crate) fn ask(&mut self, question: &Question, at: Moment) -> Result<WaitStatus, WaitError> {
         let mut waits = std::mem::take(&mut self.sources.waits);
         let existing = self.slots.iter().filter(|slot| slot.definition.exists());
         let specs: Vec<_> = existing.map(|slot| &*slot.definition.spec).collect();
@@ -60,7 +60,7 @@ impl WaitHandler<'_> {
     }
 
     /// Says which of a caller's tasks have an instance.
-    pub(crate) fn locate(&self, name: &InstanceName, roles: &ScopedRoles) -> Result<Vec<Location>, WaitError> {
+    pub(crate) fn locate(&self, name: &InstanceName, roles: &ScopedRoles) -> Result<Vec<InstanceLocation>, WaitError> {
         let visible = self.slots.iter().filter(|it| it.definition.exists() && roles.allow_task(Role::Read, it.name()));
         let slots: Vec<_> = visible.collect();
         let name = self.sources.waits.resolve(name, &self.candidates(&slots));

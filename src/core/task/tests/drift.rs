@@ -75,7 +75,7 @@ fn a_trigger_replaces_a_waiting_drift_check_and_follows_a_running_one() {
     assert_eq!(world.started().trigger, Trigger::Request);
 
     // No further process may start. The drift check waits, and a trigger comes.
-    let settings = Settings { max_parallel: 1, ..Settings::default() };
+    let settings = SchedulerSettings { max_parallel: 1, ..SchedulerSettings::default() };
     let mut world = World::with(vec![looking(false), command("other")], settings);
     world.lead(1);
     for _ in 0..2 {

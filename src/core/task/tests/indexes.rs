@@ -43,7 +43,7 @@ fn apply(world: &mut World, (input, a, b): (u8, usize, usize), epoch: u64) {
     let (other, why, tasks) = (MemberId::new("a2").unwrap(), || "why".to_owned(), &mut world.tasks);
     let until = at.mono + Duration::from_secs(4);
     match input {
-        0 | 1 => tasks.handle_lease(Epoch(epoch), vec![Unfinished { task, until, text: why() }], at),
+        0 | 1 => tasks.handle_lease(Epoch(epoch), vec![FormerRunWait { task, until, text: why() }], at),
         2 if yes => tasks.handle_lease_lost(),
         2 => tasks.obstacles().begin_hand_over(),
         3 => tasks.inputs().handle_members(&[member(&(b % 3).to_string())], at),
@@ -95,7 +95,7 @@ proptest! {
         inputs in proptest::collection::vec((0..38_u8, 0..84_usize, 0..84_usize), 0..150),
         delegates in any::<bool>(),
     ) {
-        let [mut few, mut all] = [(); 2].map(|()| World::with(specs(), Settings { max_parallel: 2, ..Settings::default() }));
+        let [mut few, mut all] = [(); 2].map(|()| World::with(specs(), SchedulerSettings { max_parallel: 2, ..SchedulerSettings::default() }));
         if delegates {
             for world in [&mut few, &mut all] {
                 world.tasks.delegate_with(Assigner::new(MemberId::new("a1").unwrap(), executor()));

@@ -30,7 +30,7 @@ fn a_take_over_runs_every_enabled_task_once_in_order_and_at_once() {
 #[test]
 fn at_most_max_parallel_run_and_the_rest_follow_in_order() {
     let specs = ["a", "b", "c", "d"].map(command).to_vec();
-    let mut world = World::with(specs, Settings { max_parallel: 2, ..Settings::default() });
+    let mut world = World::with(specs, SchedulerSettings { max_parallel: 2, ..SchedulerSettings::default() });
     world.lead(1);
     let first = world.starts[0].clone();
     assert_eq!(world.take_starts(), ["a take-over 0", "b take-over 0"]);
@@ -46,7 +46,7 @@ fn at_most_max_parallel_run_and_the_rest_follow_in_order() {
 fn an_unfinished_run_holds_back_its_task_alone_until_its_time() {
     let mut world = World::new(vec![command("a"), command("b")]);
     let until = world.now.mono + Duration::from_secs(30);
-    let unfinished = |task: &str| Unfinished { task: task.into(), until, text: "run of cts-01".to_owned() };
+    let unfinished = |task: &str| FormerRunWait { task: task.into(), until, text: "run of cts-01".to_owned() };
     world.lead_after(2, vec![unfinished("a"), unfinished("gone")]);
     assert_eq!(world.take_starts(), ["b take-over 0"]);
     assert!(
@@ -63,7 +63,7 @@ fn an_unfinished_run_holds_back_its_task_alone_until_its_time() {
 fn a_result_that_arrives_ends_the_hold_early() {
     let mut world = World::new(vec![command("a")]);
     let until = world.now.mono + Duration::from_secs(30);
-    world.lead_after(2, vec![Unfinished { task: "a".into(), until, text: String::new() }]);
+    world.lead_after(2, vec![FormerRunWait { task: "a".into(), until, text: String::new() }]);
     world.tasks.take_over().end_wait_for_former_run("a");
     world.drain();
     assert_eq!(world.take_starts(), ["a take-over 0"]);
@@ -329,7 +329,7 @@ fn a_returning_leader_respects_flags_set_by_another_leader() {
 #[test]
 fn an_interrupted_run_skips_the_queue_and_a_failed_one_does_not() {
     let specs = ["a", "b", "c"].map(|name| without_retry(command(name))).to_vec();
-    let mut world = World::with(specs, Settings { max_parallel: 1, ..Settings::default() });
+    let mut world = World::with(specs, SchedulerSettings { max_parallel: 1, ..SchedulerSettings::default() });
     world.lead(1);
     let first = world.started();
     let cut_off = Outcome::Interrupted("its machine is gone".to_owned());

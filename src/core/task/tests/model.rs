@@ -60,7 +60,7 @@ struct Model {
 
 impl Model {
     fn new(max_parallel: usize) -> Self {
-        let mut world = World::with(specs(), Settings { max_parallel, ..Settings::default() });
+        let mut world = World::with(specs(), SchedulerSettings { max_parallel, ..SchedulerSettings::default() });
         world.members(&["0"]);
         Self {
             world,
@@ -81,7 +81,8 @@ impl Model {
                 (self.leads, self.stopping) = (true, false);
                 self.owed = self.enabled.clone();
                 let until = self.world.now.mono + Duration::from_secs(5);
-                let hold = |task: usize| Unfinished { task: TaskName::from(NAMES[task]), until, text: String::new() };
+                let hold =
+                    |task: usize| FormerRunWait { task: TaskName::from(NAMES[task]), until, text: String::new() };
                 self.world.lead_after(self.epoch, unfinished.map(hold).into_iter().collect());
             }
             Step::Lose => {
@@ -217,13 +218,13 @@ proptest! {
 #[test]
 fn another_seed_gives_other_run_ids() {
     let first_run = |seed| {
-        let mut tasks = Tasks::new(vec![command("a")], Settings::default(), seed);
+        let mut tasks = Tasks::new(vec![command("a")], SchedulerSettings::default(), seed);
         let wall = DateTime::UNIX_EPOCH.with_timezone(&Local);
         let at = Moment { mono: Duration::ZERO, wall };
         tasks.handle_lease(Epoch(1), Vec::new(), at);
         tasks.settle(at);
         std::iter::from_fn(|| tasks.poll_output()).find_map(|output| match output {
-            Output::Start(start) => Some(start.run),
+            TaskOutput::Start(start) => Some(start.run),
             _ => None,
         })
     };

@@ -127,7 +127,7 @@ fn pauses_are_capped() {
 #[test]
 fn a_paused_run_frees_its_slot_and_its_task_queues_again() {
     let specs = vec![command("a"), command("b")];
-    let mut world = World::with(specs, Settings { max_parallel: 1, ..Settings::default() });
+    let mut world = World::with(specs, SchedulerSettings { max_parallel: 1, ..SchedulerSettings::default() });
     world.lead(1);
     let a = world.started();
     world.fail(&a, "no");

@@ -1,6 +1,6 @@
 use serde_json::json;
 
-use super::Decision::{Copy, Fail, Hold, Read, Use, UseAfterReset};
+use super::SearchDecision::{Copy, Fail, Hold, Read, Use, UseAfterReset};
 use super::*;
 use crate::state::StateFile;
 
@@ -8,11 +8,15 @@ use crate::state::StateFile;
 fn a_run_believes_its_directory_only_if_the_cluster_agrees() {
     let [old, new, third] = ["old", "new", "third"].map(|path| consul("a", path));
     let record = used(&old);
-    let found = [(Place::Own, Found::Nothing), (Place::Directory, state("one", 5)), (Place::Recorded, state("one", 5))];
-    assert_eq!(next(&places(&record, &new, Some(&old)), &found), Copy(Place::Directory));
+    let found = [
+        (SearchPlace::Own, Found::Nothing),
+        (SearchPlace::Directory, state("one", 5)),
+        (SearchPlace::Recorded, state("one", 5)),
+    ];
+    assert_eq!(next(&places(&record, &new, Some(&old)), &found), Copy(SearchPlace::Directory));
     for last in [None, Some(&new), Some(&third)] {
         let moving = Places { recorded: Some(old.clone()), ..places(&record, &new, last) };
-        assert_eq!(next(&moving, &found), Copy(Place::Recorded));
+        assert_eq!(next(&moving, &found), Copy(SearchPlace::Recorded));
         assert_eq!(next(&places(&record, &old, last), &[]), if last.is_some() { UseAfterReset } else { Use });
     }
 }
@@ -22,26 +26,29 @@ fn a_state_is_copied_only_if_it_is_found_and_replaces_no_other() {
     let record = used(&consul("a", "old"));
     let moving = Places { recorded: Some(consul("a", "old")), ..places(&record, &consul("a", "new"), None) };
     for (own, recorded, expected) in [
-        (state("one", 4), state("one", 5), Copy(Place::Recorded)),
-        (state("two", 1), state("one", 5), Hold(Doubt::TwoStates)),
+        (state("one", 4), state("one", 5), Copy(SearchPlace::Recorded)),
+        (state("two", 1), state("one", 5), Hold(SearchDoubt::TwoStates)),
         (state("one", 5), Found::Nothing, Use),
-        (Found::Nothing, Found::Nothing, Hold(Doubt::InNeither)),
-        (Found::Nothing, Found::Unreadable, Fail(Failure::Unreadable(Place::Recorded))),
-        (Found::Unreadable, state("one", 5), Fail(Failure::Unreadable(Place::Own))),
+        (Found::Nothing, Found::Nothing, Hold(SearchDoubt::InNeither)),
+        (Found::Nothing, Found::Unreadable, Fail(Failure::Unreadable(SearchPlace::Recorded))),
+        (Found::Unreadable, state("one", 5), Fail(Failure::Unreadable(SearchPlace::Own))),
     ] {
-        assert_eq!(next(&moving, &[(Place::Own, own), (Place::Recorded, recorded)]), expected);
+        assert_eq!(next(&moving, &[(SearchPlace::Own, own), (SearchPlace::Recorded, recorded)]), expected);
     }
-    assert_eq!(next(&Places { recorded: None, ..moving }, &[(Place::Own, Found::Nothing)]), Hold(Doubt::OutOfReach));
+    assert_eq!(
+        next(&Places { recorded: None, ..moving }, &[(SearchPlace::Own, Found::Nothing)]),
+        Hold(SearchDoubt::OutOfReach)
+    );
 }
 
 #[test]
 fn another_address_must_show_each_version_that_was_written_through_another_one() {
     let [first, second] = ["a", "b"].map(|address| consul(address, "p"));
     let record = used(&first);
-    let with = |own| decide(&places(&record, &second, Some(&second)), &BTreeMap::from([(Place::Own, own)]));
-    assert_eq!(with(Found::Nothing).0, Hold(Doubt::Missing));
-    assert_eq!(with(state("two", 9)).0, Hold(Doubt::Outdated));
-    assert_eq!(with(state("one", 4)).0, Hold(Doubt::Outdated));
+    let with = |own| decide(&places(&record, &second, Some(&second)), &BTreeMap::from([(SearchPlace::Own, own)]));
+    assert_eq!(with(Found::Nothing).0, Hold(SearchDoubt::Missing));
+    assert_eq!(with(state("two", 9)).0, Hold(SearchDoubt::Outdated));
+    assert_eq!(with(state("one", 4)).0, Hold(SearchDoubt::Outdated));
     let (decision, mut record) = with(state("one", 5));
     assert_eq!(decision, Use);
     let both = |record: &Workspace| [&first, &second].map(|own| next(&places(record, own, None), &[]));
@@ -49,9 +56,13 @@ fn another_address_must_show_each_version_that_was_written_through_another_one()
     record.note_written(&second, version("one", 5));
     assert_eq!(both(&record), [Use, Use], "the apply has changed nothing");
     record.note_written(&second, version("one", 6));
-    assert_eq!(both(&record), [Read(Place::Own), Use]);
+    assert_eq!(both(&record), [Read(SearchPlace::Own), Use]);
     record.note_used(&consul("c", "p"));
-    assert_eq!(both(&record), [Read(Place::Own), Read(Place::Own)], "the state was copied to another server");
+    assert_eq!(
+        both(&record),
+        [Read(SearchPlace::Own), Read(SearchPlace::Own)],
+        "the state was copied to another server"
+    );
 }
 
 #[test]
@@ -59,8 +70,8 @@ fn resources_from_before_the_upgrade_need_a_state() {
     let own = consul("a", "p");
     let mut record = Workspace::unlocated();
     assert_eq!(next(&places(&record, &own, Some(&own)), &[]), Use);
-    assert_eq!(next(&places(&record, &own, None), &[(Place::Own, Found::Nothing)]), Hold(Doubt::Missing));
-    assert_eq!(next(&places(&record, &own, None), &[(Place::Own, state("any", 1))]), Use);
+    assert_eq!(next(&places(&record, &own, None), &[(SearchPlace::Own, Found::Nothing)]), Hold(SearchDoubt::Missing));
+    assert_eq!(next(&places(&record, &own, None), &[(SearchPlace::Own, state("any", 1))]), Use);
     record.forget_location();
     assert_eq!(next(&places(&record, &own, None), &[]), Use);
 }
@@ -71,13 +82,13 @@ fn an_older_or_unrelated_state_does_not_follow_one_that_was_moved_out() {
     let moved = Places { cluster: InCluster::MovedOut(version("l", 5)), ..places(&record, &consul("a", "p"), None) };
     for (own, is_used) in [(state("l", 4), false), (state("l", 5), true), (state("l", 6), true), (state("m", 6), false)]
     {
-        assert_eq!(next(&moved, &[(Place::Own, own)]), if is_used { Use } else { Fail(Failure::MovedAway) });
+        assert_eq!(next(&moved, &[(SearchPlace::Own, own)]), if is_used { Use } else { Fail(Failure::MovedAway) });
     }
 }
 
 #[test]
 fn a_left_over_state_is_copied_once() {
-    for place in [Place::Consul, Place::FormerPath] {
+    for place in [SearchPlace::Consul, SearchPlace::FormerPath] {
         let search = |record: &Workspace| {
             let places = Places { left_over: vec![place], ..places(record, &empty_http_block(None), None) };
             decide(&places, &BTreeMap::from([(place, state("one", 1))]))
@@ -91,13 +102,13 @@ fn a_left_over_state_is_copied_once() {
 fn no_plan_is_made_with_the_resources_of_another_task() {
     let own = empty_http_block(Some("shared"));
     let record = used(&own);
-    let found = [(Place::Own, state("one", 5))];
+    let found = [(SearchPlace::Own, state("one", 5))];
     let owner = Places { is_initialised: true, ..places(&record, &own, Some(&own)) };
     assert_eq!(next(&owner, &found), Use);
     for cluster in [InCluster::Never, InCluster::Current] {
         assert_eq!(
             next(&Places { task: "db", cluster, ..owner.clone() }, &found),
-            Hold(Doubt::SharedWith("web".to_owned()))
+            Hold(SearchDoubt::SharedWith("web".to_owned()))
         );
     }
     assert_eq!(next(&Places { task: "db", plans: false, ..owner }, &[]), Use);
@@ -108,16 +119,16 @@ fn another_url_in_the_environment_must_show_the_state() {
     let record = used(&empty_http_block(Some("old")));
     for own in [empty_http_block(Some("new")), empty_http_block(None)] {
         let places = Places { is_initialised: true, ..places(&record, &own, Some(&own)) };
-        assert_eq!(next(&places, &[(Place::Own, Found::Nothing)]), Hold(Doubt::Missing));
+        assert_eq!(next(&places, &[(SearchPlace::Own, Found::Nothing)]), Hold(SearchDoubt::Missing));
     }
 }
 
-fn next(places: &Places<'_>, found: &[(Place, Found)]) -> Decision {
+fn next(places: &Places<'_>, found: &[(SearchPlace, Found)]) -> SearchDecision {
     decide(places, &found.iter().cloned().collect()).0
 }
 
 fn places<'a>(record: &'a Workspace, own: &Access, last: Option<&Access>) -> Places<'a> {
-    let difference = if last == Some(own) { Difference::None } else { Difference::Other };
+    let difference = if last == Some(own) { BackendDifference::None } else { BackendDifference::Other };
     Places {
         task: "web",
         record,

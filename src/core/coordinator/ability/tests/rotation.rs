@@ -109,8 +109,8 @@ impl Site {
         let mut successor = None;
         for decision in self.leader.decide_on(["a1", "a2", "a3"].map(|id| report(id, id == me.as_str())), 2) {
             match decision {
-                Decision::StoreResignations(record) => drop(self.resignations.insert(me.clone(), record)),
-                Decision::ForgetResignations(member) => drop(self.resignations.remove(&member)),
+                AbilityDecision::StoreResignations(record) => drop(self.resignations.insert(me.clone(), record)),
+                AbilityDecision::ForgetResignations(member) => drop(self.resignations.remove(&member)),
                 HandOver(next) => successor = Some(next),
                 Mark(_) | Unmark(_) => {}
             }

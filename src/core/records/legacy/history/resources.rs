@@ -15,14 +15,14 @@ use crate::records::Values;
 use crate::task::SavedHistory;
 use crate::task::drift::DriftState;
 use crate::task::report::RunEvent;
-use crate::task::resource_changes::{ResourceChanges, Summary};
+use crate::task::resource_changes::{ChangeSummary, ResourceChanges};
 
 /// The counts of one run.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[bincode(crate = "quorate_proto::bincode_derive")]
 pub(super) struct StoredCounts {
     run: [u8; 8],
-    summary: Summary,
+    summary: ChangeSummary,
     /// The length of the whole list.
     changes: u64,
 }

@@ -63,11 +63,11 @@ proptest! {
                     let token = runs[runs.len() - 1 - back];
                     let id = format!("l{id}");
                     let request = match request {
-                        0 => Request::Get { version: None },
-                        1 | 2 => Request::Put { lock_id: Some(id), content: state("a", serial, "") },
-                        3 => Request::Delete { lock_id: Some(id) },
-                        4 => Request::Lock { info: info(&id) },
-                        _ => Request::Unlock { info: info(&id) },
+                        0 => StateRequest::Get { version: None },
+                        1 | 2 => StateRequest::Put { lock_id: Some(id), content: state("a", serial, "") },
+                        3 => StateRequest::Delete { lock_id: Some(id) },
+                        4 => StateRequest::Lock { info: info(&id) },
+                        _ => StateRequest::Unlock { info: info(&id) },
                     };
                     let stale = back > 0 || world.fence.unwrap().finished;
                     let answer = world.run(token, request.clone());
@@ -93,7 +93,7 @@ proptest! {
             prop_assert!(document.versions.len() as u64 <= VERSIONS);
             let numbers: Vec<u64> = document.versions.iter().map(|version| version.number).collect();
             for number in numbers {
-                let answer = world.ask(Caller::Operator, Request::Get { version: Some(number) });
+                let answer = world.ask(StateCaller::Operator, StateRequest::Get { version: Some(number) });
                 prop_assert!(matches!(answer, StateAnswer::Content { .. }), "version {}: {:?}", number, answer);
             }
         }

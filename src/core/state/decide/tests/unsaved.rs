@@ -3,8 +3,8 @@
 use serde_json::json;
 
 use super::*;
-use crate::hold::{Change, Reason};
-use crate::state::holds::Cause;
+use crate::hold::{HoldChange, Reason};
+use crate::state::holds::HoldCause;
 
 const LIMIT: u64 = 1000;
 
@@ -15,7 +15,7 @@ fn with(serial: u64, ids: &[&str]) -> Vec<u8> {
 }
 
 fn aside_of(token: Token, content: &[u8]) -> SetAside {
-    SetAside::of(&Content::of(content).unwrap(), token, agent("a1"), "/w/errored.tfstate".to_owned(), 0)
+    SetAside::of(&StateMetadata::of(content).unwrap(), token, agent("a1"), "/w/errored.tfstate".to_owned(), 0)
 }
 
 impl World {
@@ -23,19 +23,20 @@ impl World {
     fn begin_apply(&mut self, token: Token) {
         self.start(token);
         let info = json!({"ID": "i", "Operation": "OperationTypeApply"}).to_string().into_bytes();
-        assert_eq!(self.run(token, Request::Lock { info }), StateAnswer::Done);
+        assert_eq!(self.run(token, StateRequest::Lock { info }), StateAnswer::Done);
     }
 
     fn rescue(&mut self, token: Token, content: Vec<u8>) -> StateAnswer {
-        self.ask(Caller::Agent(agent("a1")), Request::Rescue { aside: aside_of(token, &content), content })
+        self.ask(StateCaller::Agent(agent("a1")), StateRequest::Rescue { aside: aside_of(token, &content), content })
     }
 
     /// The reasons of the holds that a request places, each with whether it blocks.
-    fn placed(&mut self, caller: Caller, request: Request) -> Vec<(Reason, bool)> {
+    fn placed(&mut self, caller: StateCaller, request: StateRequest) -> Vec<(Reason, bool)> {
         let call = StateCall { task: "fw".into(), caller, request };
-        let (cause, before) = (Cause::of(&call), self.document());
+        let (cause, before) = (HoldCause::of(&call), self.document());
         assert_eq!(self.ask(call.caller, call.request), StateAnswer::Done);
-        let reason = |change| if let Change::Place(hold) = change { Some((hold.reason, hold.blocks)) } else { None };
+        let reason =
+            |change| if let HoldChange::Place(hold) = change { Some((hold.reason, hold.blocks)) } else { None };
         cause.changes("fw", &before, &self.document(), LIMIT).placed.into_iter().filter_map(reason).collect()
     }
 }
@@ -75,12 +76,12 @@ fn the_orphans_of_a_refused_state_are_listed_if_every_agent_can_read_that_index(
         world.finish();
         let unsaved = with(5, &["a", "b"]);
         assert!(matches!(world.rescue(token(1, 1), unsaved.clone()), StateAnswer::Conflict(_)));
-        world.ask(Caller::Agent(agent("a1")), Request::SetAside(aside_of(token(1, 1), &unsaved)));
+        world.ask(StateCaller::Agent(agent("a1")), StateRequest::SetAside(aside_of(token(1, 1), &unsaved)));
 
         let expected = Orphans { count: 1, addresses: vec!["t.n".to_owned()] };
         assert_eq!(summary("fw", &world.document()).errored[0].orphaned.0, lists_orphans.then_some(expected));
         assert_eq!(world.registers[&index_key("fw")][0] == 1, !lists_orphans);
-        world.ask(Caller::Operator, Request::Dismiss);
+        world.ask(StateCaller::Operator, StateRequest::Dismiss);
         assert_eq!(world.registers[&index_key("fw")][0], 1);
     }
 }
@@ -91,10 +92,10 @@ fn an_unsaved_state_does_not_erase_what_a_person_has_pushed() {
     world.begin_apply(token(1, 1));
     world.put(token(1, 1), "i", with(1, &["a"]));
     world.finish();
-    let push = Request::Push { content: with(2, &["a", "imported"]), force: false };
-    assert_eq!(world.placed(Caller::Operator, push), [(Reason::LostApply, false)], "the push removes the lock");
+    let push = StateRequest::Push { content: with(2, &["a", "imported"]), force: false };
+    assert_eq!(world.placed(StateCaller::Operator, push), [(Reason::LostApply, false)], "the push removes the lock");
     assert!(matches!(world.rescue(token(1, 1), with(5, &["a", "b"])), StateAnswer::Conflict(_)));
-    world.placed(Caller::Operator, Request::Push { content: with(3, &[]), force: false });
+    world.placed(StateCaller::Operator, StateRequest::Push { content: with(3, &[]), force: false });
     assert!(matches!(world.rescue(token(1, 1), with(5, &["a", "b"])), StateAnswer::Conflict(_)), "\"a\" was removed");
 }
 
@@ -122,11 +123,11 @@ fn the_lock_of_an_apply_whose_process_is_gone_marks_the_task_once() {
     let mut world = World::new();
     world.begin_apply(token(1, 1));
     world.start(token(2, 2));
-    let next = || Caller::Run { token: token(2, 2), agent: agent("a2") };
-    assert_eq!(world.placed(next(), Request::Settle), [(Reason::LostApply, false)]);
-    assert_eq!(world.placed(next(), Request::Settle), []);
-    world.run(token(2, 2), Request::Lock { info: br#"{"ID":"p","Operation":"OperationTypePlan"}"#.to_vec() });
-    assert_eq!(world.placed(next(), Request::Settle), []);
+    let next = || StateCaller::Run { token: token(2, 2), agent: agent("a2") };
+    assert_eq!(world.placed(next(), StateRequest::Settle), [(Reason::LostApply, false)]);
+    assert_eq!(world.placed(next(), StateRequest::Settle), []);
+    world.run(token(2, 2), StateRequest::Lock { info: br#"{"ID":"p","Operation":"OperationTypePlan"}"#.to_vec() });
+    assert_eq!(world.placed(next(), StateRequest::Settle), []);
 }
 
 #[test]
@@ -134,12 +135,12 @@ fn sizes_near_the_limit_mark_and_sizes_above_it_hold() {
     let mut world = World::new();
     world.finish();
     let sized = |serial, size| with(serial, &[&"x".repeat(size - with(serial, &[""]).len())]);
-    let push = |content| Request::Push { content, force: false };
-    assert_eq!(world.placed(Caller::Operator, push(sized(1, 799))), []);
-    assert_eq!(world.placed(Caller::Operator, push(sized(2, 800))), [(Reason::StateNearLimit, false)]);
+    let push = |content| StateRequest::Push { content, force: false };
+    assert_eq!(world.placed(StateCaller::Operator, push(sized(1, 799))), []);
+    assert_eq!(world.placed(StateCaller::Operator, push(sized(2, 800))), [(Reason::StateNearLimit, false)]);
     for (size, reason) in [(1000, Reason::UnsavedState), (1001, Reason::StateTooLarge)] {
-        let report = Request::SetAside(aside_of(token(1, 1), &sized(3, size)));
-        assert_eq!(world.placed(Caller::Agent(agent("a1")), report), [(reason, true)]);
+        let report = StateRequest::SetAside(aside_of(token(1, 1), &sized(3, size)));
+        assert_eq!(world.placed(StateCaller::Agent(agent("a1")), report), [(reason, true)]);
     }
 }
 

@@ -4,7 +4,7 @@ mod names;
 
 use super::*;
 use crate::access::ScopedRoles;
-use crate::rollout::wait::{Goal, InstanceName, Question, Stage, Status, WaitError};
+use crate::rollout::wait::{Goal, InstanceName, Question, WaitError, WaitStage, WaitStatus};
 
 #[test]
 fn a_hundred_callers_share_two_reads_and_none_gets_an_older_one() {
@@ -118,7 +118,7 @@ fn question(goal: Goal, patterns: &[&str]) -> Question {
 
 impl World {
     /// Asks, with sources that answer at once.
-    fn wait_status(&mut self, question: &Question) -> Result<Status, WaitError> {
+    fn wait_status(&mut self, question: &Question) -> Result<WaitStatus, WaitError> {
         self.pass(1.0);
         let at = self.now;
         let mut status = self.tasks.waits().ask(question, at)?;
@@ -133,7 +133,7 @@ impl World {
     /// The tasks that are not done.
     fn open(&mut self, question: &Question) -> Vec<String> {
         let status = self.wait_status(question).unwrap();
-        let open = status.tasks.iter().filter(|(_, stage)| *stage != Stage::Done);
+        let open = status.tasks.iter().filter(|(_, stage)| *stage != WaitStage::Done);
         open.map(|(task, stage)| format!("{task} {stage:?}")).collect()
     }
 }

@@ -1,13 +1,13 @@
 //! What follows each input: timers expire, obstacles and "in sync" are found again, runs start, and changes are reported.
-//! A review looks only at the slots that the inputs have touched, and at those whose time has come.
+//! A scheduling pass looks only at the slots that the inputs have touched, and at those whose time has come.
 
 use quorate_proto::MemberId;
 
 use super::ending;
-use super::inputs::{InputHandler, Origin};
+use super::inputs::{ChangeOrigin, InputHandler};
 use crate::cluster::Feature;
 use crate::rules::Rules;
-use crate::task::comparison::Comparison;
+use crate::task::comparison::SyncCheck;
 use crate::task::gate::{self, Gate};
 use crate::task::holds::Holds;
 use crate::task::outbox::Outbox;
@@ -16,10 +16,10 @@ use crate::task::slot::{Moment, behind};
 use crate::task::slots::{SlotId, Slots};
 use crate::task::sources::Sources;
 use crate::task::timers::Timers;
-use crate::task::{Level, ObstacleKind, Output, RunKind, skip};
+use crate::task::{Level, ObstacleKind, RunKind, TaskOutput, skip};
 
 /// One pass over the touched tasks.
-pub(super) struct Review<'a> {
+pub(super) struct SchedulingPass<'a> {
     pub(super) slots: &'a mut Slots,
     pub(super) sources: &'a mut Sources,
     pub(super) holds: &'a Holds,
@@ -29,12 +29,12 @@ pub(super) struct Review<'a> {
     pub(super) rules: Rules,
 }
 
-impl Review<'_> {
+impl SchedulingPass<'_> {
     /// Updates the obstacles and the comparison of each touched task, and starts those that are ready.
     pub(super) fn run(mut self, at: Moment) {
-        let mut changed = self.slots.take_review_request();
+        let mut changed = self.slots.take_pass_request();
         changed |= !self.choose_for_chains(at).is_empty();
-        let comparison = Comparison { sources: self.sources, rules: self.rules };
+        let comparison = SyncCheck { sources: self.sources, rules: self.rules };
         changed |= self.timers.advance(self.slots, comparison, self.scheduler, self.outbox, at);
         let mut concerned = self.slots.take_touched();
         for &id in &concerned {
@@ -64,7 +64,7 @@ impl Review<'_> {
         let mut has_named = false;
         self.follow_rollout(at);
         while let Some((id, executor)) = self.scheduler.next_to_start(self.slots, at) {
-            // An earlier start of this review may be in its way.
+            // An earlier start of this scheduling pass may be in its way.
             self.update_obstacles(id, at);
             if self.slots[id].ready().is_some() {
                 self.start(id, executor, at);
@@ -76,7 +76,7 @@ impl Review<'_> {
         }
         // The scheduler may just have found that a supplier has no free executor.
         if self.gate().with_outdated_yield(at).next().is_some() {
-            self.slots.request_review();
+            self.slots.request_pass();
         }
         has_named
     }
@@ -84,7 +84,7 @@ impl Review<'_> {
     /// Has the scheduler start a ready task, unless that would only repeat a cancelled run. Then its trigger is dropped.
     fn start(&mut self, id: SlotId, executor: Option<MemberId>, at: Moment) {
         let slot = &mut self.slots[id];
-        let basis = Comparison { sources: self.sources, rules: self.rules }.basis(slot, slot.next_spec(), at);
+        let basis = SyncCheck { sources: self.sources, rules: self.rules }.basis(slot, slot.next_spec(), at);
         if let Some(cancelled) = skip::cancellation_in_force(slot, self.sources) {
             let by = cancelled.error.as_deref().unwrap_or_default();
             self.outbox.log(
@@ -99,7 +99,7 @@ impl Review<'_> {
             if start.kind.applies() || destroys {
                 self.sources.order.begin(&start.task, start.run, destroys);
             }
-            self.outbox.push(Output::Start(start));
+            self.outbox.push(TaskOutput::Start(start));
         }
     }
 
@@ -107,7 +107,7 @@ impl Review<'_> {
     fn follow_rollout(&mut self, at: Moment) {
         let mut affected = self.choose_for_chains(at);
         if !affected.is_empty() {
-            self.slots.request_review();
+            self.slots.request_pass();
         }
         loop {
             let waiting = self.scheduler.targets.take_affected(&self.scheduler.blocks.targets, at.mono);
@@ -144,7 +144,7 @@ impl Review<'_> {
     /// Brings "in sync" up to date for one task. Only a leader knows that.
     fn compare(&mut self, id: SlotId, at: Moment) {
         if self.scheduler.leads() && !self.slots[id].definition.is_removed() {
-            let comparison = Comparison { sources: self.sources, rules: self.rules };
+            let comparison = SyncCheck { sources: self.sources, rules: self.rules };
             self.slots.update(id, |slot| comparison.update(slot, at));
         }
     }
@@ -154,7 +154,7 @@ impl Review<'_> {
         for id in self.slots.with_trial().collect::<Vec<_>>() {
             if let Some(outcome) = self.gate().refuse_trial(&self.slots[id]) {
                 self.outbox.drop_trial(&mut self.slots[id], outcome);
-                self.slots.request_review();
+                self.slots.request_pass();
             }
         }
     }
@@ -177,13 +177,13 @@ impl Review<'_> {
             }
             let before = slot.behind.clone();
             let is_watched = leads && !self.scheduler.only_trials && slot.definition.exists();
-            slot.review_at = None;
-            let told = if is_watched { behind::review(slot, at.wall) } else { None };
+            slot.next_pass_at = None;
+            let told = if is_watched { behind::update(slot, at.wall) } else { None };
             if is_watched
                 && self.scheduler.version.allows(Feature::ExtensibleRecords)
                 && slot.history.take_sync_change()
             {
-                self.outbox.push(Output::SyncChanged(slot.name().clone()));
+                self.outbox.push(TaskOutput::SyncChanged(slot.name().clone()));
             }
             self.outbox.report_served(slot);
             if let Some(told) = told {
@@ -196,7 +196,7 @@ impl Review<'_> {
     /// Chooses the inputs that tasks pass on in their chains. Returns the slots that this has touched.
     fn choose_for_chains(&mut self, at: Moment) -> Vec<SlotId> {
         let mut inputs = InputHandler { slots: self.slots, sources: self.sources, scheduler: self.scheduler };
-        inputs.choose_for_chains(Origin::Chain, at)
+        inputs.choose_for_chains(ChangeOrigin::Chain, at)
     }
 
     fn gate(&self) -> Gate<'_> {
