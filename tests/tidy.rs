@@ -2,6 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot read the sources shall stop")]
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -125,6 +126,30 @@ fn the_task_module_uses_only_the_version_of_the_cluster() {
     };
     let wrong: Vec<_> = lines_of("src/core/task").into_iter().filter(|(_, _, text)| named(text)).collect();
     assert!(wrong.is_empty(), "{wrong:?}");
+}
+
+#[test]
+fn no_two_types_of_the_core_share_a_name() {
+    let mut definitions: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for (file, line, text) in lines_of("src/core") {
+        if let Some(name) = defined_type(&text)
+            && !file.iter().any(|folder| folder == "tests")
+        {
+            definitions.entry(name.to_owned()).or_default().push(format!("{}:{line}", file.display()));
+        }
+    }
+    assert!(definitions.contains_key("Coordinator"), "type definitions are no longer recognized");
+    definitions.retain(|_, places| places.len() > 1);
+    assert!(definitions.is_empty(), "give these types distinct names: {definitions:#?}");
+}
+
+/// The name of the struct, enum, trait or type alias that a line defines.
+fn defined_type(line: &str) -> Option<&str> {
+    let mut words = line.split_whitespace().skip_while(|word| word.starts_with("pub") || word.ends_with(')'));
+    let keyword = words.next()?;
+    // An indented `type` is an associated type, whose name the trait dictates.
+    let is_type = matches!(keyword, "struct" | "enum" | "trait") || keyword == "type" && !line.starts_with(' ');
+    words.next().filter(|_| is_type)?.split(|c: char| !c.is_alphanumeric()).next()
 }
 
 #[test]
