@@ -7,11 +7,12 @@ mod target;
 use quorate_base::plain_text;
 use tracing_appender::non_blocking::{NonBlocking, NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::field::RecordFields;
+use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
 use tracing_subscriber::fmt::time::ChronoLocal;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
-use tracing_subscriber::{EnvFilter, Layer as _, fmt, registry};
+use tracing_subscriber::{Layer as _, fmt, registry};
 
 use super::syslog::{Message, Socket, Syslog};
 
@@ -45,6 +46,19 @@ pub enum LogLevel {
 }
 
 impl LogLevel {
+    /// Libraries log only warnings and errors, except with the level `trace`.
+    fn filter(self) -> Targets {
+        let (own, libraries) = match self {
+            Self::Trace => (LevelFilter::TRACE, LevelFilter::TRACE),
+            Self::Debug => (LevelFilter::DEBUG, LevelFilter::WARN),
+            Self::Info => (LevelFilter::INFO, LevelFilter::WARN),
+            Self::Warn => (LevelFilter::WARN, LevelFilter::WARN),
+            Self::Error => (LevelFilter::ERROR, LevelFilter::WARN),
+        };
+        // A target matches by prefix, so this covers all of our crates.
+        Targets::new().with_target("quorate", own).with_default(libraries)
+    }
+
     /// The name of the level in `tracing`.
     pub fn as_str(self) -> &'static str {
         match self {
@@ -70,9 +84,6 @@ pub enum LogFormat {
 pub fn start(settings: &LogSettings) -> Vec<WorkerGuard> {
     let (writer, guard) = in_a_thread("log", std::io::stderr());
     let mut guards = vec![guard];
-    let level = settings.level.as_str();
-    // Libraries log only warnings and errors, except with the level `trace`.
-    let filter = if level == "trace" { level.to_owned() } else { format!("warn,quorate={level}") };
     let timer = ChronoLocal::new("%Y-%m-%dT%H:%M:%S%.3f%z".to_owned());
     let base = fmt::layer().with_writer(writer).with_timer(timer);
     let own = match settings.format {
@@ -91,7 +102,7 @@ pub fn start(settings: &LogSettings) -> Vec<WorkerGuard> {
         fmt::layer().fmt_fields(OneLine).event_format(Message::new(syslog)).with_writer(writer)
     });
     // This fails only in tests that start two agents in one process. Both then use the first one's log.
-    drop(registry().with(EnvFilter::new(filter)).with(own).with(copy).try_init());
+    drop(registry().with(settings.level.filter()).with(own).with(copy).try_init());
     if let Some(error) = silent {
         tracing::warn!(%error, "syslog does not answer: the log is not copied until it does");
     }
@@ -112,4 +123,21 @@ impl<'writer> FormatFields<'writer> for OneLine {
 
 fn in_a_thread(name: &str, writer: impl std::io::Write + Send + 'static) -> (NonBlocking, WorkerGuard) {
     NonBlockingBuilder::default().lossy(true).buffered_lines_limit(QUEUED_LINES_MAX).thread_name(name).finish(writer)
+}
+
+#[cfg(test)]
+mod tests {
+    use tracing::Level;
+
+    use super::LogLevel;
+
+    #[test]
+    fn the_level_applies_to_all_of_our_crates_and_not_to_libraries() {
+        for target in ["quorate::cli", "quorate_agent::driver", "quorate_core"] {
+            assert!(LogLevel::Debug.filter().would_enable(target, &Level::DEBUG), "{target}");
+            assert!(!LogLevel::Error.filter().would_enable(target, &Level::WARN), "{target}");
+        }
+        assert!(!LogLevel::Debug.filter().would_enable("hyper", &Level::INFO));
+        assert!(LogLevel::Trace.filter().would_enable("hyper", &Level::TRACE));
+    }
 }

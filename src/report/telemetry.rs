@@ -1,7 +1,7 @@
 //! Traces of runs, sent to a collector by OTLP over HTTP (protobuf).
 //!
 //! Only [`Exporter::send`] does I/O. `run/traces.rs` decides which spans there are, when they are sent, and what
-//! happens when the collector does not answer. The messages are those of the crate `opentelemetry-proto`, encoded by
+//! happens when the collector does not answer. The messages are declared in `otlp` and encoded by
 //! `prost`. The SDK's tracer and batching thread are not used: the spans of a run are created afterwards, with ids that
 //! are derived from that of the run ([`SpanId::of`]), and the agent's runtime sends them.
 //!
@@ -12,6 +12,7 @@
 
 mod exporter;
 mod message;
+mod otlp;
 mod span;
 
 use std::path::PathBuf;

@@ -83,6 +83,7 @@ impl Subject {
         Self::new("source", name)
     }
 
+    /// The Terraform state with this name.
     pub fn state(name: &str) -> Self {
         Self::new("state", name)
     }
@@ -106,10 +107,13 @@ impl ProblemBody {
         Self { kind: kind.to_owned(), subject, text: text.into(), ..Self::default() }
     }
 
+    /// Creates a critical problem.
     pub fn critical(kind: &str, subject: Subject, text: impl Into<String>) -> Self {
         Self { severity: Severity::Critical, ..Self::warning(kind, subject, text) }
     }
 
+    /// Adds the command that fixes the problem.
+    #[must_use]
     pub fn with_command(self, command: impl Into<String>) -> Self {
         Self { command: Some(command.into()), ..self }
     }

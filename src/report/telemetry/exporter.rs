@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceResponse;
 use prost::Message as _;
 use quorate_base::http_client;
 use quorate_base::secret::SecretString;
@@ -11,6 +10,7 @@ use reqwest::StatusCode;
 use reqwest::header::{HeaderMap, HeaderName, HeaderValue, RETRY_AFTER};
 
 use super::message;
+use super::otlp::ExportTraceServiceResponse;
 use super::span::SpanRecord;
 use super::{Settings, TIMEOUT};
 

@@ -1,14 +1,11 @@
 //! Spans as a request of OTLP.
 
-use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
-use opentelemetry_proto::tonic::common::v1::any_value::Value;
-use opentelemetry_proto::tonic::common::v1::{AnyValue, InstrumentationScope, KeyValue};
-use opentelemetry_proto::tonic::resource::v1::Resource;
-use opentelemetry_proto::tonic::trace::v1::span::{Link, SpanKind};
-use opentelemetry_proto::tonic::trace::v1::status::StatusCode;
-use opentelemetry_proto::tonic::trace::v1::{ResourceSpans, ScopeSpans, Span, Status};
 use prost::Message as _;
 
+use super::otlp::{
+    AnyValue, ExportTraceServiceRequest, InstrumentationScope, KeyValue, Link, Resource, ResourceSpans,
+    SPAN_KIND_INTERNAL, STATUS_CODE_ERROR, ScopeSpans, Span, Status, Value,
+};
 use super::span::{Field, SpanRecord};
 
 /// Bits of a span's flags: sampled, and it is known whether the parent is of another process.
@@ -17,20 +14,11 @@ const FLAGS: u32 = 0x101;
 /// The body of a request with these spans.
 pub(super) fn body(resource: &[(String, String)], spans: Vec<SpanRecord>) -> Vec<u8> {
     let attributes = resource.iter().map(|(key, value)| text(key, value.clone())).collect();
-    let scope = InstrumentationScope {
-        name: "quorate".to_owned(),
-        version: env!("CARGO_PKG_VERSION").to_owned(),
-        ..InstrumentationScope::default()
-    };
+    let scope = InstrumentationScope { name: "quorate".to_owned(), version: env!("CARGO_PKG_VERSION").to_owned() };
     let request = ExportTraceServiceRequest {
         resource_spans: vec![ResourceSpans {
-            resource: Some(Resource { attributes, ..Resource::default() }),
-            scope_spans: vec![ScopeSpans {
-                scope: Some(scope),
-                spans: spans.into_iter().map(span).collect(),
-                schema_url: String::new(),
-            }],
-            schema_url: String::new(),
+            resource: Some(Resource { attributes }),
+            scope_spans: vec![ScopeSpans { scope: Some(scope), spans: spans.into_iter().map(span).collect() }],
         }],
     };
     request.encode_to_vec()
@@ -38,49 +26,49 @@ pub(super) fn body(resource: &[(String, String)], spans: Vec<SpanRecord>) -> Vec
 
 fn span(record: SpanRecord) -> Span {
     let SpanRecord { id, parent, name, begin, end, fields, links, error } = record;
-    let links = links.into_iter().map(|to| Link {
-        trace_id: to.trace.0.to_vec(),
-        span_id: to.span.0.to_vec(),
-        flags: FLAGS,
-        ..Link::default()
-    });
+    let links =
+        links.into_iter().map(|to| Link { trace_id: to.trace.0.to_vec(), span_id: to.span.0.to_vec(), flags: FLAGS });
     let status = match error {
-        Some(message) => Status { code: StatusCode::Error.into(), message },
-        None => Status { code: StatusCode::Unset.into(), message: String::new() },
+        Some(message) => Status { code: STATUS_CODE_ERROR, message },
+        None => Status::default(),
     };
     Span {
         trace_id: id.trace.0.to_vec(),
-        span_id: id.span.0.to_vec(),
-        parent_span_id: parent.map(|parent| parent.0.to_vec()).unwrap_or_default(),
+        id: id.span.0.to_vec(),
+        parent_id: parent.map(|parent| parent.0.to_vec()).unwrap_or_default(),
         flags: FLAGS,
         name,
-        kind: SpanKind::Internal.into(),
+        kind: SPAN_KIND_INTERNAL,
         start_time_unix_nano: begin,
         end_time_unix_nano: end.max(begin),
         attributes: fields.into_iter().map(attribute).collect(),
         links: links.collect(),
         status: Some(status),
-        ..Span::default()
     }
 }
 
 fn attribute((key, field): (&'static str, Field)) -> KeyValue {
     match field {
         Field::Text(value) => text(key, value),
-        Field::Number(value) => pair(key, Value::IntValue(i64::try_from(value).unwrap_or(i64::MAX))),
+        Field::Number(value) => pair(key, Value::Int(i64::try_from(value).unwrap_or(i64::MAX))),
     }
 }
 
 fn text(key: &str, value: String) -> KeyValue {
-    pair(key, Value::StringValue(value))
+    pair(key, Value::String(value))
 }
 
 fn pair(key: &str, value: Value) -> KeyValue {
-    KeyValue { key: key.to_owned(), value: Some(AnyValue { value: Some(value) }), ..KeyValue::default() }
+    KeyValue { key: key.to_owned(), value: Some(AnyValue { value: Some(value) }) }
 }
 
 #[cfg(test)]
 mod tests {
+    use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
+    use opentelemetry_proto::tonic::common::v1::any_value::Value;
+    use opentelemetry_proto::tonic::trace::v1::span::SpanKind;
+    use opentelemetry_proto::tonic::trace::v1::status::StatusCode;
+
     use super::super::span::{SpanId, TraceId, Traced};
     use super::*;
 
@@ -100,6 +88,7 @@ mod tests {
         };
         let body = body(&[("service.name".to_owned(), "quorate".to_owned())], vec![record]);
         let request = ExportTraceServiceRequest::decode(body.as_slice()).unwrap();
+        assert_eq!(request.encode_to_vec(), body, "the reference knows every field");
         let resource = &request.resource_spans[0];
         assert_eq!(resource.resource.as_ref().unwrap().attributes[0].key, "service.name");
         let span = &resource.scope_spans[0].spans[0];
@@ -107,6 +96,7 @@ mod tests {
         assert_eq!((span.start_time_unix_nano, span.end_time_unix_nano), (100, 100), "it never ends before it begins");
         assert_eq!(span.attributes[1].value.as_ref().unwrap().value, Some(Value::IntValue(i64::MAX)));
         assert_eq!((span.links[0].span_id.as_slice(), span.links.len()), (&[9; 8][..], 1));
+        assert_eq!((span.kind(), span.flags, span.links[0].flags), (SpanKind::Internal, FLAGS, FLAGS));
         let status = span.status.as_ref().unwrap();
         assert_eq!((status.code(), status.message.as_str()), (StatusCode::Error, "no"));
     }
