@@ -5,6 +5,7 @@ pub mod clock;
 pub mod http_client;
 pub mod listener;
 pub mod plain_text;
+pub mod runtime;
 pub mod secret;
 pub mod text_file;
 pub mod tls;

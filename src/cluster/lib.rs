@@ -11,6 +11,7 @@
 
 pub mod autopilot;
 pub mod clock;
+pub mod collections;
 mod contact;
 mod dispatch;
 pub mod durable;
