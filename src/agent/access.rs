@@ -17,6 +17,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use quorate_base::clock;
+use quorate_cluster::collections::Collect as _;
 use quorate_cluster::{Lease, View};
 use quorate_core::access::Caller;
 use quorate_core::access::{AccessRules, Identity, Locked, Lockout, ScopedRoles, TokenRecord, TokenTable, Unknown};
@@ -257,5 +258,5 @@ fn records(found: Vec<(String, Vec<u8>)>) -> BTreeMap<String, TokenRecord> {
             }
         }
     };
-    found.into_iter().filter_map(read).collect()
+    found.into_iter().filter_map(read).collect_map()
 }

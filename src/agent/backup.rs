@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_base::clock;
+use quorate_base::runtime;
 use quorate_cluster::{Lease, View};
 use quorate_peer::gossip::command::ProposeError;
 use quorate_peer::replica::Replica;
@@ -99,5 +100,5 @@ fn new_id() -> u64 {
 
 /// Does work that reads files or takes long on another thread.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, BackupError> {
-    tokio::task::spawn_blocking(work).await.map_err(|_| BackupError::Interrupted)
+    runtime::spawn_blocking(work).await.map_err(|_| BackupError::Interrupted)
 }

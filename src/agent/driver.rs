@@ -18,6 +18,8 @@ mod states_read;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use quorate_base::runtime;
+use quorate_cluster::collections::Collect as _;
 use quorate_core::coordinator;
 use quorate_core::delegation::DelegationTiming;
 use quorate_core::rules::Rules;
@@ -107,7 +109,7 @@ impl Agent {
         if settings.mode == Mode::Daemon {
             let (runner, tasks) = (execution.runner.clone(), settings.tasks.specs.clone());
             let working_dir = settings.runs.working_dir.clone();
-            tokio::spawn(async move { runner.report_unsaved_states(tasks, working_dir).await });
+            runtime::spawn(async move { runner.report_unsaved_states(tasks, working_dir).await });
         }
         let event_loop = EventLoop::new(settings, &seed, peer, authorizer, execution, sources, published);
         Ok(Self {
@@ -120,7 +122,7 @@ impl Agent {
             watchdog,
             reload,
             shutdown,
-            done: tokio::spawn(event_loop.run(queues)),
+            done: runtime::spawn(event_loop.run(queues)),
         })
     }
 }
@@ -145,7 +147,7 @@ fn coordinator_settings(settings: &Settings, is_shared: bool) -> coordinator::Se
             working_dir: settings.runs.working_dir.clone(),
             providers: quorate_run::revisions::providers(&settings.runs.terraform),
         },
-        committing_providers: committing.map(quorate_terraform::Provider::id).collect(),
+        committing_providers: committing.map(quorate_terraform::Provider::id).collect_set(),
         rules: Rules::default(),
     }
 }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chrono::DateTime;
+use quorate_cluster::collections::Sort as _;
 use quorate_peer::replica::Replica;
 use quorate_proto::message::Entry;
 use quorate_proto::{Epoch, MemberId};
@@ -75,7 +76,7 @@ pub async fn all(replica: &Replica) -> Vec<PastLeader> {
     let Ok(found) = replica.list(PREFIX).await else { return Vec::new() };
     let kept = found.iter().filter_map(|(_, value)| serde_json::from_slice::<StoredLeadership>(value).ok()?.read());
     let mut kept: Vec<PastLeader> = kept.collect();
-    kept.sort_by_key(|of| of.epoch);
+    kept.order_by_key(|of| of.epoch);
     kept
 }
 
@@ -142,7 +143,7 @@ pub fn merged(kept: Vec<PastLeader>, seen: &[PastLeader]) -> Vec<PastLeader> {
             None => all.push(of.clone()),
         }
     }
-    all.sort_by_key(|of| (of.epoch, of.from));
+    all.order_by_key(|of| (of.epoch, of.from));
     all
 }
 

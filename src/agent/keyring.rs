@@ -9,6 +9,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate_base::clock;
+use quorate_base::runtime;
+use quorate_cluster::collections::Collect as _;
 use quorate_cluster::member::MemberState;
 use quorate_cluster::settings::LeadershipMode;
 use quorate_cluster::view::MemberView;
@@ -210,7 +212,7 @@ impl KeyringService {
 
     async fn key_states(&self) -> Result<MemberKeyStates, KeyringError> {
         let listed = self.list().await?;
-        Ok(listed.into_iter().map(|listed| (listed.member.id, listed.standing)).collect())
+        Ok(listed.into_iter().map(|listed| (listed.member.id, listed.standing)).collect_map())
     }
 
     /// Changes the keys of the cluster. Only the leader can do this. `force`: even if available members are not ready.
@@ -250,7 +252,7 @@ impl KeyringService {
             // This must come before any other write, so that new values are encrypted with the new keys. Values that
             // are on their way with the old keys are still counted.
             self.replica.at_rest().learn(Some(next), true);
-            tokio::spawn(keep_sealed(self.replica.clone(), epoch));
+            runtime::spawn(keep_sealed(self.replica.clone(), epoch));
         }
         let waiting = self.wait_seen(&change).await?;
         Ok(Changed { key: change.key(), changed, waiting, warnings: outcome.warnings })
@@ -289,7 +291,7 @@ async fn wait_until_unused(replica: &Replica, key: &Key, epoch: Epoch, max_wait:
         let left = max_wait.saturating_sub(clock::now().mono.saturating_sub(begun));
         let resealing = replica.clone();
         // This task continues when the time is over.
-        let resealing = tokio::spawn(async move { resealing.reseal(epoch).await });
+        let resealing = runtime::spawn(async move { resealing.reseal(epoch).await });
         drop(tokio::time::timeout(left, resealing).await);
         let mut sealed = replica.sealed_by(id).await;
         if replica.at_rest().is_in_flight(id) {

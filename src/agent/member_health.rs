@@ -11,6 +11,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use quorate_base::clock;
 use quorate_cluster::View;
+use quorate_cluster::collections::Collect as _;
 use quorate_cluster::member::MemberState;
 use quorate_cluster::view::MemberView;
 use quorate_core::coordinator::{Ability, AbilityReport, BlockedTasks, CheckFailures};
@@ -84,7 +85,7 @@ pub struct MemberHealth {
 /// Separates limits from other causes, given the name and the error of each failed check.
 fn classify<'a>(failed: impl Iterator<Item = (&'a str, &'a str)>) -> CheckFailures {
     let (limited, others): (Vec<_>, Vec<_>) = failed.partition(|(_, why)| Limit::behind(why).is_some());
-    let other_checks = others.into_iter().map(|(check, _)| check.to_owned()).collect();
+    let other_checks = others.into_iter().map(|(check, _)| check.to_owned()).collect_set();
     CheckFailures { hit_limit: !limited.is_empty(), other_checks }
 }
 
@@ -158,7 +159,7 @@ impl MemberHealthService {
         MemberHealth {
             ability: self.own_ability(),
             blocked: Some(findings.blocked_tasks()),
-            cannot_work: failed.collect(),
+            cannot_work: failed.collect_map(),
             standby: findings.standby.as_deref().cloned(),
             timezone: Some(zone.name),
             utc_offsets: zone.offsets,
@@ -199,7 +200,7 @@ impl MemberHealthService {
             .into_iter()
             .flatten()
             .chain([(me.clone(), AbilityReport { ability: self.own_ability(), blocked, failures })])
-            .collect()
+            .collect_map()
     }
 
     /// This agent's answer to another agent.
@@ -223,7 +224,7 @@ impl MemberHealthService {
         });
         let asked = others
             .map(async |member| Some((member.id.clone(), self.ask(&view.observer, member, MEMBER_TIMEOUT).await?)));
-        let mut members: BTreeMap<MemberId, MemberHealth> = join_all(asked).await.into_iter().flatten().collect();
+        let mut members: BTreeMap<MemberId, MemberHealth> = join_all(asked).await.into_iter().flatten().collect_map();
         members.insert(view.observer.clone(), self.own());
         let members = Arc::new(members);
         *heard = Some((clock::now().mono, members.clone()));

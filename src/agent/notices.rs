@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use chrono::{DateTime, SecondsFormat, Utc};
 use quorate_base::clock;
+use quorate_base::runtime;
 use quorate_cluster::Lease;
 use quorate_cluster::member::MemberState;
 use quorate_cluster::view::MemberChange;
@@ -67,7 +68,7 @@ pub(super) fn senders(settings: &Settings) -> Result<Vec<Sender>, (String, Strin
 /// Starts one task for each sender.
 pub(super) fn start(senders: Vec<Sender>, notifier: impl Fn(Sender) -> Notifier) {
     for sender in senders {
-        tokio::spawn(notifier(sender).run());
+        runtime::spawn(notifier(sender).run());
     }
 }
 

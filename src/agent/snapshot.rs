@@ -6,6 +6,7 @@ use std::sync::Arc;
 use chrono::{DateTime, Utc};
 use quorate_base::clock;
 use quorate_cluster::View;
+use quorate_cluster::collections::Collect as _;
 use quorate_cluster::member::MemberState;
 use quorate_proto::MemberId;
 use quorate_proto::identity::AgentRole;
@@ -108,7 +109,7 @@ impl ClusterHistory {
         }
         Arc::new(ClusterSnapshot {
             view: view.clone(),
-            since: self.states.iter().map(|(id, (_, since))| (id.clone(), *since)).collect(),
+            since: self.states.iter().map(|(id, (_, since))| (id.clone(), *since)).collect_map(),
             leader_since: self.leader_since.filter(|_| view.leader.is_some()),
             leader_why: if view.leader.is_some() { self.why.clone() } else { String::new() },
             leaderships: self.leaderships.clone(),

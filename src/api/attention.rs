@@ -15,6 +15,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use chrono::{DateTime, Utc};
+use quorate_cluster::collections::Sort as _;
 use quorate_core::state::StateSummary;
 
 pub use self::states::without_task as states_without_task;
@@ -77,13 +78,13 @@ fn grouped(problems: Vec<ProblemBody>) -> Vec<ProblemBody> {
         groups.entry((problem.kind.clone(), problem.severity, wording(&problem), ends)).or_default().push(problem);
     }
     let mut groups: Vec<_> = groups.into_values().collect();
-    groups.sort_by_key(|group| {
+    groups.order_by_key(|group| {
         let first = &group[0];
         (first.severity, first.subject.is_task(), first.command.is_none(), Reverse(group.len()))
     });
     let mut sorted = Vec::new();
     for (number, mut group) in groups.into_iter().enumerate() {
-        group.sort_by(|one, other| one.since.cmp(&other.since));
+        group.order_by(|one, other| one.since.cmp(&other.since));
         sorted.extend(group.into_iter().map(|problem| ProblemBody { group: number, ..problem }));
     }
     sorted

@@ -19,6 +19,7 @@ use rustls::ClientConfig;
 
 use self::proxy::{Proxies, Proxy};
 use self::reachability::Reachability;
+use crate::runtime;
 use crate::tls;
 
 const REDIRECTS_MAX: usize = 10;
@@ -93,7 +94,7 @@ pub async fn send_to(server: Option<&Url>, request: RequestBuilder) -> reqwest::
     let may_be_refusal_of_proxy = |it: &Response| !is_direct && matches!(it.status().as_u16(), 403 | 407 | 500..);
     if response.as_ref().map_or(true, may_be_refusal_of_proxy) {
         // The next attempt may have to go the other way.
-        tokio::spawn(async move { SERVERS.probe(&server).await });
+        runtime::spawn(async move { SERVERS.probe(&server).await });
     }
     response
 }

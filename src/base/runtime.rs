@@ -4,7 +4,9 @@
 //! the work first, so that all callers share one copy for the price of an allocation.
 
 use std::any::Any;
+use std::marker::PhantomData;
 use std::pin::Pin;
+use std::task::{Context, Poll};
 
 use tokio::task::{JoinError, JoinHandle};
 
@@ -18,18 +20,27 @@ pub fn spawn<T: Send + 'static>(future: impl Future<Output = T> + Send + 'static
 
 /// Starts blocking work on another thread, like [`tokio::task::spawn_blocking`]. The work starts immediately, and continues
 /// if the returned future is dropped.
-pub fn spawn_blocking<T: Send + 'static>(
-    work: impl FnOnce() -> T + Send + 'static,
-) -> impl Future<Output = Result<T, JoinError>> + Send + 'static {
-    output_of(start_blocking(Box::new(|| Box::new(work()))))
+pub fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> BlockingTask<T> {
+    BlockingTask { task: start_blocking(Box::new(|| Box::new(work()))), output: PhantomData }
 }
 
 fn start_blocking(work: Box<dyn FnOnce() -> AnyOutput + Send>) -> JoinHandle<AnyOutput> {
     tokio::task::spawn_blocking(work)
 }
 
-async fn output_of<T: 'static>(task: JoinHandle<AnyOutput>) -> Result<T, JoinError> {
-    Ok(*task.await?.downcast().expect("the work returns this type"))
+/// A future for the output of [`spawn_blocking`].
+#[derive(Debug)]
+pub struct BlockingTask<T> {
+    task: JoinHandle<AnyOutput>,
+    output: PhantomData<fn() -> T>,
+}
+
+impl<T: 'static> Future for BlockingTask<T> {
+    type Output = Result<T, JoinError>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        Pin::new(&mut self.task).poll(context).map_ok(|output| *output.downcast().expect("the work returns this type"))
+    }
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@ use std::process::ExitCode;
 
 use clap::{ArgAction, Args};
 use quorate_agent::settings::Mode;
+use quorate_cluster::collections::Collect as _;
 use quorate_config::REPORT_WIDTH;
 use quorate_daemon::Refused;
 
@@ -46,7 +47,7 @@ pub struct StartArgs {
 impl StartArgs {
     fn mode(&self) -> Mode {
         if self.inspect || !self.inspect_task.is_empty() {
-            Mode::Inspect(self.inspect_task.iter().map(|task| task.as_str().into()).collect())
+            Mode::Inspect(self.inspect_task.iter().map(|task| task.as_str().into()).collect_set())
         } else if self.once {
             Mode::Once
         } else {

@@ -21,6 +21,7 @@ use quorate_proto::{Epoch, MemberId, codec};
 
 use self::census::Census;
 use self::probes::Probes;
+use crate::collections::{Collect as _, Sort as _};
 use crate::leadership::{Assessment, Leadership, Peer};
 use crate::member::MemberState;
 use crate::settings::{LeadershipMode, Settings};
@@ -292,7 +293,7 @@ impl Autopilot {
             faults: self.faults.clone(),
         };
         let voters = context.leadership.voters();
-        reply.faults.sort_by_key(|fault| (!fault.involves(&member.id), voters.iter().all(|it| it.id != fault.member)));
+        reply.faults.order_by_key(|fault| (!fault.involves(&member.id), voters.iter().all(|it| it.id != fault.member)));
         while codec::encode(&reply).is_ok_and(|bytes| bytes.len() > REPORT_BYTES) && reply.faults.pop().is_some() {}
         reply
     }
@@ -342,8 +343,11 @@ impl Autopilot {
         let failing = failing.chain(self.stalled(context.now)).filter_map(|id| context.peers.get(id));
         Assessment {
             new: self.census.new_members(),
-            unverified: learners.map(|(_, peer)| peer.instance).filter(|it| !self.census.reaches_voters(*it)).collect(),
-            failing: failing.map(|peer| peer.instance).collect(),
+            unverified: learners
+                .map(|(_, peer)| peer.instance)
+                .filter(|it| !self.census.reaches_voters(*it))
+                .collect_set(),
+            failing: failing.map(|peer| peer.instance).collect_set(),
             isolated,
         }
     }

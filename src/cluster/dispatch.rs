@@ -17,6 +17,7 @@ use super::leadership::{self, Peer};
 use super::member::{Member, MemberState};
 use super::view::{MemberChange, MemberView, View};
 use super::{Cluster, ClusterVersion, Event, Now, Output, membership, settings, tolerance};
+use crate::collections::{Collect as _, Sort as _};
 
 /// The facts that decide the list of members. Comparing them costs the same in a cluster of any size.
 #[derive(Debug, Default)]
@@ -38,10 +39,10 @@ impl Cluster {
             }
             let is_new = std::mem::replace(&mut self.peers_revision, self.membership.revision()) != self.peers_revision;
             if is_new && !self.peers().eq(self.peers.iter().map(|(id, peer)| (id, *peer))) {
-                let peers: BTreeMap<MemberId, Peer> = self.peers().map(|(id, peer)| (id.clone(), peer)).collect();
+                let peers: BTreeMap<MemberId, Peer> = self.peers().map(|(id, peer)| (id.clone(), peer)).collect_map();
                 self.peers.clone_from(&peers);
                 let old = peers.values().filter(|peer| !peer.versions.has_short_forms());
-                self.renewals.set_old(old.map(|peer| peer.addr).collect());
+                self.renewals.set_old(old.map(|peer| peer.addr).collect_set());
                 self.leadership.handle_members(peers, now);
             }
             self.advance_autopilot(now);
@@ -211,7 +212,7 @@ impl Cluster {
         let view = |m: &Member| MemberView::new(m, is_voter(m), leader == Some(&m.identity.id));
         let mut views: Vec<_> = self.membership.members().map(view).chain(missing.iter().cloned()).collect();
         self.shown = Shown { revision, voters: voters.to_vec(), missing };
-        views.sort_by(|one, other| one.id.cmp(&other.id));
+        views.order_by(|one, other| one.id.cmp(&other.id));
         views.into()
     }
 

@@ -9,6 +9,7 @@ use miette::{
     GraphicalReportHandler, GraphicalTheme, LabeledSpan, MietteError, NamedSource, SourceCode, SourceSpan, SpanContents,
 };
 use quorate_base::plain_text;
+use quorate_cluster::collections::Sort as _;
 
 use super::span::{SourceFile, Span};
 
@@ -302,7 +303,7 @@ impl Problems {
 
     /// Everything found; errors first, then by place.
     pub(super) fn into_sorted(mut self) -> Vec<Diagnostic> {
-        self.found.sort_by(|a, b| a.order().cmp(&b.order()));
+        self.found.order_by(|a, b| a.order().cmp(&b.order()));
         if self.is_full() {
             self.found.push(Diagnostic::note(format!("only the first {ERRORS_MAX} errors are reported")));
         }

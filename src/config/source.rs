@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use quorate_base::text_file::{self, ReadError};
+use quorate_cluster::collections::Sort as _;
 
 use super::diagnostic::{Diagnostic, Problems};
 use super::read::Spanned;
@@ -76,7 +77,7 @@ fn directory(
         Err(error) => problems.add(unreadable(path, &error)),
         Ok(mut names) => {
             names.retain(|name| is_wanted(&place.join(name)));
-            names.sort();
+            names.order();
             for name in names {
                 let (path, place) = (path.join(&name), place.join(&name));
                 let name = name.to_string_lossy();

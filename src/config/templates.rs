@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use quorate_cluster::collections::Collect as _;
 use quorate_terraform::template::{is_template, is_template_variable, looks_like_template, variables};
 
 use super::diagnostic::{Diagnostic, Problems};
@@ -68,7 +69,7 @@ fn text_at(text: &str, of: &Value, path: &[&str], names: &mut EnvNames, problems
     if begins(&&["inventory", "*", "command"][..]) {
         return;
     }
-    let taken: BTreeSet<String> = variables(text).into_iter().collect();
+    let taken: BTreeSet<String> = variables(text).into_iter().collect_set();
     if AGENT_SECRET_KEYS.iter().any(|own| begins(own) && own.len() == path.len()) {
         names.own.extend(taken);
     } else if RUN_TEMPLATE_KEYS.iter().any(begins) {

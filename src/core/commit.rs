@@ -14,6 +14,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use quorate_cluster::collections::Collect as _;
 use quorate_proto::message::{Put, Value};
 use quorate_proto::{Epoch, Stamp};
 
@@ -210,7 +211,7 @@ impl<W, R> CommitQueue<W, R> {
                 let stamp = |key: &String| registers.get(key).map(|(stamp, _)| stamp);
                 puts.retain(|put| only.get(&put.key).is_none_or(|wanted| stamp(&put.key) == Some(wanted)));
                 let value = |key: &String| registers.get(key).and_then(|(stamp, it)| Some((*stamp, it.clone()?)));
-                let before = puts.iter().map(|put| (put.key.clone(), value(&put.key))).collect();
+                let before = puts.iter().map(|put| (put.key.clone(), value(&put.key))).collect_map();
                 if puts.is_empty() && !only.is_empty() {
                     Ok(())
                 } else if let Some(id) = cluster.propose(&puts, now) {

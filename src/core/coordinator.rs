@@ -75,6 +75,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_cluster::collections::Collect as _;
 use quorate_proto::{Epoch, MemberId};
 use tracing::{debug, error, info, warn};
 
@@ -249,7 +250,7 @@ impl Coordinator {
     pub fn handle_abilities(&mut self, reports: &BTreeMap<MemberId, AbilityReport>, time: Time) {
         self.state.time = time;
         let unfit = reports.iter().map(|(id, report)| (id.clone(), report.tasks_to_avoid()));
-        self.state.tasks.executors().set_unfit(unfit.collect());
+        self.state.tasks.executors().set_unfit(unfit.collect_map());
         self.tenure.handle_abilities(reports, &mut self.state);
     }
 

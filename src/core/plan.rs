@@ -10,6 +10,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 
+use quorate_cluster::collections::Sort as _;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -139,7 +140,7 @@ impl TerraformPlan {
                 let object =
                     |it: &PlannedResource| json!([it.address, it.deposed, it.change.actions, it.change.before["id"]]);
                 let mut objects: Vec<String> = self.managed().map(|it| object(it).to_string()).collect();
-                objects.sort();
+                objects.order();
                 Digest::of(&(task, objects))
             }
             Strictness::Values => {
@@ -163,7 +164,7 @@ impl TerraformPlan {
     pub fn changes(&self) -> Vec<ResourceChange> {
         let mut changes: Vec<ResourceChange> =
             self.resource_changes.iter().flat_map(PlannedResource::changes).collect();
-        changes.sort();
+        changes.order();
         changes
     }
 

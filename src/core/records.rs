@@ -25,6 +25,7 @@ mod terraform_runs;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
+use quorate_cluster::collections::Collect as _;
 use quorate_proto::codec::{self, Wire};
 use quorate_proto::message::{Entry, VOTERS_KEY};
 use serde::Serialize;
@@ -395,7 +396,7 @@ impl<T> Record<T> {
 
     /// The values of this kind that can be decoded, by name.
     pub fn all(&self, values: &Values) -> BTreeMap<TaskName, T> {
-        self.each(values).filter_map(|(name, value)| Some((name.into(), value?))).collect()
+        self.each(values).filter_map(|(name, value)| Some((name.into(), value?))).collect_map()
     }
 
     /// The same, and the keys of the other values are added to `undecodable`.

@@ -33,6 +33,7 @@ mod variants;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use quorate_cluster::collections::{Collect as _, Sort as _};
 use serde::{Deserialize, Serialize};
 
 pub use self::adoption::{
@@ -155,7 +156,7 @@ impl Roster {
     #[must_use]
     pub fn with_tasks(&self, tasks: TasksByName) -> Self {
         let changes = tasks.iter().filter_map(|(name, it)| Some((name.clone(), it.record.changed.clone()?.into())));
-        let last_changes = Arc::new(changes.collect());
+        let last_changes = Arc::new(changes.collect_map());
         let version = self.version + 1;
         Self { tasks: tasks.into(), last_changes, version, ..Self::new(self.own.clone(), self.rules) }
     }
@@ -189,7 +190,7 @@ impl Roster {
     /// All tasks as this agent runs them: those of the files in their order, then those of the API by age.
     pub fn tasks(&self) -> Vec<TaskSpec> {
         let mut names: Vec<_> = self.tasks.iter().collect();
-        names.sort_by_cached_key(|(name, task)| (task.record.order(), self.own.place(name).unwrap_or(usize::MAX)));
+        names.order_by_key(|(name, task)| (task.record.order(), self.own.place(name).unwrap_or(usize::MAX)));
         names.into_iter().filter_map(|(name, _)| self.task(name)).collect()
     }
 
@@ -341,7 +342,7 @@ impl Roster {
     pub fn take_changes(&mut self) -> Vec<RosterChange> {
         let changed = std::mem::take(&mut self.changed).into_iter();
         let mut changes: Vec<_> = changed.map(|(name, before)| RosterChange { name, before }).collect();
-        changes.sort_by_cached_key(|change| self.own.place(&change.name).unwrap_or(usize::MAX));
+        changes.order_by_key(|change| self.own.place(&change.name).unwrap_or(usize::MAX));
         changes
     }
 

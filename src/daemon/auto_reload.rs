@@ -8,6 +8,8 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use quorate_base::runtime;
+use quorate_cluster::collections::Collect as _;
 use tokio::sync::mpsc;
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -35,7 +37,7 @@ impl AutoReload {
         loop {
             tokio::time::sleep(INTERVAL).await;
             let paths = self.paths.clone();
-            let Ok(now) = tokio::task::spawn_blocking(move || versions(&paths)).await else { return };
+            let Ok(now) = runtime::spawn_blocking(move || versions(&paths)).await else { return };
             if self.is_due(now) {
                 tracing::info!("a configuration file has changed");
                 if reload.send(()).await.is_err() {
@@ -65,7 +67,7 @@ fn versions(paths: &[PathBuf]) -> Versions {
         let meta = fs::metadata(&file).ok()?;
         Some((file, (meta.ino(), meta.size(), meta.ctime(), meta.ctime_nsec())))
     };
-    files.filter_map(version).collect()
+    files.filter_map(version).collect_map()
 }
 
 fn is_configuration(file: &Path) -> bool {

@@ -12,6 +12,7 @@ use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::os::unix::process::CommandExt as _;
 use std::sync::OnceLock;
 
+use quorate_cluster::collections::Collect as _;
 use quorate_guardian::core_dumps;
 use rustix::fs::{MemfdFlags, memfd_create};
 
@@ -42,7 +43,7 @@ pub(crate) fn all() -> Vec<(OsString, OsString)> {
 /// Every variable that is text.
 pub(crate) fn texts() -> BTreeMap<String, String> {
     let text = |(name, value): (OsString, OsString)| Some((name.into_string().ok()?, value.into_string().ok()?));
-    all().into_iter().filter_map(text).collect()
+    all().into_iter().filter_map(text).collect_map()
 }
 
 /// The environment in which a configuration is read.

@@ -32,6 +32,8 @@ use std::time::Duration;
 use quorate_agent::Agent;
 use quorate_agent::driver::Seeds;
 use quorate_agent::settings::Mode;
+use quorate_base::runtime;
+use quorate_cluster::collections::Collect as _;
 use quorate_cluster::settings::LeadershipMode;
 use quorate_core::definition::TaskSpec;
 use quorate_core::definition::spec::Work;
@@ -93,7 +95,7 @@ pub fn run(files: &[PathBuf], overrides: quorate_config::Overrides, mode: Mode, 
         .map_err(Refused::Configuration)?;
     // This restarts the program, so it happens before other threads start and before anything is opened.
     let mut names: BTreeSet<String> =
-        settings.metadata.env_names.own.union(&settings.metadata.env_names.of_runs).cloned().collect();
+        settings.metadata.env_names.own.union(&settings.metadata.env_names.of_runs).cloned().collect_set();
     names.extend(service_manager::VARIABLES.map(str::to_owned));
     let hidden = env::hide(&names);
     quorate_agent::fail_stop::on_panic();
@@ -213,7 +215,7 @@ async fn serve(
     };
     let http = quorate_api::Settings { limits: descriptors::make_room(http.limits), audit: audit.clone(), ..http };
     // Signals must be caught before the API can report the agent as ready.
-    let signals = tokio::spawn(signals::wait(agent.shutdown.clone(), agent.reload.clone(), audit, manager.clone()));
+    let signals = runtime::spawn(signals::wait(agent.shutdown.clone(), agent.reload.clone(), audit, manager.clone()));
     let stop_http = CancellationToken::new();
     let server = match quorate_api::serve(&http, agent.handle.clone(), agent.forwarded, stop_http.clone()) {
         Ok(server) => server,
@@ -225,7 +227,7 @@ async fn serve(
         }
     };
     if let Some(auto_reload) = auto_reload {
-        tokio::spawn(auto_reload.run(agent.reload.clone()));
+        runtime::spawn(auto_reload.run(agent.reload.clone()));
     }
     tracing::info!(
         address = %server.addr(), tls = http.tls.is_some(),
@@ -238,7 +240,7 @@ async fn serve(
         );
     }
     manager.ready();
-    tokio::spawn(manager.clone().keep_notified(agent.handle.clone(), agent.watchdog.clone()));
+    runtime::spawn(manager.clone().keep_notified(agent.handle.clone(), agent.watchdog.clone()));
     let registered = match registration::register(
         &before,
         agent.handle.clone(),
@@ -430,7 +432,7 @@ async fn sequence(
         }
     };
     let signals =
-        tokio::spawn(signals::wait(agent.shutdown.clone(), agent.reload.clone(), None, ServiceManager::default()));
+        runtime::spawn(signals::wait(agent.shutdown.clone(), agent.reload.clone(), None, ServiceManager::default()));
     let ended = agent.done.await;
     signals.abort();
     if let Err(error) = std::fs::remove_dir_all(&own) {

@@ -11,6 +11,7 @@ use std::net::SocketAddr;
 use quorate_agent::{StartError, check};
 use quorate_api::Addr;
 use quorate_base::secret::has_secret_argument;
+use quorate_cluster::collections::Collect as _;
 use quorate_cluster::settings::LeadershipMode;
 use quorate_config::Finding;
 use quorate_config::{ADMIN_SOCKET, Settings};
@@ -131,7 +132,7 @@ pub fn stored_files(settings: &Settings) -> Vec<StartProblem> {
         let Work::Terraform(work) = &task.work else { return None };
         ModuleDefinition { module: work.module.clone(), ..ModuleDefinition::default() }.directory().map(str::to_owned)
     };
-    let directories: BTreeSet<String> = settings.tasks.iter().filter_map(directory).collect();
+    let directories: BTreeSet<String> = settings.tasks.iter().filter_map(directory).collect_set();
     directories.iter().flat_map(|path| sources.warnings(path)).map(StartProblem::note).collect()
 }
 

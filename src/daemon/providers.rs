@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use percent_encoding::percent_decode_str;
+use quorate_base::runtime;
 use quorate_base::secret::without_credentials;
 use quorate_config::{Settings, Sources};
 use quorate_run::{RunLeases, RunValues, Secrets};
@@ -240,7 +241,7 @@ pub(super) async fn fetched(
             let (filled, Fetched { leases, .. }) = asked.fill(&templates, env).await?;
             if !leases.is_empty() {
                 consul.leased.set(filled.texts.0.clone());
-                tokio::spawn(replace_expiring(asked.clone(), templates, env.clone(), consul.leased.clone(), leases));
+                runtime::spawn(replace_expiring(asked.clone(), templates, env.clone(), consul.leased.clone(), leases));
             }
             (consul.token, consul.auth) = (filled.texts.0.token, filled.texts.0.auth);
         }

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use quorate_agent::handle::Handle;
+use quorate_base::runtime;
 use quorate_config::Settings;
 use quorate_source::consul::{Client, ConsulError, Registrar};
 use rand::SeedableRng as _;
@@ -63,7 +64,7 @@ pub(super) async fn register(
     let (own, mut random) = (registrar.clone(), StdRng::from_rng(&mut rng));
     let is_accepted = Arc::new(AtomicBool::new(false));
     let registered = is_accepted.clone();
-    let registering = tokio::spawn(async move {
+    let registering = runtime::spawn(async move {
         if !agent.wait_for_leader(LEADER_WAIT).await {
             return;
         }

@@ -14,6 +14,7 @@ use std::process::Stdio;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use quorate_base::runtime;
 use quorate_cluster::Lease;
 use quorate_cluster::Now;
 use quorate_proto::Epoch;
@@ -154,7 +155,7 @@ impl Recorder {
             RecordIn::Memory => rustix::fs::memfd_create("record", rustix::fs::MemfdFlags::CLOEXEC)?.into(),
         };
         let (record, records) = watch::channel(record);
-        tokio::spawn(reaper::keep_informed(records, file, pipe.0));
+        runtime::spawn(reaper::keep_informed(records, file, pipe.0));
         Ok(Self { record, _pipe: pipe.1 })
     }
 }
@@ -323,8 +324,10 @@ impl Guardian {
         });
         let (reader, writer) = UnixStream::from_std(ours)?.into_split();
         let (notices, receiver) = mpsc::channel(NOTICE_QUEUE);
-        tokio::spawn(write_requests(writer, Arc::clone(&shared)));
-        tokio::spawn(Listener { shared: Arc::clone(&shared), notices, dropped: BTreeMap::new() }.listen(reader, child));
+        runtime::spawn(write_requests(writer, Arc::clone(&shared)));
+        runtime::spawn(
+            Listener { shared: Arc::clone(&shared), notices, dropped: BTreeMap::new() }.listen(reader, child),
+        );
         let open = Open { shared: Arc::clone(&shared), _silent: None };
         Ok((Self { _open: Arc::new(open), shared }, receiver))
     }

@@ -18,6 +18,7 @@ use std::thread;
 use std::time::Duration;
 
 use quorate_base::clock;
+use quorate_cluster::collections::Collect as _;
 use rustix::process::{Signal, getpid};
 use uuid::Uuid;
 
@@ -141,7 +142,7 @@ impl Record {
             let mut table = tree::table()?;
             table.remove(&own);
             let cgroups = self.cgroups(&table);
-            let in_cgroups: BTreeSet<i32> = cgroups.iter().flat_map(Cgroup::pids).collect();
+            let in_cgroups: BTreeSet<i32> = cgroups.iter().flat_map(Cgroup::pids).collect_set();
             let has_id = |pid| tree::run_id(pid).is_some_and(|id| self.runs.iter().any(|run| run.id == id));
             let left = self.find(&table, |process| {
                 killed.contains(&(process.pid, process.start))

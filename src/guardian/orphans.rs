@@ -14,6 +14,7 @@ use std::thread;
 use std::time::Duration;
 
 use quorate_base::clock;
+use quorate_cluster::collections::Collect as _;
 use rustix::process::{Pid, Signal, WaitOptions, getpid, waitpid};
 
 use super::cgroup::Cgroup;
@@ -149,7 +150,7 @@ fn kill(known: &KnownRun, table: &Table, root: i32, left: &[Proc]) {
         cgroup.kill();
     }
     let own_group = table.get(&root).map(|own| own.group);
-    let groups: BTreeSet<i32> = left.iter().map(|process| process.group).collect();
+    let groups: BTreeSet<i32> = left.iter().map(|process| process.group).collect_set();
     for group in groups.into_iter().filter(|group| Some(*group) != own_group) {
         signals::send_group(group, Signal::KILL);
     }

@@ -12,6 +12,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use quorate_base::runtime;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM};
 use tokio::sync::watch;
 use tracing::warn;
@@ -59,7 +60,7 @@ pub(super) async fn keep_informed(mut records: watch::Receiver<Record>, file: Fi
     let (file, mut pipe, mut has_failed) = (Arc::new(file), Some(pipe), false);
     while records.changed().await.is_ok() {
         let (text, to) = (records.borrow_and_update().text(), Arc::clone(&file));
-        let written = tokio::task::spawn_blocking(move || to.write_all_at(text.as_bytes(), 0)).await;
+        let written = runtime::spawn_blocking(move || to.write_all_at(text.as_bytes(), 0)).await;
         let started = pipe.take().map_or(Ok(()), |pipe| start(pipe, &file));
         if let Err(error) = written.unwrap_or(Ok(())).and(started)
             && !std::mem::replace(&mut has_failed, true)

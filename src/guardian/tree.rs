@@ -12,6 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io;
 
+use quorate_cluster::collections::Collect as _;
+
 use super::environment::RUN_ID;
 use super::message::RunKey;
 
@@ -175,7 +177,7 @@ impl Tree {
 
     fn remember(&mut self, table: &Table, seen: &BTreeMap<i32, Owner>) -> Members {
         let own_session = table.get(&self.root).map(|own| own.session);
-        let mut members: Members = self.families.keys().map(|run| (run.clone(), Vec::new())).collect();
+        let mut members: Members = self.families.keys().map(|run| (run.clone(), Vec::new())).collect_map();
         // Only processes that still exist are remembered, so that a reused id is not taken for an earlier process.
         self.families.values_mut().for_each(|family| *family = Family::default());
         for (pid, owner) in seen {

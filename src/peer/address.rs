@@ -6,6 +6,7 @@
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
+use quorate_cluster::collections::Collect as _;
 use quorate_cluster::membership::{Routes, has_family};
 use tokio::net::{TcpListener, TcpSocket};
 
@@ -50,8 +51,11 @@ impl Listener {
             *seed == bound || on_all && machine.has(seed.ip())
         };
         let (own, remote): (Vec<SocketAddr>, Vec<SocketAddr>) = seeds.iter().copied().partition(is_own);
-        let mut routes =
-            Routes { own_seeds: own.iter().copied().collect(), api_follows: self.api_follows, ..Routes::fixed(bound) };
+        let mut routes = Routes {
+            own_seeds: own.iter().copied().collect_set(),
+            api_follows: self.api_follows,
+            ..Routes::fixed(bound)
+        };
         if self.configured().is_some() {
             return routes;
         }

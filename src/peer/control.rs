@@ -21,6 +21,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use quorate_base::clock;
+use quorate_base::runtime;
 use quorate_proto::MemberId;
 use quorate_proto::noise::{Channel, Handshake};
 use quorate_proto::seal::{Fingerprint, Ring, SenderKeys};
@@ -279,7 +280,7 @@ impl Control {
             Link { frames, waiting: Waiting::default(), knows_callers: Arc::default(), silent_since: Arc::default() };
         links.insert((to, traffic), link.clone());
         let (this, waiting) = (self.clone(), link.waiting.clone());
-        tokio::spawn(async move {
+        runtime::spawn(async move {
             if let Err(error) = this.dial(to, traffic, queue, &waiting).await {
                 debug!(%to, %error, "control connection ended");
             }

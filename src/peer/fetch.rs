@@ -7,6 +7,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use quorate_base::runtime;
 use quorate_proto::BlobHash;
 use quorate_store::{StoreError, Whole};
 use tokio::sync::mpsc;
@@ -105,7 +106,7 @@ async fn transfer(Fetch { hash, len, from }: Fetch, control: &Control, blobs: &B
     let mut transfer = control.fetch(from, hash, len).await.map_err(Failed::Network)?;
     let (pieces, mut written) = mpsc::channel::<Vec<u8>>(QUEUED_CHUNKS_MAX);
     let files = blobs.files.clone();
-    let writer = tokio::task::spawn_blocking(move || {
+    let writer = runtime::spawn_blocking(move || {
         let mut incoming = files.begin(hash, len)?;
         while let Some(piece) = written.blocking_recv() {
             incoming.write(&piece)?;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_base::clock;
+use quorate_base::runtime;
 use quorate_cluster::{Feature, View};
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -31,9 +32,9 @@ pub struct Forward {
 /// Starts the task that sends the requests. It ends with the last sender.
 pub fn start(control: Control, views: watch::Receiver<Arc<View>>) -> mpsc::Sender<Forward> {
     let (sender, mut requests) = mpsc::channel(QUEUE);
-    tokio::spawn(async move {
+    runtime::spawn(async move {
         while let Some(forward) = requests.recv().await {
-            tokio::spawn(send(forward, control.clone(), views.clone()));
+            runtime::spawn(send(forward, control.clone(), views.clone()));
         }
     });
     sender

@@ -26,6 +26,7 @@ use death_notice::{Datagrams, DeathNotices};
 use encryption::Encryption;
 use poller::Poller;
 use quorate_base::clock;
+use quorate_cluster::collections::Collect as _;
 use quorate_cluster::leadership::{PastLeaders, Released};
 use quorate_cluster::membership::Stats;
 use quorate_cluster::settings::LeadershipMode;
@@ -187,7 +188,7 @@ impl Core {
         let now = clock::now();
         match command {
             Command::Seeds(seeds) => {
-                self.network.addresses.seeds = seeds.values().flatten().copied().collect();
+                self.network.addresses.seeds = seeds.values().flatten().copied().collect_set();
                 self.network.addresses.tell_known(self.cluster.view());
                 self.cluster.handle_seeds(seeds, now);
             }
@@ -206,7 +207,7 @@ impl Core {
             Command::Generation(generation) => self.cluster.handle_generation(generation, now),
             Command::Propose(epoch, entries, reply) => self.write(epoch, entries, BTreeMap::new(), reply, waiting),
             Command::Replace(epoch, entries, reply) => {
-                let only = entries.iter().map(|(stamp, entry)| (entry.key.clone(), *stamp)).collect();
+                let only = entries.iter().map(|(stamp, entry)| (entry.key.clone(), *stamp)).collect_map();
                 let entries = entries.into_iter().map(|(_, entry)| entry).collect();
                 self.write(epoch, entries, only, reply, waiting);
             }

@@ -15,6 +15,8 @@ use std::future::Future;
 use std::io;
 
 use futures_util::future::try_join_all;
+use quorate_base::runtime;
+use quorate_cluster::collections::Collect as _;
 use quorate_core::commit::Freshness;
 use quorate_core::records::{Register, Values};
 use quorate_proto::message::{Entry, Value};
@@ -70,7 +72,7 @@ impl Replica {
             return Err(ProposeError::NotLeader);
         }
         // This is a separate task, so that a caller that stops waiting does not cancel the write.
-        tokio::spawn(outcome).await.unwrap_or(Err(ProposeError::Unknown))
+        runtime::spawn(outcome).await.unwrap_or(Err(ProposeError::Unknown))
     }
 
     /// The same for a caller that sends the command to the core itself, in its own order. Wait for the outcome: until
@@ -99,14 +101,14 @@ impl Replica {
 
     /// All registers of these kinds. The reads together take as long as one.
     pub async fn values(&self, kinds: &[Register]) -> Result<Values, Unreadable> {
-        Ok(try_join_all(kinds.iter().map(|kind| self.list(kind.name))).await?.into_iter().flatten().collect())
+        Ok(try_join_all(kinds.iter().map(|kind| self.list(kind.name))).await?.into_iter().flatten().collect_map())
     }
 
     /// The registers of these kinds for one task.
     pub async fn values_of(&self, kinds: &[Register], task: &str) -> Result<Values, Unreadable> {
         let keys: Vec<String> = kinds.iter().map(|kind| kind.key(task)).collect();
         let values = try_join_all(keys.iter().map(|key| self.get(key))).await?;
-        Ok(keys.into_iter().zip(values).filter_map(|(key, value)| Some((key, value?))).collect())
+        Ok(keys.into_iter().zip(values).filter_map(|(key, value)| Some((key, value?))).collect_map())
     }
 
     /// The value of one register.
@@ -177,7 +179,7 @@ impl Replica {
                 });
                 taken.collect::<io::Result<Vec<_>>>()
             };
-            match tokio::task::spawn_blocking(all).await {
+            match runtime::spawn_blocking(all).await {
                 Ok(Ok(loaded)) => return loaded,
                 Ok(Err(error)) if error.kind() == io::ErrorKind::NotFound => why = error.to_string(),
                 Ok(Err(error)) => {

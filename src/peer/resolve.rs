@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use quorate_base::clock;
 use quorate_cluster::View;
+use quorate_cluster::collections::Sort as _;
 use quorate_cluster::member::MemberState;
 use quorate_cluster::membership::has_family;
 use tokio::sync::{mpsc, watch};
@@ -68,7 +69,7 @@ pub async fn run(
         }
         let mut sorted = found.clone();
         for addrs in sorted.values_mut() {
-            addrs.sort();
+            addrs.order();
             addrs.dedup();
         }
         if sorted != told {

@@ -12,6 +12,7 @@ mod transport;
 
 use std::sync::Arc;
 
+use quorate_base::runtime;
 use quorate_core::delegation::calls::{Call, Reply};
 use quorate_peer::api_request::Forwarded;
 use quorate_proto::codec;
@@ -28,19 +29,19 @@ use crate::revisions::Copies;
 pub fn start(is_shared: bool, executor: &Arc<Executor>, copies: Arc<Copies>, mut queue: mpsc::Receiver<Forwarded>) {
     let executor = executor.clone();
     let processes = &executor.runner.processes;
-    tokio::spawn(processes.exits.clone().run(executor.leases.transport.clone(), processes.guardian.clone()));
+    runtime::spawn(processes.exits.clone().run(executor.leases.transport.clone(), processes.guardian.clone()));
     if is_shared {
-        tokio::spawn(executor.clone().run());
+        runtime::spawn(executor.clone().run());
     }
-    tokio::spawn(async move {
+    runtime::spawn(async move {
         while let Some(Forwarded { request, reply }) = queue.recv().await {
             let (executor, copies) = (executor.clone(), copies.clone());
             // An answer may have to wait for a majority.
-            tokio::spawn(async move {
+            runtime::spawn(async move {
                 let answer = match codec::decode_frame::<Call>(&request.body) {
                     Ok(call @ (Call::OwnCopy { .. } | Call::LastUsed { .. })) => {
                         let view = executor.leases.transport.views.borrow().clone();
-                        let answer = tokio::task::spawn_blocking(move || copies.answer(&call, &view)).await;
+                        let answer = runtime::spawn_blocking(move || copies.answer(&call, &view)).await;
                         answer.unwrap_or_else(|error| Reply::Refused(error.to_string()))
                     }
                     Ok(call @ (Call::Files { .. } | Call::Detached { .. })) => {

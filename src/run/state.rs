@@ -19,6 +19,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use futures_util::future::BoxFuture;
 use quorate_base::clock;
+use quorate_base::runtime;
 use quorate_cluster::settings::LeadershipMode;
 use quorate_cluster::version::TooOld;
 use quorate_cluster::{Feature, View};
@@ -276,7 +277,7 @@ impl<R: Registers> StateHandler<R> {
             [call.request.content(), content.as_deref()].into_iter().flatten().any(|it| it.len() > PLAIN_MAX);
         let leadership = leadership.clone();
         let work = move || decide(call, document, content, fence, &leadership, now_ms());
-        if is_large { tokio::task::spawn_blocking(work).await.map_err(parts::stopping) } else { Ok(work()) }
+        if is_large { runtime::spawn_blocking(work).await.map_err(parts::stopping) } else { Ok(work()) }
     }
 
     async fn read(&self, task: &str, key: &str) -> Result<Option<Vec<u8>>, StateAnswer> {

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use quorate_base::http_client::{self, Alias};
+use quorate_base::runtime;
 pub(super) use quorate_base::tls::causes;
 use quorate_base::tls::{self, Authorities, FileError, Probe, TlsProblem};
 use reqwest::Url;
@@ -70,7 +71,7 @@ impl Http {
         let uses_tls = self.uses_tls;
         let ask =
             move || if uses_tls { probe.reason() } else { probe.speaks_tls().then_some(TlsProblem::ServerNeedsTls) };
-        tokio::task::spawn_blocking(ask).await.ok().flatten().or(known)
+        runtime::spawn_blocking(ask).await.ok().flatten().or(known)
     }
 
     /// Whether the client sends no certificate.
@@ -92,7 +93,7 @@ pub(super) async fn client(
         (all, per_host) => all.min(per_host),
     };
     let trust = client_tls(tls);
-    let config = tokio::task::spawn_blocking(move || trust.config()).await;
+    let config = runtime::spawn_blocking(move || trust.config()).await;
     let config = config.map_err(|error| HttpError::Settings(error.to_string()))??;
     let server = place.base.clone();
     let base = &mut place.base;

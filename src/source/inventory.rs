@@ -21,6 +21,8 @@ use chrono::{DateTime, Utc};
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use quorate_base::clock;
+use quorate_base::runtime;
+use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::{Fault, InventoryQuery, Query, SourceId};
 use quorate_core::task::Seen;
 use tokio::sync::{Notify, mpsc};
@@ -131,7 +133,7 @@ impl Inventory {
     /// Waits for a poll that starts after this call. Callers at the same time share one. It goes on if they leave.
     pub async fn refresh(self: Arc<Self>) -> Listing {
         let (this, asked) = (Arc::clone(&self), self.now());
-        drop(tokio::spawn(async move { this.poll_if(|polls, _| !polls.has_polled_since(asked)).await }).await);
+        drop(runtime::spawn(async move { this.poll_if(|polls, _| !polls.has_polled_since(asked)).await }).await);
         self.listing()
     }
 
@@ -202,7 +204,7 @@ impl Inventory {
         let stop = CancellationToken::new();
         let guard = stop.clone().drop_guard();
         let this = Weak::clone(&self.this);
-        tokio::spawn(async move {
+        runtime::spawn(async move {
             while let Some(Some(result)) = stop.run_until_cancelled(watch.next()).await {
                 let Some(this) = this.upgrade() else { return };
                 let mut state = this.state();
@@ -256,7 +258,7 @@ impl Inventory {
 impl Source for Inventory {
     fn watch(&self, queries: &BTreeSet<Query>, _: &Arc<dyn Resources>) {
         let mut state = self.state();
-        state.polls.set_queries(&queries.iter().filter_map(own).collect(), self.now());
+        state.polls.set_queries(&queries.iter().filter_map(own).collect_set(), self.now());
         if !state.polls.is_used() {
             state.watch = None;
         }
@@ -270,7 +272,7 @@ impl Source for Inventory {
     }
 
     fn refresh_queries(self: Arc<Self>, queries: BTreeSet<Query>, asked: Duration) {
-        tokio::spawn(async move {
+        runtime::spawn(async move {
             if self.confirm().await.is_ok() {
                 for query in queries {
                     drop(self.updates.send(Update::Fresh { query, asked }));
@@ -284,7 +286,7 @@ impl Source for Inventory {
         let faults = state.polls.faults().map(|(query, fault)| (Query::Inventory(query.clone()), fault.clone()));
         Health {
             address: state.lister.address(),
-            faults: faults.collect(),
+            faults: faults.collect_map(),
             waiting: state.polls.waiting(),
             warnings: state.polls.warnings(),
             quote: state.polls.failure().map(|failure| failure.quote.clone()).unwrap_or_default(),

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use quorate_base::runtime;
 use quorate_core::definition::{Fault, SourceId};
 use tokio::sync::mpsc;
 
@@ -54,7 +55,7 @@ impl Registry {
         for settings in all {
             let polled = known.entry(settings.name.clone()).or_insert_with(|| {
                 let inventory = Inventory::new(settings, lister(settings), updates.clone());
-                let task = tokio::spawn(Arc::clone(&inventory).run()).abort_handle();
+                let task = runtime::spawn(Arc::clone(&inventory).run()).abort_handle();
                 Polled { settings: settings.clone(), inventory, task }
             });
             if polled.settings != *settings {

@@ -50,6 +50,7 @@ pub use free_space::RESERVE;
 use lock::Lock;
 use overlay::Overlay;
 use quorate_cluster::Durable;
+use quorate_cluster::collections::Collect as _;
 use quorate_cluster::durable::Change;
 use quorate_proto::message::Value;
 use quorate_proto::{Generation, Instance, MemberId};
@@ -147,7 +148,7 @@ impl Store {
             .map_err(|e| at(e.into()))?;
         compact(&mut db, &path).map_err(at)?;
         let Contents { mut durable, generation, peers, commits, format } = read(&db).map_err(at)?;
-        let named = durable.registers.values().filter_map(|(_, value)| value.as_ref()?.blob()).collect();
+        let named = durable.registers.values().filter_map(|(_, value)| value.as_ref()?.blob()).collect_set();
         let blobs = Blobs::open(data_dir, &named);
         let (blobs, here) = blobs.map_err(|source| OpenError::Io { path: data_dir.join(blobs::DIRECTORY), source })?;
         let damaged = named.len() - here.len();

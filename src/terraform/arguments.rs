@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use quorate_cluster::collections::Collect as _;
 use serde_json::{Map, Value};
 
 use super::hcl::{Body, Expr};
@@ -48,7 +49,7 @@ fn values(arguments: &Map<String, Value>) -> Body {
 
 /// Arguments in the order of their names.
 pub(super) fn by_name(arguments: &Map<String, Value>) -> BTreeMap<&str, &Value> {
-    arguments.iter().map(|(name, value)| (name.as_str(), value)).collect()
+    arguments.iter().map(|(name, value)| (name.as_str(), value)).collect_map()
 }
 
 /// A value that is written as blocks: an object as one, a list of objects as one each.
@@ -65,7 +66,8 @@ pub(super) fn sorted(value: &Value) -> Expr {
     match value {
         Value::Array(items) => Expr::List(items.iter().map(sorted).collect()),
         Value::Object(items) => {
-            let items: BTreeMap<String, Expr> = items.iter().map(|(key, value)| (key.clone(), sorted(value))).collect();
+            let items: BTreeMap<String, Expr> =
+                items.iter().map(|(key, value)| (key.clone(), sorted(value))).collect_map();
             Expr::Object(items.into_iter().collect())
         }
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => Expr::from(value),

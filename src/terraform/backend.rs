@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use quorate_base::secret::{SecretString, without_credentials};
+use quorate_cluster::collections::Collect as _;
 use serde_json::{Map, Value};
 
 use super::Backend;
@@ -190,7 +191,7 @@ fn environment(access: &ConsulAccess) -> BTreeMap<String, String> {
     ]
     .into_iter()
     .filter_map(|(name, value)| Some((name.to_owned(), value.filter(|value| !value.is_empty())?)))
-    .collect()
+    .collect_map()
 }
 
 #[cfg(test)]

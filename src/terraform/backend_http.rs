@@ -11,6 +11,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use quorate_cluster::collections::Collect as _;
 use quorate_core::state::Token;
 use quorate_proto::Epoch;
 use serde_json::Map;
@@ -152,7 +153,7 @@ pub fn unreported(dir: &Path) -> io::Result<Vec<Errored>> {
 pub fn directories(working_dir: &Path) -> BTreeMap<PathBuf, String> {
     let entries = std::fs::read_dir(working_dir).into_iter().flatten().flatten();
     let dirs = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
-    dirs.filter_map(|entry| Some((entry.path(), entry.file_name().into_string().ok()?))).collect()
+    dirs.filter_map(|entry| Some((entry.path(), entry.file_name().into_string().ok()?))).collect_map()
 }
 
 impl Errored {

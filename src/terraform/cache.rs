@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use quorate_base::runtime;
 use regex::Regex;
 use tokio::sync::OwnedMutexGuard;
 
@@ -46,7 +47,7 @@ impl Caches {
         let variable = value(env, REUSE).is_none().then_some((REUSE, "1"));
         let env = env.to_vec();
         let find = move || directory(&env).map(|path| (File::open(&path).ok(), path));
-        let (directory, path) = tokio::task::spawn_blocking(find).await.ok()??;
+        let (directory, path) = runtime::spawn_blocking(find).await.ok()??;
         let queue = Arc::clone(self.0.lock().unwrap_or_else(PoisonError::into_inner).entry(path).or_default());
         let queue = queue.lock_owned().await;
         while directory.as_ref().is_some_and(|it| matches!(it.try_lock(), Err(TryLockError::WouldBlock))) {

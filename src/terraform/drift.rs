@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use quorate_cluster::collections::Collect as _;
 use quorate_core::plan::{PlannedChange, PlannedResource, TerraformPlan};
 use quorate_core::task::resource_changes::{Action, ChangeSummary, ResourceChange};
 use serde_json::{Value, json};
@@ -31,11 +32,11 @@ pub struct Drift {
 pub fn find(printed: &str, inputs: PlanInputs) -> Result<Option<Drift>, serde_json::Error> {
     let plan = TerraformPlan::from_json(printed)?;
     let planned: BTreeMap<&str, &PlannedChange> =
-        plan.resource_changes.iter().map(|it| (&*it.address, &it.change)).collect();
+        plan.resource_changes.iter().map(|it| (&*it.address, &it.change)).collect_map();
     let undone = |PlannedResource { address, change, .. }: &PlannedResource| {
         Some((address.clone(), undone_by(change, planned.get(address.as_str())?)?))
     };
-    let outside: BTreeMap<String, Action> = plan.resource_drift.iter().filter_map(undone).collect();
+    let outside: BTreeMap<String, Action> = plan.resource_drift.iter().filter_map(undone).collect_map();
     let mut resources = plan.changes();
     resources.retain(|it| match inputs {
         PlanInputs::AsApplied => !planned.get(it.address.as_str()).is_some_and(|change| keeps_values(change)),

@@ -9,6 +9,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::spec::TerraformWork;
 
 use super::Settings;
@@ -49,7 +50,7 @@ pub fn env_for(
     state: &BTreeMap<String, String>,
     base: impl IntoIterator<Item = (String, String)>,
 ) -> Vec<(String, String)> {
-    let mut env: BTreeMap<String, String> = base.into_iter().filter(|(name, _)| !is_withheld(name)).collect();
+    let mut env: BTreeMap<String, String> = base.into_iter().filter(|(name, _)| !is_withheld(name)).collect_map();
     let mut set = |name: &str, value: &str| env.insert(name.to_owned(), value.to_owned());
     set("TF_IN_AUTOMATION", "1");
     set("TF_INPUT", "0");

@@ -20,6 +20,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
+use quorate_cluster::collections::Sort as _;
 use quorate_core::definition::spec::{TaskSpec, TerraformWork};
 use regex::Regex;
 
@@ -154,7 +155,7 @@ impl Sum {
                 return Err(format!("{}: more than {FILES_MAX} files", dir.display()));
             }
         }
-        names.sort();
+        names.order();
         for name in names {
             let shown = name.to_string_lossy();
             // Skip the files of Terraform itself and of Git.

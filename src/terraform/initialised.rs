@@ -12,6 +12,7 @@ use std::io;
 use std::path::Path;
 use std::sync::LazyLock;
 
+use quorate_cluster::collections::Sort as _;
 use regex::bytes::Regex;
 use serde::Deserialize;
 
@@ -126,7 +127,7 @@ pub(super) fn configuration(module: &Directory) -> io::Result<Vec<(Vec<u8>, Vec<
             files.push((name.as_encoded_bytes().to_owned(), module.read_configuration(&name, FILE_MAX)?));
         }
     }
-    files.sort();
+    files.order();
     Ok(files)
 }
 

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::run_data::{Subject, parts};
 use quorate_core::definition::spec::TaskSpec;
 use quorate_core::definition::{Attribute, Data, Instance, Query};
@@ -51,7 +52,7 @@ pub(super) fn extra(task: &TaskSpec) -> impl Iterator<Item = Subject<'_>> {
 
 /// The variables that the agent passes to the module of a task.
 pub(super) fn agents_own(task: &TaskSpec) -> BTreeSet<&'static str> {
-    std::iter::once("services").chain(extra(task).map(Subject::variable)).collect()
+    std::iter::once("services").chain(extra(task).map(Subject::variable)).collect_set()
 }
 
 /// `map(object({..}))` of all attributes of a member, as the module `task` renders them; a module may declare fewer.

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quorate_base::http_client;
+use quorate_base::runtime;
 use quorate_base::secret::without_credentials;
 use quorate_base::tls;
 use quorate_proto::hex;
@@ -126,7 +127,7 @@ async fn install_checked(
         return Err(InstallError::Content { url, why: format!("its SHA-256 is {found}, but {wanted} is {origin}") });
     }
     let into = into.to_owned();
-    let unpacked = tokio::task::spawn_blocking(move || unpack(&url, archive, &into)).await;
+    let unpacked = runtime::spawn_blocking(move || unpack(&url, archive, &into)).await;
     unpacked.map_err(|error| InstallError::Content { url: name, why: error.to_string() })?
 }
 
@@ -200,7 +201,7 @@ async fn needs_tls(error: &reqwest::Error) -> bool {
     let url = error.url().filter(|url| is_likely && url.scheme() == "http" && http_client::via(url).is_empty());
     let probe = url.and_then(|url| tls::Probe::for_anybody(url.host_str()?, url.port_or_known_default()?));
     let Some(probe) = probe else { return false };
-    tokio::task::spawn_blocking(move || probe.speaks_tls()).await.unwrap_or(false)
+    runtime::spawn_blocking(move || probe.speaks_tls()).await.unwrap_or(false)
 }
 
 #[derive(Deserialize)]

@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
+use quorate_cluster::collections::Collect as _;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
@@ -106,7 +107,7 @@ pub fn differs_in_access(one: &Backend, other: &Backend) -> bool {
 
 pub(super) fn arguments(backend: &Backend) -> BTreeMap<String, String> {
     let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), ToOwned::to_owned);
-    backend.body.iter().filter_map(|(name, value)| Some((name.clone(), text(&set(value)?)))).collect()
+    backend.body.iter().filter_map(|(name, value)| Some((name.clone(), text(&set(value)?)))).collect_map()
 }
 
 /// A value without what is not set: `null`, and lists and objects without anything in them.

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use quorate_cluster::collections::Collect as _;
 use quorate_core::revision::Digest;
 use quorate_core::workspace::{Access, Location};
 
@@ -85,7 +86,7 @@ pub fn of(backend: &Backend, dir: &Path, env: &[(String, String)]) -> Access {
     }
     let ((key, address), all) = (arguments_of(&backend.kind), last_backend::arguments(backend));
     let select = |names: &[&str]| -> BTreeMap<String, String> {
-        all.clone().into_iter().filter(|(name, _)| names.contains(&name.as_str())).collect()
+        all.clone().into_iter().filter(|(name, _)| names.contains(&name.as_str())).collect_map()
     };
     let address = if backend.kind == "local" {
         Digest::of(&dir.join(all.get("workspace_dir").map_or("", String::as_str)))

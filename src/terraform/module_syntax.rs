@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::spec::{TaskSpec, Work};
 use serde_json::Value;
 
@@ -50,7 +51,7 @@ pub(super) fn configuration_files(dir: &Path) -> BTreeSet<PathBuf> {
         !name.starts_with('.') && [".tf", ".tofu", ".tf.json", ".tofu.json"].iter().any(|end| name.ends_with(end))
     };
     let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
-    entries.filter(|entry| is_read(&entry.file_name().to_string_lossy())).map(|entry| entry.path()).collect()
+    entries.filter(|entry| is_read(&entry.file_name().to_string_lossy())).map(|entry| entry.path()).collect_set()
 }
 
 /// The sources of the modules that a file calls, or its first error.

@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use quorate_cluster::collections::Collect as _;
 use quorate_core::rollout::{OUTPUTS_MAX, Outputs};
 use serde::Deserialize;
 use serde_json::Value;
@@ -75,7 +76,7 @@ pub fn read(json: &[u8], secrets_in: impl Fn(&str) -> Vec<String>) -> Result<Out
         // Terraform does not keep an output that is null.
         if !value.is_null() {
             let unescaped = |found: String| serde_json::from_str(&format!("\"{found}\"")).unwrap_or(found);
-            let secrets: BTreeSet<String> = secrets_in(&text).into_iter().map(unescaped).collect();
+            let secrets: BTreeSet<String> = secrets_in(&text).into_iter().map(unescaped).collect_set();
             if root.get(&name).is_none_or(|own| own.sensitive) {
                 outputs.sensitive.insert(name.clone());
             } else if !secrets.is_empty() {

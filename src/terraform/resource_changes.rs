@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use quorate_cluster::collections::Collect as _;
 use quorate_core::task::resource_changes::{Action, ResourceChange};
 use serde::Deserialize;
 
@@ -47,7 +48,7 @@ impl Collector {
 
     /// Takes all changes of a plan, in place of those of an earlier one.
     pub fn handle_plan(&mut self, changes: Vec<ResourceChange>) {
-        (self.planned, self.has_plan) = (changes.into_iter().collect(), true);
+        (self.planned, self.has_plan) = (changes.into_iter().collect_set(), true);
     }
 
     /// What the plan would change; `None`: unknown.

@@ -19,6 +19,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use evaluate::{Stop, evaluate};
+use quorate_base::runtime;
 use serde_json::Value;
 pub use texts::{RunTexts, TextLocation, Texts, Visit};
 
@@ -147,7 +148,7 @@ where
         let found = match &lookup {
             Lookup::File(path) => {
                 let path = path.clone();
-                let read = async { tokio::task::spawn_blocking(move || read_file(&path)).await };
+                let read = async { runtime::spawn_blocking(move || read_file(&path)).await };
                 let read = tokio::time::timeout(limit, read).await;
                 read.map(|read| read.unwrap_or_else(|error| Err(format!("cannot be read: {error}"))))
             }

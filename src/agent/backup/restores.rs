@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_base::clock;
+use quorate_base::runtime;
 use quorate_cluster::Feature;
 use quorate_cluster::leadership::restore::{DONE_KEY, PENDING_KEY, RESTORED_EPOCHS, Restore, staged_key};
 use quorate_cluster::settings::LeadershipMode;
@@ -154,7 +155,7 @@ impl Restores {
         }
         let (reader, used_at) = (Reader::default(), clock::now().mono);
         *staging = Some(Staging { id, epoch, options, reader, source: None, staged: 0, used_at });
-        tokio::spawn(self.clone().abort_when_idle(id));
+        runtime::spawn(self.clone().abort_when_idle(id));
         Ok((id, epoch))
     }
 

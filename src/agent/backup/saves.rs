@@ -5,6 +5,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use quorate_base::clock;
+use quorate_base::runtime;
+use quorate_cluster::collections::Collect as _;
 use quorate_peer::gossip::command::Reading;
 use quorate_store::snapshot::{Origin, Source, Writer};
 
@@ -53,11 +55,11 @@ impl Saves {
         let (cluster_name, agent) = (view.name.clone(), view.observer.clone());
         let origin = Origin { cluster_name, cluster, epoch: view.epoch, agent, source };
         let registers = registers.into_iter().map(|(key, stamp, value, _)| (key, (stamp, Some(value))));
-        let writer = blocking(move || Writer::new(origin, registers.collect(), &files)).await?;
+        let writer = blocking(move || Writer::new(origin, registers.collect_map(), &files)).await?;
         let writer = writer.map_err(|error| BackupError::Unreadable(error.to_string()))?;
         let (id, size) = (new_id(), writer.size());
         self.open().insert(id, Save { writer: Some(writer), used_at: clock::now().mono });
-        tokio::spawn(self.clone().end_when_idle(id));
+        runtime::spawn(self.clone().end_when_idle(id));
         Ok((id, size))
     }
 

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_base::clock;
+use quorate_base::runtime;
 use quorate_cluster::member::MemberState;
 use quorate_cluster::view::MemberView;
 use quorate_cluster::{Event, Success};
@@ -462,7 +463,7 @@ impl EventLoop {
                 self.execution.revisions.survey(&self.coordinator, true);
                 if self.settings.mode == Mode::Daemon {
                     self.execution.runner.traces.took_over(&self.cluster_name, epoch, since, tasks, unfinished);
-                    tokio::spawn(keep_sealed(self.peer.replica.clone(), epoch));
+                    runtime::spawn(keep_sealed(self.peer.replica.clone(), epoch));
                 }
             }
             Output::Lease(lease) => {
@@ -526,7 +527,7 @@ impl EventLoop {
 
     fn spawn(&self, work: impl Future<Output = Option<Completion>> + Send + 'static) {
         let completed = self.completed.clone();
-        tokio::spawn(async move {
+        runtime::spawn(async move {
             if let Some(completion) = work.await {
                 completed.send(completion).ok();
             }

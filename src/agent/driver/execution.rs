@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use quorate_base::runtime;
 use quorate_cluster::Success;
 use quorate_cluster::settings::LeadershipMode;
 use quorate_core::coordinator::{Load, LogEnd, Output, Recap, RunReport};
@@ -206,7 +207,7 @@ impl Execution {
             Output::ForgetLogs(epoch, task) => logs.forget(epoch, &task),
             Output::PrepareDisabled(tasks) => {
                 let runner = runner.clone();
-                tokio::spawn(async move { runner.prepare_disabled(tasks).await });
+                runtime::spawn(async move { runner.prepare_disabled(tasks).await });
             }
             // The loop carries out the others.
             _ => {}
@@ -247,7 +248,7 @@ impl Execution {
     /// left.
     pub(super) async fn end_orphans(&mut self) -> bool {
         let guardian = self.runner.processes.guardian.clone();
-        let swept = tokio::task::spawn_blocking(move || guardian.sweep_orphans().map_err(|error| error.to_string()));
+        let swept = runtime::spawn_blocking(move || guardian.sweep_orphans().map_err(|error| error.to_string()));
         let swept = swept.await.unwrap_or_else(|error| Err(error.to_string()));
         match &swept {
             Ok(0) => {}

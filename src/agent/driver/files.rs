@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use quorate_base::runtime;
 use quorate_cluster::Feature;
 use quorate_core::access::Caller;
 use quorate_core::coordinator::{Answer, Coordinator, RecoveredData, Request, own_process};
@@ -59,9 +60,7 @@ pub(super) struct Files {
 /// The tasks in this agent's registers.
 pub(super) async fn stored_tasks(replica: &Replica) -> Result<StoredTasks, Unreadable> {
     let values = replica.values(tasks::REGISTERS).await?;
-    Ok(tokio::task::spawn_blocking(move || StoredTasks::read(&values, &mut Undecodable::new()))
-        .await
-        .unwrap_or_default())
+    Ok(runtime::spawn_blocking(move || StoredTasks::read(&values, &mut Undecodable::new())).await.unwrap_or_default())
 }
 
 impl Files {
@@ -95,8 +94,7 @@ impl Files {
         let packs = !coordinator.runs_own_files();
         async move {
             let reload = this.reload.ok_or("this agent has no configuration files to reload")?;
-            let loaded =
-                tokio::task::spawn_blocking(move || reload.load()).await.map_err(|error| error.to_string())??;
+            let loaded = runtime::spawn_blocking(move || reload.load()).await.map_err(|error| error.to_string())??;
             roster.set_files(loaded.tasks.clone());
             Ok((loaded, this.copies.read(if reads { roster.to_read() } else { Vec::new() }, packs).await))
         }
@@ -113,7 +111,7 @@ impl Files {
         let packs = !coordinator.runs_own_files();
         async move {
             let values = this.replica.values(records::OF_COORDINATOR).await?;
-            let decode = tokio::task::spawn_blocking(move || Box::new(RecoveredData::decode(&values)));
+            let decode = runtime::spawn_blocking(move || Box::new(RecoveredData::decode(&values)));
             let Ok(mut stored) = decode.await else { return Ok(None) };
             for (name, task) in &mut stored.tasks.partial {
                 if task.lacks_variables(name, roster.own()) {
@@ -160,7 +158,7 @@ impl Files {
             Ok(_) => {
                 info!("configuration reloaded; changed tasks are offered to the leader");
                 let number = this.reports.fetch_add(1, Ordering::Relaxed);
-                tokio::spawn(this.compare_as_follower(roster, number, reply, report));
+                runtime::spawn(this.compare_as_follower(roster, number, reply, report));
             }
             Err(ChangeError::Invalid(why)) => refuse(reply, why),
             Err(error) => send(reply, Err(error)),
@@ -186,11 +184,11 @@ impl Files {
             tenure.lease().is_none() && !tenure.is_stopping() && self.transport.views.borrow().leader.is_some();
         if leads && coordinator.reads_modules() {
             let compare = self.clone().compare_as_leader(roster);
-            tokio::spawn(async move { (compare.await, turn) });
+            runtime::spawn(async move { (compare.await, turn) });
         } else if follows {
             let number = self.reports.fetch_add(1, Ordering::Relaxed);
             let compare = self.clone().compare_as_follower(roster, number, None, ReloadReport::default());
-            tokio::spawn(async move { (compare.await, turn) });
+            runtime::spawn(async move { (compare.await, turn) });
         }
     }
 

@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use chrono::{DateTime, Utc};
+use quorate_base::runtime;
+use quorate_cluster::collections::Collect as _;
 use quorate_core::coordinator::RecoveredData;
 use quorate_core::journal::Journal;
 use quorate_core::records::{HOLDS, PAUSE, RUN, history, tasks};
@@ -30,7 +32,7 @@ pub(super) fn answer(
         return drop(reply.send(Err(ChangeError::Failed(why.to_owned()))));
     };
     let (replica, (current, began)) = (replica.committed(), until);
-    tokio::spawn(async move {
+    runtime::spawn(async move {
         let known = last_known(&replica, roster, current, began).await;
         drop(reply.send(known.map_err(|why| ChangeError::Failed(why.to_string()))));
     });
@@ -70,7 +72,7 @@ fn newest(kept: &BTreeMap<TaskName, SavedHistory>) -> Option<DateTime<Utc>> {
 /// The last known runs, by task.
 fn active_runs(journal: Journal) -> BTreeMap<TaskName, String> {
     let active = journal.0.into_iter().filter(|(_, run)| !run.finished);
-    active.map(|(task, run)| (task, run.agent.to_string())).collect()
+    active.map(|(task, run)| (task, run.agent.to_string())).collect_map()
 }
 
 /// The report of a task while there is no leader. Nothing runs then.

@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 
 use quorate_base::clock;
+use quorate_base::runtime;
 use quorate_cluster::leadership::Rules;
 use quorate_cluster::membership::{Routes, Stats};
 use quorate_cluster::{Cluster, Lease, View};
@@ -194,9 +195,9 @@ impl Links {
             let addr = local.listener.bound;
             let listener = address::listen(addr);
             let listener = listener.map_err(|source| StartError::Bind { addr, what: "control (TCP)", source })?;
-            tokio::spawn(control.clone().accept(listener));
+            runtime::spawn(control.clone().accept(listener));
         }
-        tokio::spawn(control.clone().send_outgoing(outgoing_queue));
+        runtime::spawn(control.clone().send_outgoing(outgoing_queue));
         Ok(Self { control, commands, command_queue, outgoing, known, forwarded: forwarded_queue, runs: runs_queue })
     }
 }
@@ -204,7 +205,7 @@ impl Links {
 /// Ends the runs of an earlier agent that was killed with its guardian. This agent must not vote before that.
 async fn end_leftovers(settings: &Settings) -> Result<(), StartError> {
     let data_dir = settings.storage.data_dir.clone();
-    let ended = tokio::task::spawn_blocking(move || quorate_guardian::end_leftovers(&data_dir)).await;
+    let ended = runtime::spawn_blocking(move || quorate_guardian::end_leftovers(&data_dir)).await;
     let killed = ended.map_err(std::io::Error::other).flatten().map_err(StartError::Leftovers)?;
     if killed > 0 {
         warn!(killed, "killed processes of runs that the last agent of this data directory left");
@@ -227,10 +228,10 @@ fn start_core(
     let store = persist::start(store, commands.clone(), failed.clone(), metrics.clone()).map_err(StartError::Thread)?;
     let blobs = blobs::start(files, store.clone(), commands.clone(), failed).map_err(StartError::Thread)?;
     let (fetch, fetch_queue) = mpsc::unbounded_channel();
-    tokio::spawn(fetch::run(fetch_queue, control.clone(), blobs.clone(), store.clone(), commands.clone()));
+    runtime::spawn(fetch::run(fetch_queue, control.clone(), blobs.clone(), store.clone(), commands.clone()));
     let (asks, asked) = mpsc::unbounded_channel();
     if let Some(register) = settings.tiebreaker.clone() {
-        tokio::spawn(tiebreaker::run(register, asked, commands.clone()));
+        runtime::spawn(tiebreaker::run(register, asked, commands.clone()));
     }
     let (now, rules) = (clock::now(), Rules::default());
     let mut cluster =
@@ -241,7 +242,7 @@ fn start_core(
     at_rest.follow(views.clone());
     let (death_notice, newest_death_notices) = watch::channel(DeathNotice::default());
     let (agreed, newest_agreed) = watch::channel(None);
-    tokio::spawn(keyring::follow(keys.clone(), at_rest.clone(), newest_agreed, commands.clone()));
+    runtime::spawn(keyring::follow(keys.clone(), at_rest.clone(), newest_agreed, commands.clone()));
     let replica = Replica::new(commands.clone(), at_rest);
     let (notices, notice_queue) = mpsc::unbounded_channel();
     let (name, ring) = (&settings.cluster.name, keys.ring());
@@ -269,7 +270,7 @@ fn start_core(
     };
     gossip::start(core).map_err(StartError::Thread)?;
     if settings.network.is_some() {
-        tokio::spawn(resolve::run(settings.cluster.join_addresses(), listener, views.clone(), commands.clone()));
+        runtime::spawn(resolve::run(settings.cluster.join_addresses(), listener, views.clone(), commands.clone()));
     }
     let bound = listener.bound;
     let peer =

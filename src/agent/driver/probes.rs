@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_base::runtime;
 use quorate_cluster::Lease;
 use quorate_cluster::settings::LeadershipMode;
 use quorate_core::coordinator::{AbilityReport, BlockedTasks};
@@ -67,20 +68,20 @@ impl Probes {
                 let dir = settings.runs.working_dir.join(format!(".standby-{}", settings.id));
                 let contents = execution.revisions.contents.clone();
                 let standby = Standby { runner: runner.clone(), contents, dir, executor: executor.clone() };
-                tokio::spawn(standby.run(found.clone()));
+                runtime::spawn(standby.run(found.clone()));
             }
             let (sender, needs) = watch::channel(Arc::default());
             let finder = NeedsFinder { runner: runner.clone(), replica: replica.clone(), executor };
-            tokio::spawn(finder.run(rosters, sender, found.clone()));
+            runtime::spawn(finder.run(rosters, sender, found.clone()));
             for of in Dependency::SOURCES {
                 let probe = SourceProbe { of, registry: registry.clone(), replica: replica.clone() };
-                tokio::spawn(repeat(probe, needs.clone(), found.clone()));
+                runtime::spawn(repeat(probe, needs.clone(), found.clone()));
             }
             let of_machine = MachineProbe::new(runner.clone(), settings.runs.working_dir.clone(), found.clone());
-            tokio::spawn(repeat(of_machine, needs.clone(), found.clone()));
-            tokio::spawn(repeat(VaultProbe::new(runner.clone()), needs.clone(), found.clone()));
-            tokio::spawn(repeat(TerraformProbe::new(runner), needs, found));
-            tokio::spawn(collect(members, peer.lease.subscribe(), reports));
+            runtime::spawn(repeat(of_machine, needs.clone(), found.clone()));
+            runtime::spawn(repeat(VaultProbe::new(runner.clone()), needs.clone(), found.clone()));
+            runtime::spawn(repeat(TerraformProbe::new(runner), needs, found));
+            runtime::spawn(collect(members, peer.lease.subscribe(), reports));
         }
         Self { roster, findings, abilities }
     }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_base::clock;
+use quorate_base::runtime;
 use quorate_cluster::settings::LeadershipMode;
 use quorate_cluster::{Event, Feature, View};
 use quorate_core::coordinator::{Coordinator, Snapshot, Tenure};
@@ -159,7 +160,7 @@ impl Published {
         let newest = seen.last().filter(|of| of.leader == me && of.until.is_none());
         let (from, why) = newest.map_or((clock::utc(), String::new()), |of| (of.from, of.why.clone()));
         let own = PastLeader { leader: me, epoch, from, until: None, why, end: String::new() };
-        tokio::spawn(epochs::begin(peer.replica.clone(), own, seen));
+        runtime::spawn(epochs::begin(peer.replica.clone(), own, seen));
     }
 
     /// Notes how the files of another agent differ from this leader's. Returns whether that is new.

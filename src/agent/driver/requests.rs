@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use quorate_base::runtime;
 use quorate_core::coordinator::{Answer, ApprovedPlan, CallId, Snapshot};
 use quorate_core::delegation::calls::Reply;
 use quorate_core::revision::RevisionContent;
@@ -69,7 +70,7 @@ pub(super) fn show_plan(shown: Option<&Arc<Snapshot>>, replica: &Replica, task: 
         Some(_) => {}
     }
     let replica = replica.committed();
-    tokio::spawn(async move {
+    runtime::spawn(async move {
         drop(reply.send(match plans::read(&replica, &task).await {
             Ok(Some((record, decision))) => {
                 Ok(PlanDetail { shown: record.shown(decision), text: record.text, changes: record.changes })
@@ -82,7 +83,7 @@ pub(super) fn show_plan(shown: Option<&Arc<Snapshot>>, replica: &Replica, task: 
 
 /// Answers with the stored files of a revision's module.
 pub(super) fn read_module(contents: Arc<Contents>, revision: Arc<TaskRevision>, reply: ReplyTo<RevisionContent>) {
-    tokio::spawn(async move {
+    runtime::spawn(async move {
         drop(reply.send(contents.of(&revision).await.map_err(|why| ChangeError::Failed(why.to_string()))));
     });
 }
@@ -99,7 +100,7 @@ pub(super) fn send_approved_plan(
         Err(refusal) => return drop(reply.send(refusal)),
     };
     let replica = replica.clone();
-    tokio::spawn(async move {
+    runtime::spawn(async move {
         drop(reply.send(match plans::read(&replica, &approved.task).await {
             Ok(found) => {
                 let record = found

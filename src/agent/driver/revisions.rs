@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use quorate_base::runtime;
 use quorate_core::coordinator::{Coordinator, RunReads, Time};
 use quorate_core::delegation::calls::{Call, ExecutorProcess, Reply};
 use quorate_core::revision::{ModuleSnapshot, RevisionContent};
@@ -66,7 +67,7 @@ impl Revisions {
         }
         let (contents, finder) = (self.contents.clone(), self.finder.clone());
         let packs = !coordinator.runs_own_files();
-        tokio::spawn(async move {
+        runtime::spawn(async move {
             if let Some((spec, agent)) = last_used {
                 let task = spec.name.clone();
                 match contents.last_used(spec, &agent).await {
@@ -99,7 +100,7 @@ impl Revisions {
 
     fn send_content(&self, order: Option<Vec<u8>>, revision: Arc<TaskRevision>, reply: oneshot::Sender<Reply>) {
         let contents = self.contents.clone();
-        tokio::spawn(async move {
+        runtime::spawn(async move {
             drop(reply.send(match contents.of(&revision).await {
                 Ok(content) => Reply::Revision(order, codec::encode(&content).ok()),
                 Err(why) => Reply::Refused(why.to_string()),
@@ -116,7 +117,7 @@ impl Revisions {
         let (contents, replica, finder) = (self.contents.clone(), self.replica.committed(), self.finder.clone());
         let (surveying, binary) = (self.surveying.clone(), self.runner.terraform.found());
         let (survey, missing) = (self.survey.clone(), coordinator.missing_modules());
-        tokio::spawn(async move {
+        runtime::spawn(async move {
             let mut writers = surveying.lock().await;
             for (spec, agent) in missing {
                 let task = spec.name.clone();

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use quorate_base::runtime;
 use quorate_peer::forward;
 use quorate_report::metrics::Sources;
 use quorate_report::metrics::text::MetricsText;
@@ -44,7 +45,7 @@ impl Services {
         let (replica, views, control) = (&peer.replica, &peer.views, &peer.control);
         let authorizer =
             Arc::new(Authorizer::new(settings.api.access.clone(), replica.clone(), peer.lease.subscribe()));
-        tokio::spawn(authorizer.clone().run(settings.id.clone(), views.clone(), control.clone()));
+        runtime::spawn(authorizer.clone().run(settings.id.clone(), views.clone(), control.clone()));
         peer.metrics.read_from(Sources {
             data_dir: settings.storage.data_dir.clone(),
             role: settings.cluster.role,

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use quorate_base::clock;
+use quorate_cluster::collections::Collect as _;
 use quorate_core::coordinator::NewQueries;
 use quorate_core::definition::{Fault, Query, SourceId};
 use quorate_core::task::Seen;
@@ -58,7 +59,7 @@ impl Sources {
     /// The files have these inventories now. Tasks may already wait for a new one.
     pub(super) fn reload(&mut self, inventories: &[inventory::Settings], new: NewQueries) {
         self.set_inventories(inventories);
-        self.watch(self.watched.values().flatten().cloned().collect(), new);
+        self.watch(self.watched.values().flatten().cloned().collect_set(), new);
     }
 
     fn set_inventories(&self, all: &[inventory::Settings]) {
@@ -131,7 +132,7 @@ impl Sources {
             let Health { address, faults, waiting, warnings, quote } = match self.registry.get(id) {
                 Ok(source) => source.health(),
                 Err(fault) => Health {
-                    faults: queries.iter().map(|query| (query.clone(), fault.clone())).collect(),
+                    faults: queries.iter().map(|query| (query.clone(), fault.clone())).collect_map(),
                     ..Health::default()
                 },
             };
@@ -162,7 +163,7 @@ pub(super) fn by_source(queries: impl IntoIterator<Item = Query>) -> BTreeMap<So
 }
 
 fn log_changes(source: &SourceId, before: &SourceReport, now: &SourceReport) {
-    let (address, told) = (&now.address, before.faults.iter().map(|fault| &fault.error).collect::<BTreeSet<_>>());
+    let (address, told) = (&now.address, before.faults.iter().map(|fault| &fault.error).collect_set());
     for SourceFault { error, queries, .. } in now.faults.iter().filter(|fault| !told.contains(&fault.error)) {
         let (first, others) = queries.split_at(queries.len().min(3));
         let (queries, more) = (first.join(", "), others.len());

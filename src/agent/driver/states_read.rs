@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use quorate_base::runtime;
 use quorate_core::coordinator::StatesRead;
 use quorate_core::state::{StateAnswer, StateCall, StateCaller, StateFile, StateRequest, StateService as _};
 use quorate_core::task::TaskName;
@@ -26,9 +27,7 @@ pub(super) async fn read(service: Option<Arc<ClusterState>>, tasks: BTreeSet<Tas
         };
         let has_resources = match answer {
             StateAnswer::Content { content, .. } => {
-                tokio::task::spawn_blocking(move || StateFile::read(&content).has_managed_resources())
-                    .await
-                    .unwrap_or(true)
+                runtime::spawn_blocking(move || StateFile::read(&content).has_managed_resources()).await.unwrap_or(true)
             }
             answer => answer != StateAnswer::Nothing,
         };

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use quorate_cluster::collections::Collect as _;
 use quorate_core::hold::Reason;
 use quorate_core::state::{SetAsideSummary, StateSummary};
 
@@ -37,7 +38,7 @@ fn is_lost_apply(task: &str, unsaved: &SetAsideSummary, tasks: Option<&ClusterTa
 /// The names of the states that belong to no task. Empty without a leader, because the tasks may then be incomplete.
 pub fn without_task<'a>(states: &'a [StateSummary], tasks: Option<&ClusterTasksBody>) -> Vec<&'a str> {
     let Some(tasks) = tasks.filter(|tasks| tasks.stale_since.is_none()) else { return Vec::new() };
-    let names: BTreeSet<&str> = tasks.tasks.iter().map(|task| task.name.as_str()).collect();
+    let names: BTreeSet<&str> = tasks.tasks.iter().map(|task| task.name.as_str()).collect_set();
     let stored = states.iter().filter(|state| state.current.is_some()).map(|state| state.task.as_str());
     stored.filter(|name| !names.contains(name)).collect()
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use quorate_cluster::collections::Collect as _;
 use quorate_report::health::StandbyReport;
 use serde::{Deserialize, Serialize};
 
@@ -77,7 +78,7 @@ pub struct StandbyBody {
 impl StandbyBody {
     /// For a caller that `sees` some tasks.
     pub fn of(report: &StandbyReport, sees: impl Fn(&String) -> bool) -> Self {
-        let reasons = report.failed.clone().into_iter().filter(|(task, _)| sees(task)).collect();
+        let reasons = report.failed.clone().into_iter().filter(|(task, _)| sees(task)).collect_map();
         Self { ready: report.ready, pending: report.pending, failed: report.failed.len(), reasons }
     }
 

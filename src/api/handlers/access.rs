@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use actix_web::http::StatusCode;
 use quorate_agent::handle::TasksSnapshot;
+use quorate_cluster::collections::Collect as _;
 use quorate_core::access::{Identity, Need, Role, Scope, ScopedRoles, Unknown};
 use quorate_core::task::report::TaskReport;
 use quorate_core::task::resource_changes::ResourceChanges;
@@ -91,7 +92,7 @@ pub(crate) fn visible<'a>(tasks: &'a TasksSnapshot, roles: &ScopedRoles) -> Cow<
         if roles.allow_task(Role::Operate, &task.name) { task.clone() } else { Arc::new(without_outputs(task)) }
     };
     let differences = tasks.differences.iter().map(|(agent, differs)| {
-        (agent.clone(), differs.iter().filter(|(task, _)| sees(task)).map(|(t, how)| (t.clone(), *how)).collect())
+        (agent.clone(), differs.iter().filter(|(task, _)| sees(task)).map(|(t, how)| (t.clone(), *how)).collect_map())
     });
     Cow::Owned(TasksSnapshot {
         leading: tasks.leading,
@@ -99,10 +100,10 @@ pub(crate) fn visible<'a>(tasks: &'a TasksSnapshot, roles: &ScopedRoles) -> Cow<
         specs: tasks.specs.iter().filter(|spec| sees(&spec.name)).cloned().collect(),
         differences: differences
             .filter(|(_, differs): &(_, std::collections::BTreeMap<_, _>)| !differs.is_empty())
-            .collect(),
+            .collect_map(),
         // The state of a source names the queries of all tasks.
         sources: if roles.allow(&Need::new(Role::Read, Scope::Whole)) {
-            tasks.sources.iter().map(|(id, report)| (id.clone(), without_quotes(report))).collect()
+            tasks.sources.iter().map(|(id, report)| (id.clone(), without_quotes(report))).collect_map()
         } else {
             [].into()
         },
@@ -111,10 +112,15 @@ pub(crate) fn visible<'a>(tasks: &'a TasksSnapshot, roles: &ScopedRoles) -> Cow<
         revisions: tasks.revisions.clone(),
         pause: tasks.pause.clone(),
         executors: tasks.executors.clone(),
-        plans: tasks.plans.iter().filter(|(task, _)| sees(task)).map(|(t, plan)| (t.clone(), plan.clone())).collect(),
+        plans: tasks
+            .plans
+            .iter()
+            .filter(|(task, _)| sees(task))
+            .map(|(t, plan)| (t.clone(), plan.clone()))
+            .collect_map(),
         deleted: tasks.deleted.iter().filter(|task| sees(task)).cloned().collect(),
         changed: Arc::new(
-            tasks.changed.iter().filter(|(task, _)| sees(task)).map(|(t, by)| (t.clone(), by.clone())).collect(),
+            tasks.changed.iter().filter(|(task, _)| sees(task)).map(|(t, by)| (t.clone(), by.clone())).collect_map(),
         ),
     })
 }

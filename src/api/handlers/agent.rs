@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use actix_web::http::{StatusCode, header};
 use quorate_agent::handle::{ApiResponse, Message};
+use quorate_cluster::collections::Collect as _;
 use quorate_core::roster::Differs;
 use quorate_core::task::TaskName;
 use quorate_report::audit::Trail;
@@ -42,8 +43,13 @@ pub(crate) async fn reload(at: &AtAgent<'_>, call: &Call<'_>) -> ApiResult {
         changed: texts(&report.difference.changed),
         removed: texts(&report.difference.removed),
         still_deleted: texts(&report.difference.still_deleted),
-        revisions: report.difference.revisions.iter().map(|(task, number)| (task.to_string(), *number)).collect(),
-        waiting: report.difference.waiting.iter().map(|(task, agents)| (task.to_string(), agents.clone())).collect(),
+        revisions: report.difference.revisions.iter().map(|(task, number)| (task.to_string(), *number)).collect_map(),
+        waiting: report
+            .difference
+            .waiting
+            .iter()
+            .map(|(task, agents)| (task.to_string(), agents.clone()))
+            .collect_map(),
         differs: by_text(&report.differs),
         needs_restart: report.needs_restart,
         request_id: call.id(),
@@ -58,5 +64,5 @@ pub(super) fn texts(tasks: &[TaskName]) -> Vec<String> {
 
 /// Differences of tasks, as bodies have them.
 pub(super) fn by_text(differs: &BTreeMap<TaskName, Differs>) -> BTreeMap<String, Differs> {
-    differs.iter().map(|(task, how)| (task.to_string(), *how)).collect()
+    differs.iter().map(|(task, how)| (task.to_string(), *how)).collect_map()
 }

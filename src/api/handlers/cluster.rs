@@ -12,6 +12,7 @@ use quorate_agent::handle::{ClusterSnapshot, PastLeader, Request};
 use quorate_agent::member_health::MemberHealth;
 use quorate_agent::snapshot::current_reason;
 use quorate_cluster::autopilot::faults;
+use quorate_cluster::collections::Collect as _;
 use quorate_cluster::member::MemberState;
 use quorate_cluster::settings::LeadershipMode;
 use quorate_cluster::tolerance::Tolerance;
@@ -204,7 +205,7 @@ async fn add_full(context: &ApiContext, snapshot: &ClusterSnapshot, call: &Call<
         cannot_work: vitals.cannot_work.clone(),
         standby: vitals.standby.as_ref().map(|report| StandbyBody::of(report, |task| sees(&task))),
     };
-    details.vitals = all.members.iter().map(|(id, vitals)| (id.to_string(), shown(vitals))).collect();
+    details.vitals = all.members.iter().map(|(id, vitals)| (id.to_string(), shown(vitals))).collect_map();
     details.vitals_age_ms = Some(millis(all.age));
     details.leaderships = leaderships.iter().map(leadership).collect();
     details.leaderships_kept = true;

@@ -6,6 +6,7 @@ use actix_web::http::StatusCode;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use quorate_agent::handle::{ApiResponse, AskError, Request, RunMode};
+use quorate_base::runtime;
 use quorate_core::coordinator::{BatchMember, DeployOptions, DeployOutcome, Deployment};
 use quorate_core::definition::TaskSpec;
 use quorate_core::revision::{Digest, FILES_SIZE_MAX, Package, PackedModule, RevisionId};
@@ -249,7 +250,7 @@ async fn source(
 
 /// Other requests share this thread, and a large module takes its time.
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> ApiResult<T> + Send + 'static) -> ApiResult<T> {
-    tokio::task::spawn_blocking(work).await.map_err(|_| AskError::Stopping)?
+    runtime::spawn_blocking(work).await.map_err(|_| AskError::Stopping)?
 }
 
 /// The run that makes the plan checks the files against their hash.

@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_agent::handle::{Handle, Message};
+use quorate_base::runtime;
+use quorate_cluster::collections::Collect as _;
 use quorate_core::revision::RevisionContent;
 use quorate_core::roster::TaskRevision;
 use quorate_terraform::revision::packed_configuration;
@@ -35,14 +37,14 @@ pub(super) async fn of_modules(handle: &Handle, from: &Arc<TaskRevision>, to: &A
     };
     let task = to.spec.name.clone();
     match tokio::try_join!(read(from), read(to)) {
-        Ok((from, to)) => tokio::task::spawn_blocking(move || of_contents(&task, &from, &to)).await.unwrap_or_default(),
+        Ok((from, to)) => runtime::spawn_blocking(move || of_contents(&task, &from, &to)).await.unwrap_or_default(),
         Err(why) => vec![FileDiff { file: "module".to_owned(), lines: vec![format!("(not compared: {why})")] }],
     }
 }
 
 fn of_contents(task: &str, from: &RevisionContent, to: &RevisionContent) -> Vec<FileDiff> {
     let [from, to] = [(from, to), (to, from)].map(|(own, other)| changed_packages(task, own, other));
-    let files: BTreeSet<&String> = from.keys().chain(to.keys()).collect();
+    let files: BTreeSet<&String> = from.keys().chain(to.keys()).collect_set();
     let mut room = LINES_MAX;
     let mut diffs = Vec::new();
     for file in files.into_iter().filter(|file| from.get(*file) != to.get(*file)) {

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use actix_web::http::StatusCode;
 use chrono::DateTime;
+use quorate_cluster::collections::Collect as _;
 use quorate_core::access::Role;
 use quorate_core::roster::{RevisionOutcome, TaskRevision};
 use serde_json::Value;
@@ -70,7 +71,8 @@ pub(super) fn changes(at: &AtLeader<'_>, from: &TaskRevision, to: &TaskRevision)
 /// `names`: all that differs, also files and keys that the objects lack.
 fn described(names: &[String], from: &Value, to: &Value) -> Vec<DefinitionChange> {
     let [from, to] = [from, to].map(|object| values("", object));
-    let keys: BTreeSet<&String> = from.keys().chain(to.keys()).filter(|key| from.get(*key) != to.get(*key)).collect();
+    let keys: BTreeSet<&String> =
+        from.keys().chain(to.keys()).filter(|key| from.get(*key) != to.get(*key)).collect_set();
     let has_key = |name: &str| keys.iter().any(|key| *key == name || key.split('.').next() == Some(name));
     let shown = keys.iter().filter(|key| !WITH_PATHS.contains(&key.as_str()) || names.contains(key)).map(|key| {
         let [from, to] = diff::of_values(from.get(*key), to.get(*key));
@@ -85,11 +87,11 @@ fn values(path: &str, value: &Value) -> BTreeMap<String, String> {
     let text = match value {
         Value::Object(fields) => {
             let dot = if path.is_empty() { "" } else { "." };
-            return fields.iter().flat_map(|(key, value)| values(&format!("{path}{dot}{key}"), value)).collect();
+            return fields.iter().flat_map(|(key, value)| values(&format!("{path}{dot}{key}"), value)).collect_map();
         }
         Value::String(text) => text.clone(),
         Value::Array(items) if items.is_empty() => String::new(),
         other => other.to_string(),
     };
-    (!text.is_empty()).then(|| (path.to_owned(), text)).into_iter().collect()
+    (!text.is_empty()).then(|| (path.to_owned(), text)).into_iter().collect_map()
 }

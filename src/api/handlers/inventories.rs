@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use actix_web::http::StatusCode;
+use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::{Instance, InventoryQuery, Query, Selector};
 use quorate_source::inventory::{Inventory, Listing, nearest};
 use serde_json::{Map, Value, json};
@@ -59,7 +60,7 @@ pub(super) fn unmatched_names(task: &str, at: &AtLeader<'_>) -> Vec<UnmatchedNam
         let Query::Inventory(InventoryQuery { inventory, services: Selector::Names(names) }) = query else { continue };
         let listing = at.handle.sources.inventory(&inventory).map(|it| it.listing());
         let Some(Listing { answer, answered: Some(_), .. }) = listing else { continue };
-        let known: BTreeSet<&str> = answer.instances.iter().map(|it| it.name.as_str()).collect();
+        let known: BTreeSet<&str> = answer.instances.iter().map(|it| it.name.as_str()).collect_set();
         for name in names.into_iter().filter(|name| !known.contains(name.as_str())) {
             let nearest = if at.roles.see_all() { nearest(&name, known.iter().copied()) } else { None };
             unmatched.push(UnmatchedNameBody {

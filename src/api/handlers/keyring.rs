@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use actix_web::http::StatusCode;
 use quorate_agent::handle::{AskError, Handle};
 use quorate_agent::keyring::{Changed, KeyReference, KeyringError, KeyringRequest, KeyringService, Listed};
+use quorate_cluster::collections::Sort as _;
 use quorate_core::keyring::{KeyringRefusal, MemberKeyState, key_of_text};
 use quorate_proto::seal::Key;
 
@@ -52,7 +53,7 @@ fn shown(handle: &Handle, listed: &[Listed], request_id: &str) -> Keyring {
         });
     }
     let mut keys: Vec<KeyringKey> = keys.into_values().collect();
-    keys.sort_by_key(|key| (std::cmp::Reverse(key.primary_on.len()), key.fingerprint.clone()));
+    keys.order_by_key(|key| (std::cmp::Reverse(key.primary_on.len()), key.fingerprint.clone()));
     Keyring {
         cluster_name: view.name.clone(),
         keys,

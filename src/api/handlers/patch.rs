@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use actix_web::http::StatusCode;
 use quorate_agent::handle::{AskError, ChangeError, Plan, Request, RunMode};
+use quorate_cluster::collections::Sort as _;
 use quorate_core::task::TaskName;
 use serde_json::Value;
 
@@ -93,7 +94,7 @@ pub(crate) fn enabled_in(body: &[u8]) -> ApiResult<bool> {
     let (known, value) = known.unzip();
     let mut unknown: Vec<_> = fields.keys().filter(|key| Some(*key) != known).map(String::as_str).collect();
     if !unknown.is_empty() {
-        unknown.sort_unstable();
+        unknown.order();
         return Err(ApiError::invalid(format!(
             "request body's JSON contains unsupported keys: {}",
             unknown.join(", ")

@@ -2,6 +2,7 @@
 
 use actix_web::http::StatusCode;
 use quorate_agent::handle::{Request, TasksSnapshot};
+use quorate_cluster::collections::Collect as _;
 use quorate_core::access::{Need, Role, Scope};
 use quorate_core::definition::TaskSpec;
 use quorate_core::rollout::Outputs;
@@ -22,7 +23,7 @@ pub(crate) async fn outputs(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
         let sensitive = sensitive.contains(&name);
         (name, OutputBody { value: if sensitive { Value::Null } else { value }, sensitive })
     };
-    let outputs = values.into_iter().map(shown).collect();
+    let outputs = values.into_iter().map(shown).collect_map();
     Ok(json(StatusCode::OK, &OutputsBody { request_id: call.id(), task: task.to_string(), outputs }))
 }
 

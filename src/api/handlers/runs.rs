@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use actix_web::http::StatusCode;
 use chrono::{DateTime, Local};
+use quorate_cluster::collections::{Collect as _, Sort as _};
 use quorate_core::access::{Role, ScopedRoles};
 use quorate_core::task::report::{ActiveRun, RunEvent};
 use quorate_core::task::resource_changes::{ChangeSummary, ResourceChanges};
@@ -88,10 +89,11 @@ pub(crate) async fn list(known: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
         .flat_map(|(task, all)| all.iter().map(|it| (&**task, it)))
         .collect();
     // The end of a run is stored shortly before the snapshot shows it.
-    let active: BTreeSet<RunId> = known.tasks.tasks.iter().filter_map(|report| Some(report.run.as_ref()?.id)).collect();
+    let active: BTreeSet<RunId> =
+        known.tasks.tasks.iter().filter_map(|report| Some(report.run.as_ref()?.id)).collect_set();
     ended.retain(|(_, event)| !active.contains(&event.id));
     ended.retain(|(_, event)| filter.keeps(event.outcome(), &event.trigger, event.resources.as_deref()));
-    ended.sort_by_key(|(task, event)| (Reverse(event.start_time), *task));
+    ended.order_by_key(|(task, event)| (Reverse(event.start_time), *task));
     if request.is_none() {
         ended.truncate(limit);
     }

@@ -5,6 +5,7 @@
 
 use std::sync::LazyLock;
 
+use quorate_cluster::collections::Sort as _;
 use serde_json::Value;
 
 use super::error::{ApiError, ApiResult};
@@ -31,7 +32,7 @@ pub(crate) fn check(body: &Value, schema: &str) -> ApiResult<()> {
     if all.is_empty() {
         return Ok(());
     }
-    all.sort();
+    all.order();
     Err(ApiError::invalid(format!("request body has an error: doesn't match schema: {}", all.join("; "))))
 }
 

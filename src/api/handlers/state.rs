@@ -2,6 +2,7 @@
 
 use actix_web::http::StatusCode;
 use quorate_agent::handle::{ApiResponse, TasksSnapshot};
+use quorate_cluster::collections::Sort as _;
 use quorate_core::access::{Role, ScopedRoles};
 use quorate_core::coordinator;
 use quorate_core::state::{StateAnswer, StateCall, StateCaller, StateRequest, StateService};
@@ -151,7 +152,7 @@ fn similar<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> Vec<&'a str>
         is_near.then_some((distance, task))
     };
     let mut near: Vec<(usize, &str)> = known.filter_map(distance).collect();
-    near.sort_unstable();
+    near.order();
     near.into_iter().take(SIMILAR_MAX).map(|(_, task)| task).collect()
 }
 

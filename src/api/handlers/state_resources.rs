@@ -2,6 +2,8 @@
 
 use actix_web::http::StatusCode;
 use quorate_agent::handle::{AskError, ChangeError, Request};
+use quorate_base::runtime;
+use quorate_cluster::collections::Sort as _;
 use quorate_core::access::Role;
 use quorate_core::definition::spec::HIDDEN;
 use quorate_core::rollout::Outputs;
@@ -60,7 +62,7 @@ pub(crate) async fn list(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
         other => return Err(state::error_of(&other)),
     };
     let request_id = call.id();
-    let read = tokio::task::spawn_blocking(move || {
+    let read = runtime::spawn_blocking(move || {
         let _turn = turn;
         StateFile::read(&content).listing().map(|state| body(&state, &wanted, request_id))
     });
@@ -83,7 +85,7 @@ async fn unmarked_secrets(at: &AtLeader<'_>, task: &str) -> ApiResult<Vec<String
         }
     }
     // One secret may be a part of a longer one.
-    secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
+    secrets.order_by_key(|secret| std::cmp::Reverse(secret.len()));
     Ok(secrets)
 }
 

@@ -2,6 +2,7 @@
 
 use actix_web::http::StatusCode;
 use quorate_agent::handle::{ApiResponse, SourceFault, SourceReport};
+use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::SourceId;
 use quorate_core::task::report::{RunEvent, Status, TaskReport};
 
@@ -37,7 +38,7 @@ pub(crate) fn cluster_tasks(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResponse {
         answered_by: cluster.view.observer.to_string(),
         stale_since: stale.map(rfc3339),
         tasks: shown.collect(),
-        differences: tasks.differences.iter().map(|(agent, how)| (agent.to_string(), by_text(how))).collect(),
+        differences: tasks.differences.iter().map(|(agent, how)| (agent.to_string(), by_text(how))).collect_map(),
         consul: tasks.sources.get_key_value(&SourceId::Consul).map(source_body),
         sources: tasks.sources.iter().map(source_body).collect(),
         executors: tasks.executors.iter().map(executors::shown).collect(),
@@ -139,12 +140,12 @@ pub(crate) fn statuses(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
     let filter = Filter::parse(call.query)?;
     let body: TaskStatuses = if name.is_empty() {
         let kept = tasks.tasks.iter().filter(|task| filter.keeps(task));
-        kept.map(|task| (task.name.to_string(), status_body(task, filter.events))).collect()
+        kept.map(|task| (task.name.to_string(), status_body(task, filter.events))).collect_map()
     } else {
         let task = tasks.tasks.iter().find(|task| task.name == name).ok_or_else(|| ApiError::unknown_task(&name))?;
         // CTS ignores the filter for a single task that has not run yet.
         let kept = task.events.is_empty() || filter.keeps(task);
-        kept.then(|| (task.name.to_string(), status_body(task, filter.events))).into_iter().collect()
+        kept.then(|| (task.name.to_string(), status_body(task, filter.events))).into_iter().collect_map()
     };
     Ok(json(StatusCode::OK, &body))
 }

@@ -2,6 +2,7 @@
 
 use actix_web::http::StatusCode;
 use quorate_agent::handle::{ApiResponse, AskError, Plan, Request};
+use quorate_base::runtime;
 use quorate_core::access::{Need, Role, Scope};
 use quorate_core::definition::TaskSpec;
 use serde_json::Value;
@@ -49,7 +50,7 @@ pub(crate) async fn create(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
 pub(super) async fn read(at: &AtLeader<'_>, bytes: Vec<u8>) -> ApiResult<(Value, TaskSpec)> {
     // Other requests share this thread, and a large task takes its time.
     let objects = at.handle.objects.clone();
-    let read = tokio::task::spawn_blocking(move || {
+    let read = runtime::spawn_blocking(move || {
         let mut body = schema::parse(&bytes)?;
         remove_unset(&mut body);
         schema::check(&body, "TaskRequest")?;

@@ -9,6 +9,7 @@ use actix_web::HttpRequest;
 use actix_web::http::StatusCode;
 use quorate_agent::handle::{ApiRequest, ApiResponse, Caller, Handle, LastKnown, Message};
 use quorate_base::clock;
+use quorate_cluster::collections::Sort as _;
 use quorate_core::access::Identity;
 use quorate_report::audit::{Line, Outcome, Stage, Trail};
 use serde_json::{Value, json as object};
@@ -302,7 +303,7 @@ fn flags(query: &str) -> Vec<&'static str> {
             _ => None,
         })
         .collect();
-    flags.sort_unstable();
+    flags.order();
     flags.dedup();
     flags
 }

@@ -21,6 +21,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use quorate_agent::handle::MetricsText;
 use quorate_base::clock;
+use quorate_base::runtime;
 use quorate_core::state::{
     Denied, StateAccess, StateAnswer, StateCall, StateCaller, StateRequest, StateService, content_md5,
 };
@@ -243,7 +244,7 @@ async fn ask(request: &HttpRequest, payload: web::Payload) -> Result<StateReques
     let limit = if *request.method() == Method::POST { limits::STATE_CONTENT } else { limits::BODY };
     let body = body::read(request, payload, limit).await?;
     // The hash of a large state takes long, and other runs must not wait for it.
-    let (md5, body) = tokio::task::spawn_blocking(move || (content_md5(&body), body)).await?;
+    let (md5, body) = runtime::spawn_blocking(move || (content_md5(&body), body)).await?;
     if request.headers().get(CONTENT_MD5).is_some_and(|given| given.as_bytes() != STANDARD.encode(md5).as_bytes()) {
         return Err(RequestError::Damaged);
     }

@@ -14,6 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv6Addr};
 use std::time::Duration;
 
+use quorate_cluster::collections::Sort as _;
+
 use crate::limits;
 
 /// The client of a connection.
@@ -203,7 +205,7 @@ impl Table {
     /// The connection to close. It belongs to the client with the most connections, which must be more than `held`.
     fn idlest_of_the_greatest(&self, held: usize) -> Option<Id> {
         let mut clients: Vec<_> = self.clients.iter().map(|(client, ids)| (ids.len(), *client)).collect();
-        clients.sort_unstable_by(|a, b| b.cmp(a));
+        clients.order_by(|a, b| b.cmp(a));
         clients.into_iter().take_while(|(count, _)| *count > held).find_map(|(_, client)| self.idlest(client))
     }
 

@@ -5,6 +5,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use quorate_cluster::collections::Sort as _;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
@@ -46,7 +47,7 @@ pub(super) fn of(authorities: &Authorities) -> Result<Vec<PathBuf>, FileError> {
     let paths = || -> std::io::Result<Vec<PathBuf>> {
         let paths: Result<Vec<_>, _> = fs::read_dir(dir)?.map(|entry| entry.map(|entry| entry.path())).collect();
         let mut files: Vec<PathBuf> = paths?.into_iter().filter(|path| path.is_file()).collect();
-        files.sort();
+        files.order();
         Ok(files)
     };
     paths().map_err(|error| FileError::new(authorities.key(), dir, error.to_string()))

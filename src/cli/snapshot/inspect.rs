@@ -7,6 +7,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use quorate_base::text_file;
+use quorate_cluster::collections::Collect as _;
 use quorate_core::keyring;
 use quorate_core::records::{STATE, TASK, Values};
 use quorate_core::roster::TaskOrigin;
@@ -145,7 +146,7 @@ fn state_text(snapshot: &File, task: &str, keys: &Keys) -> Result<Vec<u8>, Strin
     let current = index.version(None).ok_or_else(|| format!("it has no state of '{task}'"))?;
     let stored = value(slot_key(task, current.number))?;
     let stored = stored.ok_or_else(|| format!("it lacks the content of the state of '{task}'"))?;
-    let wanted: BTreeSet<String> = parts::keys_of(&stored).into_iter().collect();
+    let wanted: BTreeSet<String> = parts::keys_of(&stored).into_iter().collect_set();
     let mut found = if wanted.is_empty() { Values::new() } else { values(snapshot, &wanted, keys)? };
     parts::text(&stored, |key| found.remove(key))
         .map_err(|error| format!("the state of '{task}' cannot be read: {error}"))
@@ -173,7 +174,7 @@ fn render(Report { header, size: bytes, tasks, states, .. }: &Report, color: Col
         writeln!(text, "{label:<9}{}", clean(&value)).ok();
     }
     let mut rows: BTreeMap<&str, (&str, Option<&State>)> =
-        tasks.iter().map(|task| (task.name.as_str(), (task.origin.unwrap_or("encrypted"), None))).collect();
+        tasks.iter().map(|task| (task.name.as_str(), (task.origin.unwrap_or("encrypted"), None))).collect_map();
     for state in states {
         rows.entry(&state.task).or_insert(("no task", None)).1 = Some(state);
     }

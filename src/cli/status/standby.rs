@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 
 use quorate_api::attention::listed;
 use quorate_api::bodies::{Cluster, StandbyBody};
+use quorate_cluster::collections::Collect as _;
 
 /// The reports of the agents that have something to prepare.
 pub(super) fn by_agent(cluster: &Cluster) -> BTreeMap<&str, &StandbyBody> {
     let members = cluster.details.iter().flat_map(|details| &details.vitals);
     let reports = members.filter_map(|(id, member)| Some((id.as_str(), member.standby.as_ref()?)));
-    reports.filter(|(_, report)| report.total() > 0).collect()
+    reports.filter(|(_, report)| report.total() > 0).collect_map()
 }
 
 /// Such as `a1, a3: ready for 4 of 4 tasks; a2: ready for 3 of 4 tasks`.

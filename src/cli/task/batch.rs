@@ -8,6 +8,7 @@ use std::sync::mpsc;
 
 use quorate_api::bodies::{ClusterTaskBody, ClusterTasksBody};
 use quorate_api::endpoints::GET_CLUSTER_TASKS;
+use quorate_cluster::collections::Collect as _;
 use serde_json::{Value, json};
 
 use super::names::select;
@@ -79,7 +80,7 @@ impl Batch {
         let batch = Self {
             verb,
             json,
-            tasks: chosen.iter().map(|name| ((*name).clone(), Value::Null)).collect(),
+            tasks: chosen.iter().map(|name| ((*name).clone(), Value::Null)).collect_map(),
             failed: BTreeMap::new(),
         };
         for (why, names) in groups {
@@ -145,7 +146,7 @@ impl Batch {
     pub(super) fn finish(self, done: &str) -> Result<(), Failure> {
         self.say(&format!("==> {} {done}\n", count(self.tasks.len())))?;
         if self.json {
-            let errors: BTreeMap<_, _> = self.failed.iter().map(|(name, why)| (name, why.to_string())).collect();
+            let errors = self.failed.iter().map(|(name, why)| (name, why.to_string())).collect_map();
             print_stdout(&pretty(&json!({"tasks": self.tasks, "errors": errors})))?;
         }
         if self.failed.is_empty() {

@@ -7,6 +7,7 @@ use quorate_api::Endpoint;
 use quorate_api::bodies::{ClusterTaskBody, ClusterTasksBody, RunBody, Runs};
 use quorate_api::endpoints::{GET_CLUSTER_TASKS, GET_RUNS};
 use quorate_base::clock;
+use quorate_cluster::collections::Collect as _;
 use quorate_core::task::{ObstacleKind, Trigger};
 use serde_json::Value;
 
@@ -157,7 +158,7 @@ struct Search {
 impl Search {
     fn after(before: &[RunBody]) -> Self {
         let current = before.iter().find(|run| run.outcome.is_none()).map(|run| run.id.clone());
-        Self { known: before.iter().map(|run| run.id.clone()).collect(), current }
+        Self { known: before.iter().map(|run| run.id.clone()).collect_set(), current }
     }
 
     /// The task's own runs since the request, oldest first.

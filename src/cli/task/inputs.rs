@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use quorate_api::bodies::{ChangedInputsBody, InputsBody, RunBody, Runs};
 use quorate_api::endpoints::{GET_INPUTS, GET_RUNS};
+use quorate_cluster::collections::Collect as _;
 use serde_json::Value;
 
 use crate::cli::client::Client;
@@ -26,7 +27,7 @@ pub(super) fn changes(client: &Client, name: &str) -> BTreeMap<String, Vec<Strin
     let found = client.call(GET_RUNS.with("limit", 5).with("task", name));
     let runs = found.ok().and_then(|value| client.typed::<Runs>(&value).ok());
     let runs = runs.into_iter().flat_map(|runs| runs.runs);
-    runs.map(|run| (run.id.clone(), causes(&run))).collect()
+    runs.map(|run| (run.id.clone(), causes(&run))).collect_map()
 }
 
 /// The counts of changed inputs, then the instances and keys, such as `+ web-7 10.0.0.17:80`.

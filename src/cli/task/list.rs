@@ -7,6 +7,7 @@ use clap::Args;
 use quorate_api::bodies::{ClusterTaskBody, ClusterTasksBody};
 use quorate_api::endpoints::GET_CLUSTER_TASKS;
 use quorate_base::clock;
+use quorate_cluster::collections::Collect as _;
 
 use super::{names, stale_head};
 use crate::cli::client::Client;
@@ -43,7 +44,7 @@ pub(super) fn list(args: &TaskListArgs) -> Result<(), Failure> {
         answer.tasks.retain(|task| sync::behind(task).is_some());
     }
     if args.list.json {
-        let names: BTreeSet<&str> = answer.tasks.iter().map(|task| task.name.as_str()).collect();
+        let names: BTreeSet<&str> = answer.tasks.iter().map(|task| task.name.as_str()).collect_set();
         if let Some(tasks) = value["tasks"].as_array_mut() {
             tasks.retain(|task| task["name"].as_str().is_some_and(|name| names.contains(name)));
         }

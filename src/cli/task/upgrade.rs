@@ -1,9 +1,10 @@
 //! `quorate task upgrade`: shows what the newest module and providers would change, asks, and applies them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use clap::Args;
 use quorate_api::bodies::{DeployRequest, RevisionBody, Upgrade};
+use quorate_cluster::collections::Collect as _;
 
 use super::super::color::clean_lines;
 use super::super::output::Failure;
@@ -29,7 +30,7 @@ fn versions(revision: &RevisionBody) -> BTreeMap<String, String> {
     let modules = revision.modules.iter().map(|module| (format!("module {}", module.name), module.label()));
     modules
         .chain(revision.providers.iter().map(|(name, version)| (format!("provider {name}"), version.clone())))
-        .collect()
+        .collect_map()
 }
 
 /// One line for the revision, and one for each module or provider that differs.
@@ -37,7 +38,7 @@ pub(super) fn differences(Upgrade { from, to, .. }: &Upgrade) -> String {
     let from = from.as_ref();
     let (before, after) = (from.map(versions).unwrap_or_default(), versions(to));
     let mut lines = vec![format!("Revision {} -> {}", from.map_or("none", |from| &from.id), to.id)];
-    for name in before.keys().chain(after.keys()).collect::<BTreeSet<_>>() {
+    for name in before.keys().chain(after.keys()).collect_set() {
         let [old, new] = [&before, &after].map(|all| all.get(name).map_or("none", String::as_str));
         if old != new {
             lines.push(format!("  {name}: {old} -> {new}"));

@@ -7,6 +7,8 @@ use quorate_proto::autopilot::{Cause, Fault, MemberReport};
 use quorate_proto::message::Voter;
 use quorate_proto::{Instance, MemberId, Seq};
 
+use crate::collections::Collect as _;
+
 /// The observations of one leadership.
 #[derive(Debug, Default)]
 pub(super) struct Census {
@@ -53,7 +55,7 @@ impl Census {
     }
 
     pub(super) fn new_members(&self) -> BTreeSet<Instance> {
-        self.new_until.keys().copied().collect()
+        self.new_until.keys().copied().collect_set()
     }
 
     pub(super) fn reaches_voters(&self, member: Instance) -> bool {

@@ -6,6 +6,7 @@ use quorate_proto::MemberId;
 use quorate_proto::autopilot::{Cause, Fault, Protocol};
 
 use crate::View;
+use crate::collections::{Collect as _, Sort as _};
 
 /// Merges the observations from both ends of each path, and puts the member that is probably at fault first. That is a
 /// learner, or else the voter with the most broken paths. All voters that are not blamed can replicate with each other.
@@ -18,7 +19,7 @@ pub(super) fn attribute(
     let suspicion = |id: &MemberId| {
         let ends = broken.iter().filter(|fault| fault.involves(id)).flat_map(|fault| [&fault.member, &fault.peer]);
         let mut voters: Vec<_> = ends.filter(|end| is_voter(end)).collect();
-        voters.sort();
+        voters.order();
         voters.dedup();
         (!is_voter(id), voters.len(), Some(id) != leader, id.clone())
     };
@@ -33,7 +34,7 @@ pub(super) fn attribute(
     // A learner is not at fault for a voter that other voters cannot reach either.
     let blamed: Vec<MemberId> = faults.iter().map(|fault| fault.member.clone()).collect();
     faults.retain(|fault| is_voter(&fault.member) || !blamed.contains(&fault.peer));
-    faults.sort();
+    faults.order();
     faults.dedup();
     faults
 }
@@ -44,7 +45,7 @@ pub(super) fn isolated(faults: &[Fault], live: &[&MemberId], needed: usize) -> B
     let broken = || faults.iter().filter(|fault| fault.cause != Cause::Storage);
     let is_broken = |one, other| one != other && broken().any(|it| it.involves(one) && it.involves(other));
     let reached = |id| live.iter().filter(|other| !is_broken(id, **other)).count();
-    live.iter().filter(|id| reached(**id) < needed.min(live.len())).map(|id| (*id).clone()).collect()
+    live.iter().filter(|id| reached(**id) < needed.min(live.len())).map(|id| (*id).clone()).collect_set()
 }
 
 /// One sentence for each member and cause: the members, their addresses, the protocol, and what to check.
@@ -54,7 +55,7 @@ pub fn describe(view: &View) -> Vec<(&MemberId, Cause, String)> {
         None => id.to_string(),
     };
     let mut faults: Vec<&Fault> = view.replication_faults.iter().collect();
-    faults.sort_by_key(|fault| (&fault.member, fault.cause));
+    faults.order_by_key(|fault| (&fault.member, fault.cause));
     let groups = faults.chunk_by(|one, next| (&one.member, one.cause) == (&next.member, next.cause));
     let sentences = groups.map(|group| {
         let Fault { member: id, cause, .. } = group[0];

@@ -30,6 +30,7 @@ use super::voters::selection::{Selection, Step};
 use super::{Rule, leftovers, registers, restore, version, witness};
 use crate::Now;
 use crate::clock::earliest;
+use crate::collections::Collect as _;
 use crate::lease::Lease;
 use crate::output::{Event, WriteId};
 use crate::settings::LeadershipMode;
@@ -240,7 +241,7 @@ impl Leading {
     fn write_parts(&mut self, node: &mut Node, batches: Vec<Vec<Put>>, now: Now) -> Result<(), Lost> {
         let epoch = self.epoch();
         let me = node.me.clone();
-        let parts = (1..).map(Seq).zip(batches).collect();
+        let parts = (1..).map(Seq).zip(batches).collect_map();
         let Ok((changes, mut after)) = recovery_parts::accept_whole(node, epoch, &parts, &me) else {
             return lost("this agent has promised a newer epoch to another");
         };

@@ -10,6 +10,7 @@ use super::node::Node;
 use super::voters::{selection, swap};
 use super::{Peer, version, witness};
 use crate::Now;
+use crate::collections::Sort as _;
 use crate::member::MemberState;
 
 /// How many members are explained, so that the text fits a datagram.
@@ -23,7 +24,7 @@ pub(super) fn explain(node: &Node, election: &Election, now: Now) -> Option<Stri
     let peers = node.peers.iter().take_while(|(id, _)| *id < leader).filter(|(_, it)| it.state == MemberState::Alive);
     let me = (node.me.id < *leader).then_some((&node.me.id, None));
     let mut lower: Vec<_> = peers.map(|(id, peer)| (id, Some(peer))).chain(me).collect();
-    lower.sort_by_key(|(id, _)| (!witness::may_ever_lead(node, id), *id));
+    lower.order_by_key(|(id, _)| (!witness::may_ever_lead(node, id), *id));
     let text = |(id, peer)| format!("{id} has a lower ID, but {}", reason(node, election, id, peer, now));
     let texts: Vec<String> = lower.into_iter().take(EXPLAINED_MAX).map(text).collect();
     (!texts.is_empty()).then(|| texts.join("; "))

@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 use quorate_proto::message::{Voter, Voters};
 use quorate_proto::{Instance, MemberId};
 
+use crate::collections::Collect as _;
+
 /// One voter set, or two while a change from one to the other is not committed: then both must agree (R18).
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Quorum {
@@ -58,7 +60,7 @@ impl Quorum {
 
     /// Every voter of every set, each once, sorted.
     pub(crate) fn voters(&self) -> BTreeSet<&Voter> {
-        self.sets.iter().flatten().collect()
+        self.sets.iter().flatten().collect_set()
     }
 
     /// The value that at least a quorum reaches: per set the `need`-th largest of `value`, over all sets the least.

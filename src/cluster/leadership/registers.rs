@@ -14,6 +14,7 @@ use quorate_proto::message::{BUCKETS, Horizon, Put, Register, VOTERS_KEY, Value,
 use quorate_proto::{BlobHash, Stamp, codec};
 
 use super::rules::{Rule, Rules};
+use crate::collections::Collect as _;
 
 /// Key to stamp and value; `None` is a tombstone.
 pub type Registers = BTreeMap<String, (Stamp, Option<Value>)>;
@@ -179,7 +180,7 @@ pub(crate) fn batch_weight(entries: &[Put]) -> usize {
 
 /// The contents that these registers name.
 pub(crate) fn blobs(registers: &Registers) -> BTreeSet<(BlobHash, u32)> {
-    registers.values().filter_map(|(_, value)| value.as_ref()?.blob()).collect()
+    registers.values().filter_map(|(_, value)| value.as_ref()?.blob()).collect_set()
 }
 
 /// Takes over the registers that are newer.

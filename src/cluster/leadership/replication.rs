@@ -27,6 +27,7 @@ use super::node::acceptor::Refusal;
 use super::node::{AfterPersist, Node};
 use super::{Output, registers};
 use crate::Now;
+use crate::collections::Collect as _;
 
 /// Most writes held at once. Further ones are dropped: the leader repeats them, or this member catches up later.
 const HELD_MAX: usize = 256;
@@ -255,7 +256,7 @@ impl Replication {
         let promised = node.acceptor.promised();
         self.writes.retain(|(epoch, _), _| *epoch >= promised);
         self.values.take_if(|held| held.epoch < promised);
-        let kept = registers::blobs(node.acceptor.registers()).into_iter().map(|(hash, _)| hash).collect();
+        let kept = registers::blobs(node.acceptor.registers()).into_iter().map(|(hash, _)| hash).collect_set();
         for hash in node.blobs.sweep(&kept, &self.named_on_the_way(role), node.disk.oldest(), now) {
             if node.acceptor.durable.blobs.remove(&hash) {
                 node.outputs.push(Output::DropBlob { hash });
@@ -278,7 +279,7 @@ impl Replication {
             Role::Claiming(claiming) => registers::blobs(&claiming.merged),
             Role::Follower | Role::PreClaiming(_) | Role::Leading(_) => BTreeSet::new(),
         };
-        puts.chain(values).chain(claimed).map(|(hash, _)| hash).collect()
+        puts.chain(values).chain(claimed).map(|(hash, _)| hash).collect_set()
     }
 }
 

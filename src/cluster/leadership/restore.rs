@@ -17,6 +17,7 @@ use quorate_proto::{ClusterId, Epoch, Instance, Stamp, codec};
 use super::node::Node;
 use super::registers;
 use super::registers::{Registers, TIEBREAKER_KEY, VERSION_KEY};
+use crate::collections::Collect as _;
 
 /// The register of a restore that is decided and not complete.
 pub const PENDING_KEY: &str = "restore";
@@ -99,7 +100,7 @@ pub fn complete(registers: &mut Registers) {
         let moved = |(key, stamp, value): (&String, Stamp, &Value)| {
             (key[prefix.len()..].to_owned(), (stamp, Some(value.clone())))
         };
-        let staged: Registers = with_prefix(registers, &prefix).map(moved).collect();
+        let staged: Registers = with_prefix(registers, &prefix).map(moved).collect_map();
         (staged.len() as u64 == restore.staged).then_some((restore, staged))
     }) else {
         if registers.contains_key(PENDING_KEY) || with_prefix(registers, STAGED_PREFIX).next().is_some() {
@@ -133,7 +134,7 @@ pub(crate) fn completion(node: &Node) -> Option<Vec<Put>> {
 /// S4: the batches that delete the staged registers.
 pub(crate) fn clean_up(node: &Node) -> Vec<Vec<Put>> {
     let staged = with_prefix(node.acceptor.registers(), STAGED_PREFIX);
-    let deleted: Registers = staged.map(|(key, stamp, _)| (key.clone(), (stamp, None))).collect();
+    let deleted: Registers = staged.map(|(key, stamp, _)| (key.clone(), (stamp, None))).collect_map();
     if deleted.is_empty() { Vec::new() } else { registers::batches(deleted, node.rules.batch_bytes()) }
 }
 

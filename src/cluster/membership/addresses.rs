@@ -15,6 +15,7 @@ use super::table::is_active;
 use super::timers::MaintenanceTimer;
 use super::{Membership, scale};
 use crate::Now;
+use crate::collections::Collect as _;
 use crate::member::MemberState;
 use crate::view::MemberView;
 
@@ -51,7 +52,7 @@ impl Membership {
     pub fn with_own_address(&self, seeds: &Seeds) -> Seeds {
         let own_seeds = &self.own_address.routes.own_seeds;
         let replace = |addr: &SocketAddr| if own_seeds.contains(addr) { self.advertised() } else { *addr };
-        seeds.iter().map(|(name, addrs)| (name.clone(), addrs.iter().map(replace).collect())).collect()
+        seeds.iter().map(|(name, addrs)| (name.clone(), addrs.iter().map(replace).collect())).collect_map()
     }
 
     /// The address of the sender of a control message that came from `from`.

@@ -8,6 +8,8 @@ use std::net::SocketAddr;
 
 use quorate_proto::MemberId;
 
+use crate::collections::Collect as _;
+
 /// More seeds than this are not kept: each is announced to in every round.
 const SEEDS_MAX: usize = 64;
 /// More remembered members than this are not kept.
@@ -24,7 +26,7 @@ pub(super) struct JoinAddresses {
 impl JoinAddresses {
     /// Replaces the seeds. True when one is new.
     pub(super) fn handle_seeds(&mut self, seeds: Vec<SocketAddr>) -> bool {
-        let seeds: BTreeSet<_> = seeds.into_iter().take(SEEDS_MAX).collect();
+        let seeds = seeds.into_iter().take(SEEDS_MAX).collect_set();
         let news = seeds.iter().any(|addr| !self.seeds.contains(addr));
         self.answered.retain(|addr, _| seeds.contains(addr));
         self.seeds = seeds;
@@ -60,7 +62,7 @@ impl JoinAddresses {
         is_present: impl Fn(&MemberId) -> bool,
     ) -> BTreeSet<SocketAddr> {
         let answered = |addr: &SocketAddr| self.answered.get(addr).is_some_and(&is_present);
-        self.seeds.iter().filter(|addr| !present.contains(addr) && !answered(addr)).copied().collect()
+        self.seeds.iter().filter(|addr| !present.contains(addr) && !answered(addr)).copied().collect_set()
     }
 
     /// Remembered members that are not present.

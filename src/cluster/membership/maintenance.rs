@@ -20,6 +20,7 @@ use super::rules::Rule;
 use super::table::{GONE_MEMBER_TTL, MEMBERS_MAX, is_active};
 use super::timers::MaintenanceTimer;
 use super::{Event, Membership, Output, Phase};
+use crate::collections::Collect as _;
 use crate::member::MemberState;
 
 const fn ms(n: u64) -> Duration {
@@ -166,7 +167,7 @@ impl Membership {
         let seeds = self
             .maintenance
             .join_addresses
-            .missing_seeds(&own_addr.into_iter().collect(), |id| Some(id) == self.own_id());
+            .missing_seeds(&own_addr.into_iter().collect_set(), |id| Some(id) == self.own_id());
         let (alive, gone): (Vec<_>, Vec<_>) = self.table.others().partition(|(_, member)| is_active(member.state));
         let address_book = self.maintenance.join_addresses.missing_from_address_book(|id| self.table.get(id).is_some());
         let groups = [
@@ -201,7 +202,7 @@ impl Membership {
             .into_iter()
             .map(Peer::Address)
             .collect();
-        let covered: BTreeSet<SocketAddr> = targets.iter().filter_map(Peer::destination).collect();
+        let covered: BTreeSet<SocketAddr> = targets.iter().filter_map(Peer::destination).collect_set();
         // The announce names the remembered generation of its receiver, so the receiver learns of it (G8).
         let gone = self.table.others().filter(|(_, member)| may_return(member.state)).map(|(peer, _)| peer.clone());
         let address_book = self

@@ -15,6 +15,7 @@ use quorate_proto::message::Voter;
 use quorate_proto::{Identity, Instance, MemberId};
 
 use super::table::is_active;
+use crate::collections::Collect as _;
 use crate::member::Member;
 
 /// The data directory of each voter.
@@ -37,7 +38,7 @@ impl Owners {
     pub(super) fn set(&mut self, voters: &[Voter]) {
         let is_known = |voter: &Voter| self.0.get(&voter.id) == Some(&voter.instance);
         if voters.len() != self.0.len() || !voters.iter().all(is_known) {
-            self.0 = voters.iter().map(|voter| (voter.id.clone(), voter.instance)).collect();
+            self.0 = voters.iter().map(|voter| (voter.id.clone(), voter.instance)).collect_map();
         }
     }
 

@@ -14,6 +14,7 @@ use quorate_proto::{Generation, Identity, MemberId};
 use super::Event;
 use super::codec::LEFT;
 use super::peer::{Peer, Tag};
+use crate::collections::Collect as _;
 use crate::member::{Member, MemberState};
 
 /// Most members known at once, the gone ones included: a bound on memory, far above any cluster this is for.
@@ -82,7 +83,7 @@ impl Table {
 
     /// Gossip addresses of present members, this agent's included.
     pub(super) fn present_addresses(&self) -> BTreeSet<SocketAddr> {
-        self.iter().filter(|member| is_active(member.state)).map(|member| member.identity.gossip_addr).collect()
+        self.iter().filter(|member| is_active(member.state)).map(|member| member.identity.gossip_addr).collect_set()
     }
 
     /// Members by state: alive, suspect, down, left.
@@ -148,7 +149,7 @@ impl Table {
         }
         self.compared.truncate(count);
         if count + 1 < self.entries.len() {
-            let ids: BTreeSet<_> = self.compared.iter().filter_map(|it| it.id().identity()).map(|it| &it.id).collect();
+            let ids = self.compared.iter().filter_map(|it| it.id().identity()).map(|it| &it.id).collect_set();
             self.entries.retain(|id, _| *id == self.own || ids.contains(id));
             self.revision += 1;
         }

@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 
 use chrono::{DateTime, FixedOffset, Local, SecondsFormat};
 use quorate_base::clock;
+use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::Rollout;
 use quorate_core::definition::duration::show;
 use quorate_core::rollout::{Blocks, Target, Window};
@@ -51,8 +52,8 @@ impl BlocksSummary {
             next.map(|[from, until]| Opening { from: time(from), until: time(until) }).collect()
         };
         Self {
-            targets: blocks.targets.iter().map(|(name, it)| (name.clone(), target(it))).collect(),
-            windows: blocks.windows.iter().map(|(name, it)| (name.clone(), openings(it))).collect(),
+            targets: blocks.targets.iter().map(|(name, it)| (name.clone(), target(it))).collect_map(),
+            windows: blocks.windows.iter().map(|(name, it)| (name.clone(), openings(it))).collect_map(),
         }
     }
 

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use quorate_base::listener::Addr;
 use quorate_base::tls::server::Tls;
+use quorate_cluster::collections::Collect as _;
 use quorate_core::access::{AccessRules, Anonymous, CertificateRule, OPENABLE, PATTERNS_MAX, Role, check_pattern};
 
 use super::choice;
@@ -55,7 +56,7 @@ fn open(access: &RawAccess, problems: &mut Problems) -> std::collections::BTreeS
         let message = format!("{:?} cannot be left open", path.value);
         problems.add(Diagnostic::error(message).at(&path.span, "not one of those").help(help));
     }
-    open.value.iter().map(|path| path.value.clone()).collect()
+    open.value.iter().map(|path| path.value.clone()).collect_set()
 }
 
 fn certificates(

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
+use quorate_cluster::collections::Collect as _;
 use quorate_cluster::settings::{LeadershipMode, Profile};
 use quorate_cluster::version::{NEWEST, OLDEST};
 
@@ -79,7 +80,7 @@ pub(super) fn high_availability(
     let settings = quorate_cluster::Settings {
         name,
         expect,
-        seeds: seeds.into_iter().map(|(seed, _)| seed).collect::<BTreeSet<_>>().into_iter().collect(),
+        seeds: seeds.into_iter().map(|(seed, _)| seed).collect_set().into_iter().collect(),
         contacts,
         mode,
         timing: timing::timing(gossip, profile, head, problems),
@@ -256,7 +257,7 @@ fn contacts(gossip: &RawGossip, seeds: &[(String, Span)], bind: SocketAddr, prob
         problems.add(error.help("give this agent the same `join` and `expect` as the other agents"));
     }
     let others = contacts.into_iter().map(|(contact, _)| contact).filter(|it| seeds.iter().all(|(seed, _)| seed != it));
-    others.collect::<BTreeSet<_>>().into_iter().collect()
+    others.collect_set().into_iter().collect()
 }
 
 fn addresses(key: &str, list: Option<&Spanned<Vec<Spanned<String>>>>, problems: &mut Problems) -> Vec<(String, Span)> {
@@ -287,7 +288,7 @@ fn expect(
     if bind.ip().is_loopback() {
         own.push(format!("localhost:{}", bind.port()));
     }
-    let distinct: BTreeSet<&str> = seeds.iter().map(|(seed, _)| seed.as_str()).collect();
+    let distinct: BTreeSet<&str> = seeds.iter().map(|(seed, _)| seed.as_str()).collect_set();
     let other = seeds.iter().find(|(seed, _)| !own.contains(seed));
     let count = distinct.len();
     let Some(given) = &gossip.expect else {

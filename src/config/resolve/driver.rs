@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use quorate_cluster::collections::Collect as _;
 use quorate_cluster::settings::LeadershipMode;
 use quorate_core::definition::spec::{TaskSpec, Work};
 use quorate_terraform::location::TASK_PLACEHOLDER;
@@ -92,7 +93,7 @@ fn required(raw: &RawTerraformDriver) -> BTreeMap<String, RequiredProvider> {
         .iter()
         .flat_map(|map| &map.value)
         .map(|(name, raw)| (name.clone(), one(&raw.value.0)))
-        .collect()
+        .collect_map()
 }
 
 fn numbers(version: &str) -> Option<(u32, u32, u32)> {

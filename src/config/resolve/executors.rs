@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_cluster::collections::Collect as _;
 use quorate_cluster::settings::LeadershipMode;
 use quorate_core::definition::spec::{Executor, Executors, RunOn};
 use quorate_proto::MemberId;
@@ -128,5 +129,5 @@ fn labels(raw: &BTreeMap<String, Spanned<String>>, problems: &mut Problems) -> B
             problems.add(diagnostic.help("for example labels = { site = \"fra\" }"));
         }
     }
-    raw.iter().map(|(name, value)| (name.clone(), value.value.clone())).collect()
+    raw.iter().map(|(name, value)| (name.clone(), value.value.clone())).collect_map()
 }

@@ -4,6 +4,7 @@ mod built_in;
 
 use std::time::Duration;
 
+use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::spec::{RunOptions, Services};
 use quorate_core::definition::{InventoryQuery, Selector, duration};
 use quorate_source::inventory::settings::{Kind, Settings};
@@ -103,7 +104,7 @@ pub(super) fn services(inventory: &Spanned<String>, raw: &RawServices, problems:
         }
     }
     let services = match &raw.names {
-        Some(names) => Selector::Names(names.value.iter().map(|name| name.value.clone()).collect()),
+        Some(names) => Selector::Names(names.value.iter().map(|name| name.value.clone()).collect_set()),
         None => Selector::Regexp(super::query::text(raw.regexp.as_ref())),
     };
     let query = InventoryQuery { inventory: inventory.value.clone(), services };

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::consul_query::{CatalogQuery, KvQuery, RegexpQuery, ServiceQuery};
 use quorate_core::definition::spec::{NamedService, Services};
 
@@ -37,7 +38,7 @@ pub(super) fn text(raw: Option<&Spanned<String>>) -> String {
 
 /// A map of texts.
 pub(super) fn map(raw: Option<&Spanned<BTreeMap<String, Spanned<String>>>>) -> BTreeMap<String, String> {
-    raw.iter().flat_map(|map| &map.value).map(|(key, value)| (key.clone(), value.value.clone())).collect()
+    raw.iter().flat_map(|map| &map.value).map(|(key, value)| (key.clone(), value.value.clone())).collect_map()
 }
 
 /// `services`: the query, and whether the data is an input too.

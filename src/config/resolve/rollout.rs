@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_base::clock;
+use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::Rollout;
 use quorate_core::definition::duration::show;
 use quorate_core::definition::spec::{ModuleInput, TaskSpec, Work};
@@ -201,5 +202,5 @@ fn suggestion(name: &str, known: &[&str], otherwise: &str) -> String {
 }
 
 fn names<Name: From<String> + Ord>(raw: Option<&Names>) -> BTreeSet<Name> {
-    raw.iter().flat_map(|names| &names.value).map(|name| name.value.clone().into()).collect()
+    raw.iter().flat_map(|names| &names.value).map(|name| name.value.clone().into()).collect_set()
 }

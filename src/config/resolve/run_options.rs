@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::duration::show;
 use quorate_core::definition::spec::{
     Approval, Drift, Inherit, Limits, ReviewSettings, RunAs, RunEnv, RunOptions, Work,
@@ -163,7 +164,7 @@ pub(super) fn run_env(raw: Option<&Spanned<RawRunEnv>>, problems: &mut Problems)
             problems.add(warning.at(&value.key, "the agent's own flag wins").help("set `parallelism` in the task"));
         }
     }
-    let set = set.map(|(name, value)| (name.clone(), value.value.clone())).collect();
+    let set = set.map(|(name, value)| (name.clone(), value.value.clone())).collect_map();
     Some(RunEnv { inherit, names, set })
 }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::spec::{
     Condition, GlobalDefault, InheritedDefaults, ModuleInput, RunOptions, TaskSpec, Work,
 };
@@ -119,7 +120,7 @@ fn inherited(task: &RawTask) -> InheritedDefaults {
     let buffer = buffer::inherited(task.buffer_period.as_ref());
     let timezone = (!condition::has_own_timezone(task)).then_some(GlobalDefault::Timezone);
     let warn_behind = task.warn_behind.is_none().then_some(GlobalDefault::WarnBehind);
-    InheritedDefaults([buffer, timezone, warn_behind].into_iter().flatten().collect())
+    InheritedDefaults([buffer, timezone, warn_behind].into_iter().flatten().collect_set())
 }
 
 /// The grace and the timeout of a task that sets none.

@@ -15,6 +15,7 @@ mod rotation;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use quorate_cluster::collections::Collect as _;
 use quorate_proto::MemberId;
 use quorate_proto::identity::AgentRole;
 use tracing::warn;
@@ -165,7 +166,7 @@ impl Abilities {
         self.rotation.note_own_report(own, is_outperformed, now);
         let trusted = shortfalls.iter().filter(|(id, _)| !self.rotation.distrusts(id, me, now));
         let smallest = trusted.clone().map(|(_, shortfall)| shortfall).min();
-        let best: BTreeSet<_> = trusted.filter(|(_, it)| Some(*it) == smallest).map(|(id, _)| (*id).clone()).collect();
+        let best = trusted.filter(|(_, it)| Some(*it) == smallest).map(|(id, _)| (*id).clone()).collect_set();
         if is_outperformed && best.contains(me) && !std::mem::replace(&mut self.has_logged_staying, true) {
             warn!(
                 "this agent stays the leader despite its fault, because the other eligible voters also failed as leaders"
@@ -256,7 +257,7 @@ impl Abilities {
         let staying = self.marked.iter().filter(|member| votes(member) && !self.has_recovered(member, me, now));
         let followers = self.voters.keys().filter(|member| *member != me);
         let new = followers.filter(|member| self.is_outranked(member, now) || self.is_silent(member, now));
-        staying.chain(new).cloned().collect()
+        staying.chain(new).cloned().collect_set()
     }
 
     /// If this leader is outranked, returns the lowest id among the best voters, and changes the marks so that it is the

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quorate_cluster::collections::Collect as _;
 use quorate_proto::MemberId;
 use tracing::info;
 
@@ -166,7 +167,7 @@ impl<'a> Context<'a> {
         }
         info!(task = task.as_str(), by = by.kept(), "the task goes on without the data that Consul hides");
         super::applied::expect_nothing(task, &queries, self.state);
-        let nothing = queries.into_iter().map(|query| (query, Seen::default())).collect();
+        let nothing = queries.into_iter().map(|query| (query, Seen::default())).collect_map();
         self.state.recorder.hold(Held::Output(Output::Expect(nothing)));
         Ok(())
     }

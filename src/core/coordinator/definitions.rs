@@ -8,6 +8,7 @@ mod take_over;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use quorate_cluster::collections::Collect as _;
 use quorate_proto::identity::AgentRole;
 use tracing::info;
 
@@ -60,8 +61,8 @@ pub fn own_process(view: &View) -> (String, u64) {
 fn agents(view: &View) -> Agents {
     let others = view.members.iter().filter(|it| it.voter && it.role == AgentRole::Agent && it.id != view.observer);
     let down = others.clone().filter(|it| matches!(it.state, MemberState::Down | MemberState::Left));
-    let all = others.map(|it| &it.id).chain([&view.observer]).map(ToString::to_string).collect();
-    Agents { leader: view.observer.to_string(), all, down: down.map(|it| it.id.to_string()).collect() }
+    let all = others.map(|it| &it.id).chain([&view.observer]).map(ToString::to_string).collect_set();
+    Agents { leader: view.observer.to_string(), all, down: down.map(|it| it.id.to_string()).collect_set() }
 }
 
 /// Whether this agent runs its own files in place of stored revisions. Agents that replicate nothing cannot agree on a

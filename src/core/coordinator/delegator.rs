@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use chrono::{Local, TimeZone};
+use quorate_cluster::collections::Collect as _;
 use quorate_proto::{BootNonce, MemberId};
 use tracing::{debug, info, warn};
 
@@ -56,7 +57,7 @@ pub(super) struct Delegator {
 impl Delegator {
     /// The other members that execute runs.
     pub(super) fn members(&self) -> BTreeMap<MemberId, Executor> {
-        self.members.iter().map(|(id, member)| (id.clone(), member.executor.clone())).collect()
+        self.members.iter().map(|(id, member)| (id.clone(), member.executor.clone())).collect_map()
     }
 
     /// Leaves the runs on other members to the next leader, because this leadership is over.
@@ -131,7 +132,7 @@ impl Delegator {
         let reply = match call {
             Call::Ask { from, labels, capacity, runs: asked } => {
                 let capacity = usize::try_from(capacity).unwrap_or(usize::MAX);
-                self.note_member(&from, &Executor { labels: labels.into_iter().collect(), capacity }, state);
+                self.note_member(&from, &Executor { labels: labels.into_iter().collect_map(), capacity }, state);
                 self.answer(&from, &asked, lease, recovery, runs, state)
             }
             Call::Begin { from, run, attempt } => {

@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use chrono::{DateTime, Local};
+use quorate_cluster::collections::{Collect as _, Sort as _};
 use quorate_proto::{Epoch, MemberId};
 
 use super::Snapshot;
@@ -118,7 +119,7 @@ impl Recap {
         let former = epochs.filter(|of| *of < epoch.0).max();
         let is_recent = |end: &TaskEvent| end.result().is_some_and(|it| Some(it.epoch) >= former);
         let mut ended: Vec<_> = found.tasks.iter().flat_map(|task| TaskEvent::ends(task)).filter(is_recent).collect();
-        ended.sort_by_key(|end| end.result().map(|event| event.end_time));
+        ended.order_by_key(|end| end.result().map(|event| event.end_time));
         let is_whole = |task: &Arc<TaskReport>| {
             task.events.len() < EVENTS_SHOWN || task.events.iter().any(|event| Some(event.epoch) < former)
         };
@@ -174,7 +175,7 @@ impl Events {
         };
         self.end();
         self.epoch = Some(epoch);
-        self.cursors = found.tasks.iter().map(cursor).collect();
+        self.cursors = found.tasks.iter().map(cursor).collect_map();
         Recap::new(epoch, found, &self.members)
     }
 

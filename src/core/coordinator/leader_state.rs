@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use quorate_cluster::collections::Collect as _;
 use quorate_proto::MemberId;
 
 use super::callers::Callers;
@@ -90,7 +91,7 @@ impl LeaderState {
             let newest = journal.0.get(task).filter(|run| !run.only_looks()).map(|run| run.agent.clone());
             Some((task.clone(), newest.or_else(|| successes.find_map(|event| event.agent.clone()))?))
         };
-        self.fill(histories.iter().filter_map(last_agent).collect(), |task, agent| task.last_agent = Some(agent));
+        self.fill(histories.iter().filter_map(last_agent).collect_map(), |task, agent| task.last_agent = Some(agent));
     }
 
     pub(super) fn get(&self, task: &str) -> Option<&TaskMemory> {
@@ -122,7 +123,7 @@ impl LeaderState {
     }
 
     pub(super) fn plans(&self) -> BTreeMap<TaskName, Arc<PlanView>> {
-        self.tasks.iter().filter_map(|(task, it)| it.plan.clone().map(|plan| (task.clone(), plan))).collect()
+        self.tasks.iter().filter_map(|(task, it)| it.plan.clone().map(|plan| (task.clone(), plan))).collect_map()
     }
 
     pub(super) fn rename(&self, task: &str) -> Option<&Rename> {
@@ -130,6 +131,6 @@ impl LeaderState {
     }
 
     pub(super) fn renames(&self) -> BTreeMap<TaskName, Rename> {
-        self.tasks.iter().filter_map(|(task, it)| it.rename.clone().map(|rename| (task.clone(), rename))).collect()
+        self.tasks.iter().filter_map(|(task, it)| it.rename.clone().map(|rename| (task.clone(), rename))).collect_map()
     }
 }

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use chrono::{DateTime, Local};
+use quorate_cluster::collections::Collect as _;
 use quorate_proto::identity::AgentRole;
 use quorate_proto::{Epoch, MemberId};
 use tracing::{debug, info};
@@ -100,12 +101,12 @@ impl RecoveredData {
             cancellations,
             workspaces: records::WORKSPACE.decode_all(values, &mut undecodable),
             after_restore: AfterRestore(records::RESTORE_POINT.get(values, "")),
-            drained: DRAINED.each(values).filter_map(|(member, _)| MemberId::new(member).ok()).collect(),
-            unable: records::UNABLE.each(values).filter_map(|(member, _)| MemberId::new(member).ok()).collect(),
+            drained: DRAINED.each(values).filter_map(|(member, _)| MemberId::new(member).ok()).collect_set(),
+            unable: records::UNABLE.each(values).filter_map(|(member, _)| MemberId::new(member).ok()).collect_set(),
             resignations: records::RESIGNATIONS
                 .each(values)
                 .filter_map(|(member, record)| Some((MemberId::new(member).ok()?, record?)))
-                .collect(),
+                .collect_map(),
             leading: LeaderState::read(values, written, undecodable),
         }
     }
@@ -172,7 +173,7 @@ impl Recovery {
         }
         // Before the first task is written, because a cluster with one is not new.
         Pausing::take_over(stored.pause, state);
-        let due_since: BTreeMap<TaskName, Option<i64>> = stored.tasks.due_since().collect();
+        let due_since: BTreeMap<TaskName, Option<i64>> = stored.tasks.due_since().collect_map();
         let is_void =
             |task: &TaskName, run| due_since.get(task).is_some_and(|since| serves_former_schedule(run, *since));
         let void: BTreeSet<&TaskName> = journal
@@ -180,7 +181,7 @@ impl Recovery {
             .iter()
             .filter(|(task, run)| is_void(task, run) || after_restore.has_served(run, state))
             .map(|(task, _)| task)
-            .collect();
+            .collect_set();
         definitions::take_over(stored.tasks, stored.copies, state);
         renames::note_added(&state.roster.added(), Some(&histories), state);
         super::applied::take_over(stored.remains, &mut histories, state);
@@ -190,21 +191,21 @@ impl Recovery {
             histories.entry(task.clone()).or_default().due_since = stored.record.due_since();
         }
         after_restore.correct(&mut histories, &journal, state);
-        let homes = journal.0.iter().map(|(task, run)| (task.clone(), run.agent.clone())).collect();
+        let homes = journal.0.iter().map(|(task, run)| (task.clone(), run.agent.clone())).collect_map();
         let members = state.view.members.iter();
         let alive = members.filter(|it| it.state == MemberState::Alive && it.role == AgentRole::Agent);
         let alive = alive.filter(|it| state.view.version.may_execute(&it.id));
         state.tasks.take_over().begin_delegation(
             homes,
             drained,
-            alive.map(|it| it.id.clone()).collect(),
+            alive.map(|it| it.id.clone()).collect_set(),
             executors,
             at,
         );
 
         // These tasks run even if nothing has changed: their run was interrupted and not cancelled, or is requested.
         let interrupted = journal.0.iter().filter(|(_, run)| run.is_interrupted() && !run.only_looks());
-        let mut due: BTreeSet<TaskName> = interrupted.map(|(task, _)| task.clone()).collect();
+        let mut due: BTreeSet<TaskName> = interrupted.map(|(task, _)| task.clone()).collect_set();
         due.retain(|task| {
             !void.contains(task) || !state.roster.task(task).is_some_and(|it| it.runs_only_on_schedule())
         });
@@ -252,7 +253,7 @@ impl Recovery {
             FormerRunWait { task, until: self.since + wait, text }
         });
         let mut unfinished: Vec<_> = unfinished.collect();
-        let ends: BTreeMap<&TaskName, Duration> = unfinished.iter().map(|it| (&it.task, it.until)).collect();
+        let ends: BTreeMap<&TaskName, Duration> = unfinished.iter().map(|it| (&it.task, it.until)).collect_map();
         // A run whose end is in the journal may have no event, because its next attempt never started.
         for (task, run) in journal.0.into_iter().filter(|(_, run)| run.is_interrupted() && run.epoch < epoch) {
             if !run.finished && heard_success(&run, state).is_none() {

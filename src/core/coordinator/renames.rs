@@ -8,6 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
+use quorate_cluster::collections::{Collect as _, Sort as _};
+
 use super::Output;
 use super::context::{Context, forget};
 use super::definitions;
@@ -50,7 +52,7 @@ pub(super) fn note_added(added: &[TaskName], stored: Option<&BTreeMap<TaskName, 
             gone.iter().filter(|(_, task)| continues(new, source, task, state.settings.rules)).map(former).collect();
         (!from.is_empty()).then(|| (name.clone(), Rename { from, is_held: false }))
     };
-    note(added.iter().filter_map(suspect).collect(), state);
+    note(added.iter().filter_map(suspect).collect_map(), state);
 }
 
 /// Whether a new task would do what a removed one did. What is unknown, such as the value of a secret, counts as equal.
@@ -75,7 +77,7 @@ fn arguments(spec: &TaskSpec, other: &TaskSpec) -> (Condition, BTreeMap<String, 
     let mut condition = spec.condition.clone();
     let mut variables = plain_variables(spec);
     if let Condition::Services { services: Services::Names(names), .. } = &mut condition {
-        names.sort_by(|one, other| one.query.cmp(&other.query));
+        names.order_by(|one, other| one.query.cmp(&other.query));
         names.dedup();
     }
     variables.retain(|name, _| !other.run.sensitive.contains(name));

@@ -3,6 +3,7 @@
 
 use std::collections::VecDeque;
 
+use quorate_cluster::collections::Sort as _;
 use tracing::info;
 
 use super::recorder::Held;
@@ -32,7 +33,7 @@ impl Sequence {
         };
         let chains = Chains::new(state.tasks.view().all_specs());
         let rank = |task: &TaskSpec| state.tasks.view().spec(&task.name).map(|spec| chains.rank(spec));
-        self.tasks.make_contiguous().sort_by_cached_key(rank);
+        self.tasks.make_contiguous().order_by_key(rank);
         if self.tasks.is_empty() {
             info!("no tasks configured");
         }

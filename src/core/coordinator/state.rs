@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use quorate_cluster::collections::Collect as _;
 use quorate_proto::{Epoch, MemberId};
 use tracing::{info, warn};
 
@@ -207,7 +208,7 @@ impl State {
         Arc::new(Snapshot {
             tasks: self.tasks.reports(),
             specs,
-            trials: self.tasks.view().trials().collect(),
+            trials: self.tasks.view().trials().collect_set(),
             changed: self.roster.last_changes().clone(),
             differs: self.shown.differs.clone(),
             deleted: self.shown.deleted.clone(),

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use quorate_cluster::collections::Collect as _;
+
 use super::Mode;
 use super::state::State;
 use crate::cluster::Feature;
@@ -23,7 +25,7 @@ pub(super) fn take_over(
     holds: &mut BTreeMap<TaskName, Vec<Hold>>,
     state: &mut State,
 ) {
-    state.leading.workspaces = stored.into_iter().map(|(task, workspace)| (task, workspace.into())).collect();
+    state.leading.workspaces = stored.into_iter().map(|(task, workspace)| (task, workspace.into())).collect_map();
     holds.retain(|task, holds| {
         if HoldChange::Release(Reason::StateNotFound).apply(holds, 0) {
             state.recorder.write([records::holds(task, holds)]);

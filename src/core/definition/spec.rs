@@ -5,6 +5,7 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use quorate_cluster::collections::Collect as _;
 use serde::{Deserialize, Serialize};
 
 use super::consul_query::{CatalogQuery, KvQuery, RegexpQuery, ServiceQuery};
@@ -129,7 +130,7 @@ impl TaskSpec {
 
     /// The sources of its queries.
     pub fn sources(&self) -> BTreeSet<SourceId> {
-        self.queries().iter().map(Query::source).collect()
+        self.queries().iter().map(Query::source).collect_set()
     }
 }
 

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use quorate_cluster::collections::Collect as _;
 use quorate_proto::Epoch;
 use quorate_proto::bincode_derive::{Decode, Encode};
 
@@ -120,7 +121,7 @@ impl Exits {
 
     /// The runs whose exit is withheld.
     pub fn delivering(&self) -> BTreeSet<RunId> {
-        self.runs.iter().filter(|(_, it)| it.undelivered > 0).map(|(run, _)| *run).collect()
+        self.runs.iter().filter(|(_, it)| it.undelivered > 0).map(|(run, _)| *run).collect_set()
     }
 
     /// The next report. Empty: none is needed.
@@ -133,7 +134,7 @@ impl Exits {
 
     /// Forgets the exits in a report that a leader has acknowledged.
     pub fn acknowledge(&mut self, report: &[DetachedRun]) {
-        let exited: BTreeSet<RunId> = report.iter().filter(|it| it.exit.is_some()).map(|it| it.run).collect();
+        let exited: BTreeSet<RunId> = report.iter().filter(|it| it.exit.is_some()).map(|it| it.run).collect_set();
         self.runs.retain(|run, it| !(exited.contains(run) && matches!(it.stage, ExitStage::Ended(_))));
     }
 }

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use quorate_cluster::collections::Collect as _;
 use quorate_proto::seal::{Fingerprint, Ring};
 use serde::{Deserialize, Serialize};
 
@@ -20,7 +21,7 @@ impl FirstSeen {
     pub fn after_start(&self, configured: &Ring, stored: Option<&Agreed>) -> Self {
         let now = stored.map_or(0, |agreed| agreed.revision);
         let entry = |key: Fingerprint| (key.to_string(), self.0.get(&key.to_string()).copied().unwrap_or(now));
-        Self(configured.fingerprints().map(entry).collect())
+        Self(configured.fingerprints().map(entry).collect_map())
     }
 
     /// Whether the cluster has removed this key, which is not in its ring.

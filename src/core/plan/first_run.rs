@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use quorate_cluster::collections::Collect as _;
 use serde_json::Value;
 
 use super::{PlannedResource, TerraformPlan};
@@ -23,7 +24,7 @@ pub fn moved<'a>(plan: &'a TerraformPlan, paths: &[(String, String)]) -> BTreeSe
 }
 
 fn addresses(plan: &TerraformPlan, is_wanted: impl Fn(&PlannedResource) -> bool) -> BTreeSet<&str> {
-    plan.managed().filter(|resource| is_wanted(resource)).map(|resource| resource.address.as_str()).collect()
+    plan.managed().filter(|resource| is_wanted(resource)).map(|resource| resource.address.as_str()).collect_set()
 }
 
 fn has_moved(before: &Value, after: &Value, paths: &[(String, String)]) -> bool {

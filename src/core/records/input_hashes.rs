@@ -1,5 +1,6 @@
 //! The stored names and hashes of the inputs of a task's newest run.
 
+use quorate_cluster::collections::Collect as _;
 use quorate_proto::bincode_derive::{Decode, Encode};
 use quorate_proto::codec;
 
@@ -33,9 +34,9 @@ impl StoredInputHashes {
     pub(super) fn read(self) -> InputHashes {
         let things = self.0.map(|all| {
             let things = all.into_iter().filter_map(|(kind, name, of)| {
-                Some(((*ChangedKind::ALL.get(usize::from(kind))?, name), of.into_iter().collect()))
+                Some(((*ChangedKind::ALL.get(usize::from(kind))?, name), of.into_iter().collect_map()))
             });
-            things.collect()
+            things.collect_map()
         });
         InputHashes { things }
     }

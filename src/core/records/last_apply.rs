@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use quorate_cluster::collections::Collect as _;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -43,7 +44,7 @@ impl LastApply {
     pub fn inputs(&self) -> Inputs {
         Inputs {
             members: self.members.clone(),
-            data: self.data.iter().cloned().collect(),
+            data: self.data.iter().cloned().collect_map(),
             outputs: self.outputs.clone(),
             ..Inputs::default()
         }

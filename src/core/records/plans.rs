@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use chrono::{DateTime, Utc};
+use quorate_cluster::collections::Collect as _;
 use quorate_proto::bincode_derive::{Decode, Encode};
 use quorate_proto::message::Entry;
 use serde::{Deserialize, Serialize};
@@ -196,7 +197,7 @@ pub fn forget(task: &str) -> Vec<Entry> {
 
 /// All plans among these values, by task.
 pub fn all(values: &Values) -> BTreeMap<TaskName, PlanView> {
-    let mut decisions: BTreeMap<&str, Option<ApprovalDecision>> = APPROVAL.each(values).collect();
+    let mut decisions: BTreeMap<&str, Option<ApprovalDecision>> = APPROVAL.each(values).collect_map();
     let mut plans = BTreeMap::new();
     for (task, record) in PLAN.each(values) {
         let decision = decisions.remove(task);

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use quorate_cluster::collections::{Collect as _, Sort as _};
 use quorate_proto::message::Entry;
 
 use super::legacy;
@@ -42,7 +43,7 @@ impl StoredTasks {
                     None => drop(undecodable.insert(name.clone(), TASK_REVISION.register.key(key))),
                 }
             }
-            task.revisions.sort_by_key(|revision| revision.number);
+            task.revisions.order_by_key(|revision| revision.number);
             if !task.revisions.is_empty() || task.record.deleted && task.record.offers != Offers::default() {
                 whole.insert(name, task.into());
             } else {
@@ -77,7 +78,7 @@ impl StoredTasks {
     /// The roster of an agent with these tasks.
     pub fn roster(&self, of: &Roster) -> Roster {
         let completed = self.partial.iter().map(|(name, it)| (name.clone(), Arc::new(it.complete(name, of.own()))));
-        of.with_tasks(completed.chain(self.whole.clone()).collect())
+        of.with_tasks(completed.chain(self.whole.clone()).collect_map())
     }
 
     /// [`Roster::compare_files`] for a follower's [`Self::roster`]. That has completed the partial tasks with the follower's
@@ -99,7 +100,7 @@ fn prefix(name: &str, record: &TaskRecord) -> String {
 }
 
 fn revisions<'a>(name: &str, task: &'a Task) -> BTreeMap<String, &'a Arc<TaskRevision>> {
-    task.revisions.iter().map(|it| (format!("{}/{}", prefix(name, &task.record), it.number), it)).collect()
+    task.revisions.iter().map(|it| (format!("{}/{}", prefix(name, &task.record), it.number), it)).collect_map()
 }
 
 fn layers(task: &Task) -> impl Iterator<Item = &String> {
@@ -110,7 +111,7 @@ fn layers(task: &Task) -> impl Iterator<Item = &String> {
 /// which may have got its pins.
 pub fn write(name: &TaskName, before: &Task, task: &mut Task, all: &TasksByName) -> Vec<Entry> {
     let (mut entries, prefix) = (Vec::new(), prefix(name, &task.record));
-    let mut stored: BTreeSet<String> = layers(before).cloned().collect();
+    let mut stored: BTreeSet<String> = layers(before).cloned().collect_set();
     let new = task.revisions.iter_mut().filter(|it| it.layers.iter().any(|layer| layer.unstored.is_some()));
     for layer in new.flat_map(|revision| &mut Arc::make_mut(revision).layers) {
         let Some(bytes) = layer.unstored.take().and_then(|content| REVISION_CONTENT.put("", &content).value) else {

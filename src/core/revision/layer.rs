@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use quorate_cluster::collections::Collect as _;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -47,7 +48,7 @@ impl Layer {
             if let Some(former) = &layer.moved_from {
                 let renamed =
                     content.packages.into_iter().map(|(key, it)| (key.replacen(former.as_str(), task, 1), it));
-                content.packages = renamed.filter(|(key, _)| module.is_fetched(key, task)).collect();
+                content.packages = renamed.filter(|(key, _)| module.is_fetched(key, task)).collect_map();
                 content.manifest = content.manifest.and_then(|manifest| rename_modules(&manifest, former, task));
             }
             all.packages.extend(content.packages);

@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use quorate_cluster::collections::{Collect as _, Sort as _};
+
 use crate::definition::{Query, TaskSpec};
 use crate::ids::TaskName;
 
@@ -51,7 +53,7 @@ pub struct Chains<'a>(BTreeMap<&'a str, &'a TaskSpec>);
 impl<'a> Chains<'a> {
     /// A later definition replaces an earlier one with its name.
     pub fn new(tasks: impl IntoIterator<Item = &'a TaskSpec>) -> Self {
-        Self(tasks.into_iter().map(|task| (task.name.as_str(), task)).collect())
+        Self(tasks.into_iter().map(|task| (task.name.as_str(), task)).collect_map())
     }
 
     /// Checks the names that this task has.
@@ -120,11 +122,11 @@ impl<'a> Chains<'a> {
 
     /// A task with all that it depends on and all that depend on it, earlier ones first. Empty: it is in no chain.
     pub fn around(&self, task: &'a TaskSpec) -> Vec<&'a TaskSpec> {
-        let before: BTreeSet<&TaskName> = self.reach(task, TaskSpec::depends_on).into_keys().collect();
+        let before: BTreeSet<&TaskName> = self.reach(task, TaskSpec::depends_on).into_keys().collect_set();
         let is_behind = |other| self.reach(other, TaskSpec::depends_on).contains_key(&task.name);
         let mut all: Vec<&TaskSpec> = self.0.values().copied().collect();
         all.retain(|other| other.name == task.name || before.contains(&other.name) || is_behind(other));
-        all.sort_by_cached_key(|task| self.rank(task));
+        all.order_by_key(|task| self.rank(task));
         if all.len() > 1 { all } else { Vec::new() }
     }
 

@@ -3,7 +3,7 @@
 //! A change mostly concerns few of many instances. So the list is cut into chunks at instances that their hashes select,
 //! and the next list compresses only the chunks that differ.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::io::BufReader;
 use std::sync::Arc;
@@ -11,6 +11,7 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use flate2::bufread::DeflateDecoder;
+use quorate_cluster::collections::Collect as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::definition::Instance;
@@ -42,13 +43,13 @@ impl Instances {
     pub(super) fn new(list: Arc<Vec<Instance>>, similar: Option<&Self>) -> Self {
         let mut buffer = String::new();
         let ids: Arc<[InstanceId]> = list.iter().map(|instance| id(instance, &mut buffer)).collect();
-        let set = Arc::new(ids.iter().copied().collect());
+        let set = Arc::new(ids.iter().copied().collect_set());
         let new = Self { list, ids, set, chunks: Vec::new() };
         if new.list.len() < CHUNKED_MIN {
             return new;
         }
         let known = similar.into_iter().flat_map(|it| it.pieces().zip(&it.chunks));
-        let known: BTreeMap<_, _> = known.map(|((first, piece), chunk)| (first, (piece, chunk))).collect();
+        let known = known.map(|((first, piece), chunk)| (first, (piece, chunk))).collect_map();
         let chunk = |(first, piece): (InstanceId, &[Instance])| match known.get(&first) {
             Some((before, chunk)) if *before == piece => Arc::clone(chunk),
             _ => compress(piece),
@@ -106,7 +107,7 @@ impl<'de> Deserialize<'de> for Instances {
 
 /// The ids of `all` that are not in `others`.
 pub(super) fn difference(all: &IdSet, others: &IdSet) -> BTreeSet<InstanceId> {
-    if Arc::ptr_eq(all, others) { BTreeSet::new() } else { all.difference(others).copied().collect() }
+    if Arc::ptr_eq(all, others) { BTreeSet::new() } else { all.difference(others).copied().collect_set() }
 }
 
 /// Hashes an instance. The id is stored, so it must stay the same in later releases.

@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_cluster::collections::Collect as _;
 use quorate_proto::Epoch;
 
 pub use self::choice::HeldBack;
@@ -102,7 +103,7 @@ impl Order {
             link.update(if is_restored { ChainProgress::distrust } else { |_: &mut ChainProgress| () });
             (task, link)
         };
-        Self { rules, epoch, links: stored.into_iter().map(link).collect(), ..Self::default() }
+        Self { rules, epoch, links: stored.into_iter().map(link).collect_map(), ..Self::default() }
     }
 
     /// A task was added, changed or removed.
@@ -119,7 +120,7 @@ impl Order {
     pub fn define(&mut self, tasks: &[&TaskSpec]) {
         self.is_defined = true;
         let mut places = places(tasks);
-        let watched: BTreeSet<&Query> = places.values().flat_map(|place| &place.queries).collect();
+        let watched: BTreeSet<&Query> = places.values().flat_map(|place| &place.queries).collect_set();
         self.present.retain(|query, _| watched.contains(query));
         for (task, _) in self.links.extract_if(.., |task, _| !places.contains_key(task)) {
             self.outdated.insert(task.clone());
@@ -330,7 +331,7 @@ impl Order {
     pub fn unreported(&self) -> BTreeSet<TaskName> {
         let lacks_instances = |link: &Link| !link.place.later.is_empty() && link.progress.basis != Provenance::Success;
         let lacking = self.links.iter().filter(|(_, link)| link.lacks_outputs() || lacks_instances(link));
-        lacking.filter(|(_, link)| !link.place.dependents.is_empty()).map(|(task, _)| task.clone()).collect()
+        lacking.filter(|(_, link)| !link.place.dependents.is_empty()).map(|(task, _)| task.clone()).collect_set()
     }
 
     /// A hash of the instances that are chosen for a task, if other tasks of its chain have instances too.
@@ -365,7 +366,7 @@ impl Order {
     }
 
     fn successes(&self, tasks: &BTreeSet<TaskName>) -> BTreeMap<TaskName, RunId> {
-        tasks.iter().filter_map(|task| Some((task.clone(), self.links.get(task)?.progress.success?))).collect()
+        tasks.iter().filter_map(|task| Some((task.clone(), self.links.get(task)?.progress.success?))).collect_map()
     }
 
     fn update(&mut self, task: &TaskName, change: impl FnOnce(&mut ChainProgress)) {

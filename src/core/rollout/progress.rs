@@ -12,6 +12,7 @@ mod stored;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use quorate_cluster::collections::Collect as _;
 use serde::{Deserialize, Serialize};
 
 use super::Outputs;
@@ -197,6 +198,6 @@ pub(super) fn collect<'a>(entries: impl Iterator<Item = ListedInstance<'a>>) -> 
 pub(super) fn ids(listed: &Listed) -> IdSet {
     match listed.as_slice() {
         [(_, only)] => Arc::clone(&only.set),
-        several => Arc::new(several.iter().flat_map(|(_, instances)| instances.set.iter().copied()).collect()),
+        several => Arc::new(several.iter().flat_map(|(_, instances)| instances.set.iter().copied()).collect_set()),
     }
 }

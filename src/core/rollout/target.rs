@@ -9,6 +9,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use quorate_cluster::collections::Collect as _;
+
 use crate::ids::{RunId, TaskName};
 
 /// Only so many tasks at the head of a queue follow each change of their target. The others just wait for their turn.
@@ -150,7 +152,7 @@ impl Targets {
         }
         let changed = std::mem::take(&mut self.changed);
         let heads = changed.iter().flat_map(|target| self.all[target].queue.iter().take(QUEUE_HEAD + 1));
-        heads.map(|(_, task)| task.clone()).collect()
+        heads.map(|(_, task)| task.clone()).collect_set()
     }
 
     /// When [`Self::take_affected`] is due without any other input.

@@ -15,6 +15,8 @@ mod reports;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use quorate_cluster::collections::Collect as _;
+
 pub use self::decision::{AdoptionEffect, Decision, Ignored};
 pub use self::offers::{Agents, Files, Offers, Standing};
 pub use self::reports::{FilesReport, Reporters};
@@ -149,7 +151,7 @@ impl Adoption {
             let lacking = agents.all.iter().filter(|other| offers.files_of(other) != files);
             (!offers.is_counted(files)).then(|| lacking.cloned().collect())
         };
-        roster.tasks.iter().filter_map(|(name, task)| Some((name.clone(), waits_for(task)?))).collect()
+        roster.tasks.iter().filter_map(|(name, task)| Some((name.clone(), waits_for(task)?))).collect_map()
     }
 }
 

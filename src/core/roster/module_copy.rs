@@ -7,6 +7,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use quorate_cluster::collections::Collect as _;
+
 use super::Task;
 use super::supplied::module_directory;
 use crate::definition::TaskSpec;
@@ -43,7 +45,7 @@ impl ToRead {
         spec.module()?;
         let modules = task.wanted().into_iter().filter_map(|wanted| wanted.module.as_ref());
         let nested = modules.flat_map(|module| &module.packages).filter(|(key, _)| spec.name != **key);
-        let mut paths: BTreeMap<_, _> = nested.filter_map(|(key, it)| Some((key.clone(), it.path.clone()?))).collect();
+        let mut paths = nested.filter_map(|(key, it)| Some((key.clone(), it.path.clone()?))).collect_map();
         paths.extend(module_directory(spec).map(|path| (spec.name.to_string(), path)));
         (!paths.is_empty()).then(|| Self { spec: spec.clone(), paths, task, last: ModuleCopy::default(), config: None })
     }

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use quorate_cluster::collections::Collect as _;
+
 use super::module_copy::{LoadedConfig, ModuleCopies, ModuleCopy, ToRead};
 use super::supplied::{Machine, module_directory, portable};
 use super::task_revision::PROVIDERS_PART;
@@ -41,7 +43,7 @@ impl OwnFiles {
             (spec.name.clone(), (place, config))
         };
         self.settings = specs.iter().map(SettingDigests::of).collect();
-        self.index = Arc::new(specs.iter().enumerate().rev().map(entry).collect());
+        self.index = Arc::new(specs.iter().enumerate().rev().map(entry).collect_map());
         self.specs = specs.into();
         self.copies = Arc::default();
         self.latest = Arc::default();

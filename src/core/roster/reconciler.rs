@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use quorate_cluster::collections::Collect as _;
 use tracing::warn;
 
 use super::adoption::{AdoptionContext, Event};
@@ -29,7 +30,7 @@ impl<'a> Reconciler<'a> {
 
     /// Records the files that a follower has reported, and adopts those that have waited only for this agent.
     pub fn note_report(&mut self, report: &FilesReport, standing: Standing) {
-        let names: BTreeSet<TaskName> = self.roster.tasks.keys().chain(report.tasks.keys()).cloned().collect();
+        let names: BTreeSet<TaskName> = self.roster.tasks.keys().chain(report.tasks.keys()).cloned().collect_set();
         for name in &names {
             self.note_reported_task(name, report, standing);
         }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use quorate_cluster::collections::Collect as _;
 use quorate_proto::message::VALUE_MAX;
 
 use super::supplied::program_of;
@@ -335,7 +336,7 @@ impl Roster {
         if let Some(files) = files
             && !moves_only_pins
         {
-            self.set_copies(submission.copy.iter().map(|copy| (name.clone(), copy.clone())).collect());
+            self.set_copies(submission.copy.iter().map(|copy| (name.clone(), copy.clone())).collect_map());
             let with_definition = task.is_of_files() || matches!(source, Source::Files);
             return Ok(Submitted::FromFiles { files: files.clone(), with_definition });
         }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+use quorate_cluster::collections::Collect as _;
 use serde::{Deserialize, Serialize};
 
 use crate::definition::TaskSpec;
@@ -41,8 +42,8 @@ impl Providers {
         let Work::Terraform(work) = &spec.work else { return Self::default() };
         let names = work.providers.iter().filter_map(|id| id.split('.').next());
         Self {
-            required: names.map(|it| (it.to_owned(), self.required.get(it).cloned().unwrap_or_default())).collect(),
-            blocks: work.providers.iter().filter(|id| self.blocks.contains(*id)).cloned().collect(),
+            required: names.map(|it| (it.to_owned(), self.required.get(it).cloned().unwrap_or_default())).collect_map(),
+            blocks: work.providers.iter().filter(|id| self.blocks.contains(*id)).cloned().collect_set(),
         }
     }
 
@@ -72,7 +73,7 @@ impl Secrets {
     /// The definition with empty values in the place of its secrets, and the secrets.
     pub(crate) fn split(spec: &TaskSpec) -> (TaskSpec, Self) {
         let mut spec = spec.clone();
-        let secrets = places(&mut spec).map(|(name, value)| (name, std::mem::take(value))).collect();
+        let secrets = places(&mut spec).map(|(name, value)| (name, std::mem::take(value))).collect_map();
         (spec, Self(secrets))
     }
 
@@ -101,7 +102,7 @@ fn places(spec: &mut TaskSpec) -> impl Iterator<Item = (String, &mut String)> {
 pub fn plain_variables(spec: &TaskSpec) -> BTreeMap<String, String> {
     let Work::Terraform(work) = &spec.work else { return BTreeMap::new() };
     let plain = work.variables.iter().filter(|(name, _)| !spec.run.sensitive.contains(*name));
-    plain.map(|(name, value)| (name.clone(), value.clone())).collect()
+    plain.map(|(name, value)| (name.clone(), value.clone())).collect_map()
 }
 
 /// The definition with which a run calls this module, and its source at the place where the task has it. A leader of release
@@ -128,7 +129,7 @@ pub(crate) fn set_source(spec: &mut TaskSpec, source: &ModuleDefinition, variabl
     if let Some(variables) = variables {
         let secrets =
             std::mem::take(&mut work.variables).into_iter().filter(|(name, _)| spec.run.sensitive.contains(name));
-        work.variables = variables.clone().into_iter().chain(secrets).collect();
+        work.variables = variables.clone().into_iter().chain(secrets).collect_map();
     }
 }
 

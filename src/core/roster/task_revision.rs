@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use quorate_cluster::collections::Collect as _;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -288,7 +289,7 @@ impl TaskRevision {
     pub fn files(&self) -> Files {
         let local = self.module.iter().flat_map(|module| module.local_packages());
         let providers = self.spec.module().map(|_| (PROVIDERS_PART.to_owned(), Digest::of(&self.providers)));
-        let parts = local.map(|(key, package)| (key.clone(), package.digest)).chain(providers).collect();
+        let parts = local.map(|(key, package)| (key.clone(), package.digest)).chain(providers).collect_map();
         Files {
             definition: Some(Digest::of(&portable(&self.spec))),
             settings: Some(super::SettingDigests::of(&self.spec)),
@@ -330,7 +331,7 @@ impl TaskRevision {
         let names = own.keys().chain(other.keys()).filter(|name| own.get(*name) != other.get(*name));
         // The hash of a whole package does not tell which of its files an edit has touched.
         let value = |name: &String| if name.starts_with("module ") { None } else { own.get(name).copied() };
-        names.map(|name| (name.clone(), value(name))).collect()
+        names.map(|name| (name.clone(), value(name))).collect_map()
     }
 
     /// Hashes each key, variable and local package under the name that users know. With `lists_files`, each file of the

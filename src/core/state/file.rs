@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_cluster::collections::Collect as _;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -73,7 +74,7 @@ impl<'a> StateFile<'a> {
         Outline {
             version: self.version(),
             has_resources: resources.as_ref().is_none_or(|resources| !resources.is_empty()),
-            tasks: resources.iter().flatten().map(|resource| resource.task().map(str::to_owned)).collect(),
+            tasks: resources.iter().flatten().map(|resource| resource.task().map(str::to_owned)).collect_set(),
         }
     }
 

@@ -14,6 +14,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use quorate_cluster::collections::Collect as _;
 use quorate_proto::MemberId;
 
 use crate::definition::run_on::{Executor, RunOn};
@@ -158,7 +159,7 @@ impl Assigner {
             let drained = self.drained.contains(&id);
             (id, Candidate { executor, drained })
         });
-        let members: BTreeMap<MemberId, Candidate> = candidates.collect();
+        let members: BTreeMap<MemberId, Candidate> = candidates.collect_map();
         let is_news = members != self.members;
         self.members = members;
         self.members.extend(own.map(|own| (self.me.clone(), own)));

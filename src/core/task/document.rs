@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use quorate_cluster::collections::Collect as _;
 use serde::{Serialize, Serializer};
 use serde_json::{Map, Value};
 
@@ -55,7 +56,7 @@ impl<'a> Field<'a> {
             Subject::Members => return inputs.members.as_ref().map(Self::Members),
             Subject::Outputs => {
                 return Some(Self::Outputs(
-                    inputs.outputs.iter().map(|(task, it)| (task.as_str(), &it.values)).collect(),
+                    inputs.outputs.iter().map(|(task, it)| (task.as_str(), &it.values)).collect_map(),
                 ));
             }
             Subject::Services(wanted) => return Some(Self::Services(services(inputs, wanted))),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use quorate_cluster::collections::Collect as _;
 use quorate_proto::MemberId;
 
 use super::Assigner;
@@ -43,6 +44,6 @@ impl ExecutorView {
             here: true,
         });
         let all = assigner.drained().iter().map(away).chain(here);
-        all.map(|it| (it.id.clone(), it)).collect::<BTreeMap<_, _>>().into_values().collect()
+        all.map(|it| (it.id.clone(), it)).collect_map().into_values().collect()
     }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use chrono::{DateTime, Local};
+use quorate_cluster::collections::Sort as _;
 
 use super::holds::Holds;
 use super::obstacle::Waiver;
@@ -79,7 +80,7 @@ impl Gate<'_> {
         all.extend(guards::obstacle(slot, self.sources));
         all.extend(self.rollout_obstacles(slot, at));
         all.extend(self.holds.obstacles(task));
-        all.sort_by_key(|obstacle| obstacle.kind);
+        all.order_by_key(|obstacle| obstacle.kind);
         all
     }
 

@@ -4,9 +4,10 @@
 //! ([`InputHashes`]), so that the next leader can compare its first run of the task. If there were too many to store,
 //! the changes are unknown, and the API says so.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use quorate_cluster::collections::Collect as _;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -198,9 +199,9 @@ impl AttemptInputs {
         let now = self.hashes().things?;
         let mut found = ChangeCounts::default();
         let none = BTreeMap::new();
-        let all: BTreeSet<_> = before.keys().chain(now.keys()).collect();
+        let all = before.keys().chain(now.keys()).collect_set();
         let present = self.inputs.data.values().flat_map(|data| data.instances());
-        let present: BTreeMap<u32, &Instance> = present.map(|instance| (hash(&instance.key()), instance)).collect();
+        let present: BTreeMap<u32, &Instance> = present.map(|instance| (hash(&instance.key()), instance)).collect_map();
         for key @ (kind, name) in all {
             for (thing, change, ..) in differences(before.get(key).unwrap_or(&none), now.get(key).unwrap_or(&none)) {
                 found.note(*kind, name, change);
@@ -369,24 +370,24 @@ fn parts(of: &TaskSpec) -> [(&'static str, u32); 4] {
 }
 
 fn objects(of: Option<&Value>) -> BTreeMap<&String, &Value> {
-    of.and_then(Value::as_object).into_iter().flatten().collect()
+    of.and_then(Value::as_object).into_iter().flatten().collect_map()
 }
 
 fn catalog(of: Option<&Data>) -> BTreeMap<&String, &Vec<String>> {
-    if let Some(Data::Catalog(names)) = of { names.iter().collect() } else { BTreeMap::new() }
+    if let Some(Data::Catalog(names)) = of { names.iter().collect_map() } else { BTreeMap::new() }
 }
 
 fn pairs(of: Option<&Data>) -> BTreeMap<&String, &String> {
-    if let Some(Data::Kv(pairs)) = of { pairs.iter().collect() } else { BTreeMap::new() }
+    if let Some(Data::Kv(pairs)) = of { pairs.iter().collect_map() } else { BTreeMap::new() }
 }
 
 fn variables(of: &TaskSpec) -> BTreeMap<&String, &String> {
-    if let Work::Terraform(work) = &of.work { work.variables.iter().collect() } else { BTreeMap::new() }
+    if let Work::Terraform(work) = &of.work { work.variables.iter().collect_map() } else { BTreeMap::new() }
 }
 
 fn instances(of: Option<&Data>) -> BTreeMap<(&str, String), &Instance> {
     let Some(Data::Services(all)) = of else { return BTreeMap::new() };
-    all.iter().map(|instance| ((instance.name.as_str(), instance.key()), instance)).collect()
+    all.iter().map(|instance| ((instance.name.as_str(), instance.key()), instance)).collect_map()
 }
 
 #[cfg(test)]

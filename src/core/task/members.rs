@@ -4,6 +4,7 @@
 //! leadership (`leader`, `voter`, epochs), with gossip (`suspect`, incarnations) or with a restart, because each such
 //! change would run all these tasks.
 
+use quorate_cluster::collections::Sort as _;
 use serde_json::{Map, Value};
 
 /// One member that is here. Plain text, so that this module needs to know nothing of gossip.
@@ -26,7 +27,7 @@ pub struct MemberInput {
 /// The map, keys sorted at both levels. Of two members with one id the last in order counts.
 pub fn render(members: &[MemberInput]) -> Value {
     let mut sorted: Vec<_> = members.iter().collect();
-    sorted.sort();
+    sorted.order();
     let object = |member: &MemberInput| {
         let fields = [
             ("address", &member.address),

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chrono::{DateTime, Local, SecondsFormat, Utc};
+use quorate_cluster::collections::Collect as _;
 use quorate_proto::{Epoch, MemberId};
 use serde_json::Value;
 
@@ -185,7 +186,7 @@ impl Inputs {
     #[must_use]
     pub fn hidden(&self) -> Self {
         let outputs = self.outputs.iter().map(|(task, outputs)| (task.clone(), Arc::new(outputs.hidden())));
-        Self { outputs: outputs.collect(), own_outputs: None, ..self.clone() }
+        Self { outputs: outputs.collect_map(), own_outputs: None, ..self.clone() }
     }
 
     /// The inputs of a command, under the names of the variables that a module would get: `services`,

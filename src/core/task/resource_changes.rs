@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use quorate_cluster::collections::Sort as _;
 use quorate_proto::bincode_derive::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
@@ -171,7 +172,7 @@ pub struct ResourceChanges {
 impl ResourceChanges {
     /// Counts all of them, and names the first [`NAMED_MAX`].
     pub fn of(mut named: Vec<ResourceChange>) -> Self {
-        named.sort();
+        named.order();
         Self { summary: ChangeSummary::of(&named), named, more: 0 }.naming(NAMED_MAX)
     }
 
@@ -187,7 +188,7 @@ impl ResourceChanges {
     #[must_use]
     pub fn and(mut self, next: Self) -> Self {
         self.named.extend(next.named);
-        self.named.sort();
+        self.named.order();
         let summary = self.summary.plus(next.summary);
         let more = self.more.saturating_add(next.more);
         Self { summary, named: self.named, more }.naming(NAMED_MAX)

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
+use quorate_cluster::collections::Collect as _;
 use serde::{Deserialize, Serialize};
 
 use super::speculative::task_of;
@@ -46,8 +47,8 @@ impl Seen {
                 nodes: distinct(all.iter().map(|it| &it.node)),
                 ..Self::default()
             },
-            Data::Catalog(all) => Self { services: all.keys().cloned().collect(), ..Self::default() },
-            Data::Kv(all) => Self { keys: all.keys().cloned().collect(), ..Self::default() },
+            Data::Catalog(all) => Self { services: all.keys().cloned().collect_set(), ..Self::default() },
+            Data::Kv(all) => Self { keys: all.keys().cloned().collect_set(), ..Self::default() },
         }
     }
 
@@ -108,7 +109,7 @@ pub(crate) fn new_queries<'a>(tasks: impl Iterator<Item = (&'a TaskSpec, &'a [(Q
     for (task, seen, has_run) in tasks {
         let queries = task.queries();
         let with_data: BTreeSet<&Query> =
-            seen.iter().filter(|(_, names)| !names.is_empty()).map(|(query, _)| query).collect();
+            seen.iter().filter(|(_, names)| !names.is_empty()).map(|(query, _)| query).collect_set();
         // Any query may stand in for one that was replaced, or for what an older release has not recorded.
         let is_unknown = with_data.iter().any(|old| !queries.contains(old)) || has_run && seen.is_empty();
         let module = (task.module().is_some() && seen.is_empty())
@@ -126,7 +127,7 @@ pub(crate) fn new_queries<'a>(tasks: impl Iterator<Item = (&'a TaskSpec, &'a [(Q
 }
 
 fn distinct<'a>(names: impl Iterator<Item = &'a String>) -> BTreeSet<String> {
-    names.collect::<BTreeSet<_>>().into_iter().cloned().collect()
+    names.collect_set().into_iter().cloned().collect_set()
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chrono::{DateTime, Local};
+use quorate_cluster::collections::Collect as _;
 
 use super::history::History;
 use crate::definition::{Cron, Query, TaskSpec};
@@ -223,7 +224,7 @@ impl Slots {
     /// once.
     pub(super) fn queries(&self) -> BTreeSet<Query> {
         let tried = self.with_trial().flat_map(|id| self[id].next_queries().into_owned());
-        self.by_query.keys().cloned().chain(tried).collect()
+        self.by_query.keys().cloned().chain(tried).collect_set()
     }
 
     /// The slots that need the answer to this query.
@@ -264,7 +265,7 @@ impl Slots {
     }
 
     pub(super) fn touch_all(&mut self) {
-        self.touched = self.all.keys().copied().collect();
+        self.touched = self.all.keys().copied().collect_set();
         self.outdated.clone_from(&self.touched);
     }
 

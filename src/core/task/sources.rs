@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_cluster::collections::Collect as _;
 use serde_json::Value;
 
 use super::report::RunResult;
@@ -160,8 +161,8 @@ impl Sources {
         let exports = spec.run.rollout.outputs || self.order.exports(&spec.name);
         Inputs {
             members: if spec.takes_members() { self.members.clone() } else { None },
-            data: data.collect(),
-            outputs: outputs.collect(),
+            data: data.collect_map(),
+            outputs: outputs.collect_map(),
             exports,
             own_outputs: None,
         }
@@ -218,6 +219,6 @@ impl Sources {
             .filter_map(|query| self.answer(&spec.name, query))
             .flat_map(|it| &it.hashes)
             .map(|(name, _)| *name)
-            .collect()
+            .collect_set()
     }
 }

@@ -7,6 +7,7 @@ use std::process::Child;
 use std::time::Duration;
 
 use quorate_cluster::Now;
+use quorate_cluster::collections::Collect as _;
 use quorate_proto::Epoch;
 use rustix::io::{Errno, ioctl_fionbio, write};
 use rustix::process::{Signal, getpgrp};
@@ -176,7 +177,7 @@ impl Run {
                 cgroup.kill();
             }
             // A group is killed in one step, including processes that fork meanwhile.
-            let groups: BTreeSet<i32> = members.iter().map(|process| process.group).collect();
+            let groups: BTreeSet<i32> = members.iter().map(|process| process.group).collect_set();
             let own_group = getpgrp().as_raw_nonzero().get();
             for group in groups.into_iter().filter(|group| *group != own_group) {
                 signals::send_group(group, signal);

@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use quorate_base::clock;
+use quorate_base::runtime;
 use quorate_proto::codec;
 use quorate_proto::noise::{Channel, Handshake};
 use quorate_proto::seal::Fingerprint;
@@ -56,7 +57,7 @@ impl Control {
                 Ok((stream, peer)) => {
                     let Some(place) = self.admit(peer) else { continue };
                     let this = self.clone();
-                    tokio::spawn(async move {
+                    runtime::spawn(async move {
                         if let Err(error) = this.serve(stream, place).await {
                             debug!(%peer, %error, "control connection closed");
                         }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use futures_util::future::{Either, select};
+use quorate_base::runtime;
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot};
@@ -116,7 +117,7 @@ impl Control {
         let (awaited, abandoned) = oneshot::channel();
         open.retain(|_, awaited| !awaited.is_closed());
         open.insert(number, awaited);
-        tokio::spawn(async move {
+        runtime::spawn(async move {
             if let Either::Left((Ok(response), _)) = select(answer, abandoned).await {
                 drop(answers.send(Frame::Answer(number, response)).await);
             }

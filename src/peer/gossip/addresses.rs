@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use quorate_cluster::View;
+use quorate_cluster::collections::Collect as _;
 use tokio::sync::watch;
 use tracing::info;
 
@@ -35,7 +36,7 @@ impl Addresses {
             self.own.send_replace(gossip);
         }
         let members = view.members.iter().map(|member| member.gossip_addr).filter(|addr| addr.port() != 0);
-        let known = members.chain(self.seeds.iter().copied()).map(|addr| addr.ip().to_canonical()).collect();
+        let known = members.chain(self.seeds.iter().copied()).map(|addr| addr.ip().to_canonical()).collect_set();
         if **self.known.borrow() != known {
             self.known.send_replace(Arc::new(known));
         }

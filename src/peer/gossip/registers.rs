@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use quorate_base::clock;
+use quorate_cluster::collections::Collect as _;
 use quorate_core::commit::{CommitQueue, Committed, Finished};
 use quorate_proto::message::{Entry, Put, Value};
 use quorate_proto::{Epoch, Stamp};
@@ -27,7 +28,7 @@ impl Core {
         reply: WriteReply,
         waiting: &mut Waiting,
     ) {
-        let place = waiting.write(epoch, entries.iter().map(|entry| entry.key.clone()).collect(), only, reply);
+        let place = waiting.write(epoch, entries.iter().map(|entry| entry.key.clone()).collect_set(), only, reply);
         match blobs::needs_disk(&entries) {
             Ok(false) => waiting.handle_prepared(place, Ok(entries.iter().map(Put::from).collect())),
             Ok(true) => self.storage.large_values.blobs.put(place, entries),

@@ -12,6 +12,7 @@ use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeGaugeValue};
 use prometheus_client::metrics::MetricType;
 use quorate_base::plain_text;
+use quorate_cluster::collections::Collect as _;
 use quorate_core::access::TokenTable;
 use quorate_core::records::Pause;
 use quorate_core::task::report::TaskReport;
@@ -61,7 +62,7 @@ impl Scrape {
     /// The existing tasks. Only the leader knows them.
     pub(super) fn task_names(&self) -> Option<BTreeSet<String>> {
         let snapshot = self.sources.get()?.tasks.borrow().clone();
-        snapshot.leading.then(|| snapshot.tasks.iter().map(|task| task.name.to_string()).collect())
+        snapshot.leading.then(|| snapshot.tasks.iter().map(|task| task.name.to_string()).collect_set())
     }
 }
 

@@ -7,6 +7,7 @@ use aws_lc_rs::hmac;
 use quorate_base::http_client;
 use quorate_base::secret::SecretString;
 use quorate_base::tls::{self, Authorities};
+use quorate_cluster::collections::Sort as _;
 use quorate_core::definition::spec::HIDDEN;
 use reqwest::StatusCode;
 
@@ -70,7 +71,7 @@ pub(super) async fn post(
 fn without_address(answer: &str, url: &str) -> String {
     let mut parts: Vec<&str> = url.split(|c: char| !c.is_alphanumeric() && !matches!(c, '-' | '_')).collect();
     parts.retain(|part| part.len() >= PART_MIN);
-    parts.sort_by_key(|part| std::cmp::Reverse(part.len()));
+    parts.order_by_key(|part| std::cmp::Reverse(part.len()));
     parts.into_iter().fold(answer.to_owned(), |text, part| text.replace(part, HIDDEN))
 }
 

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use quorate_base::clock;
+use quorate_base::runtime;
 use quorate_core::definition::spec;
 use quorate_core::delegation::calls::{Call, Reply, RunEnd, RunQuery, WireOutcome};
 use quorate_core::delegation::exits::Receipt;
@@ -106,7 +107,7 @@ impl Executor {
             runs.insert(start.run, run);
         }
         let this = Arc::clone(self);
-        tokio::spawn(async move { this.make(start).await });
+        runtime::spawn(async move { this.make(start).await });
         Ok(())
     }
 
@@ -119,19 +120,19 @@ impl Executor {
         let spec = Arc::make_mut(&mut start.spec);
         supply_variants(spec, own, &start.leeway.variants);
         let Some(of_leader) = module_directory(spec).map(PathBuf::from) else { return };
-        if tokio::task::spawn_blocking(move || of_leader.exists()).await.is_ok_and(|exists| !exists) {
+        if runtime::spawn_blocking(move || of_leader.exists()).await.is_ok_and(|exists| !exists) {
             place_module(spec, own);
         }
     }
 
     async fn make(self: Arc<Self>, start: Start) {
         let (task, run, attempt, kind) = (start.slot.clone(), start.run, start.attempt, start.kind);
-        let shipping = tokio::spawn({
+        let shipping = runtime::spawn({
             let this = Arc::clone(&self);
             async move { this.ship_log(run).await }
         });
         let runner = self.runner.clone();
-        let carried = tokio::spawn(async move { runner.carry_out(&start).await }).await;
+        let carried = runtime::spawn(async move { runner.carry_out(&start).await }).await;
         shipping.abort();
         let begun = self.leases.has_begun(run);
         let end = match carried {

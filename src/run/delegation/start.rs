@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
+use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::spec::{TaskSpec, Work};
 use quorate_core::definition::{Data, Fingerprint, Query};
 use quorate_core::extensible::is_default;
@@ -97,7 +98,7 @@ impl StartRecord {
             None => return Err(format!("it does not know the trigger {:?}", self.trigger)),
         };
         let data: BTreeMap<Query, Arc<Data>> =
-            self.data.into_iter().map(|(query, data)| (query, Arc::new(data))).collect();
+            self.data.into_iter().map(|(query, data)| (query, Arc::new(data))).collect_map();
         Ok(Start {
             task: spec.name.clone(),
             slot: self.slot.unwrap_or_else(|| spec.name.clone()),

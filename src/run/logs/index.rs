@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 
+use quorate_cluster::collections::Collect as _;
 use quorate_core::task::LogBounds as Bounds;
 use quorate_core::task::RunId;
 use quorate_proto::bincode_derive::{Decode, Encode};
@@ -75,13 +76,13 @@ impl Index {
         at: i64,
     ) -> (Option<u32>, BTreeSet<u32>) {
         let mut free: BTreeSet<u32> =
-            self.kept.iter().filter(|kept| kept.run == short(run)).map(|it| it.slot).collect();
+            self.kept.iter().filter(|kept| kept.run == short(run)).map(|it| it.slot).collect_set();
         self.kept.retain(|kept| kept.run != short(run));
         free.extend(self.prune(Bounds { keep: bounds.keep.saturating_sub(1), ..bounds }, at));
         if bounds.keep == 0 {
             return (None, free);
         }
-        let used: BTreeSet<u32> = self.kept.iter().map(|kept| kept.slot).collect();
+        let used: BTreeSet<u32> = self.kept.iter().map(|kept| kept.slot).collect_set();
         let slot = (0..=u32::MAX).find(|slot| !used.contains(slot)).unwrap_or(0);
         free.remove(&slot);
         self.kept.push(StoredLog { run: short(run), slot, at, len, left_out });
@@ -105,7 +106,7 @@ impl Index {
     pub(super) fn prune(&mut self, bounds: Bounds, now: i64) -> BTreeSet<u32> {
         let oldest = now.saturating_sub(i64::try_from(bounds.max_age.as_secs()).unwrap_or(i64::MAX));
         let over = self.kept.len().saturating_sub(bounds.keep);
-        let mut free: BTreeSet<u32> = self.kept.drain(..over).map(|kept| kept.slot).collect();
+        let mut free: BTreeSet<u32> = self.kept.drain(..over).map(|kept| kept.slot).collect_set();
         free.extend(self.kept.iter().filter(|kept| kept.at < oldest).map(|kept| kept.slot));
         self.kept.retain(|kept| kept.at >= oldest);
         free

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use quorate_cluster::collections::{Collect as _, Sort as _};
 use quorate_core::records::{TERRAFORM_RUNS, history};
 use quorate_core::task::report::RunEvent;
 use quorate_core::task::{RunId, TaskName};
@@ -71,12 +72,11 @@ impl LogReader {
             None => self.replica.values(&registers).await?,
             Some(task) => self.replica.values_of(&registers, task).await?,
         };
-        let mut all: BTreeMap<_, _> =
-            history::all(&values).into_iter().map(|(task, kept)| (task, kept.events)).collect();
+        let mut all = history::all(&values).into_iter().map(|(task, kept)| (task, kept.events)).collect_map();
         for (task, runs) in TERRAFORM_RUNS.all(&values) {
             let events = all.entry(task).or_default();
             events.extend(runs.events());
-            events.make_contiguous().sort_by_key(|event| std::cmp::Reverse(event.start_time));
+            events.make_contiguous().order_by_key(|event| std::cmp::Reverse(event.start_time));
         }
         Ok(all)
     }
@@ -88,7 +88,7 @@ impl LogReader {
         let index = Index::decode(self.replica.get(&index_key(task)).await?.as_deref());
         let state = |kept: &StoredLog| LogState { bytes: kept.len, left_out: kept.left_out, open: kept.is_open() };
         let stored = runs.iter().filter_map(|run| Some((*run, state(index.find(*run)?))));
-        let mut all: BTreeMap<_, _> = stored.collect();
+        let mut all = stored.collect_map();
         all.extend(live);
         Ok(all)
     }

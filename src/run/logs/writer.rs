@@ -7,7 +7,9 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_base::clock;
+use quorate_base::runtime;
 use quorate_cluster::Lease;
+use quorate_cluster::collections::Collect as _;
 use quorate_core::task::{LogBounds as Bounds, RunId, TaskName};
 use quorate_peer::gossip::command::ProposeError;
 use quorate_peer::replica::Replica;
@@ -62,7 +64,7 @@ impl LogWriter {
         let (jobs, queue) = mpsc::unbounded_channel();
         let logs = Arc::new(Logs::new(bounds, Some(jobs)));
         let writer = Self { logs: logs.clone(), bounds, replica, lease, tasks };
-        tokio::spawn(writer.run(queue));
+        runtime::spawn(writer.run(queue));
         logs
     }
 
@@ -100,7 +102,7 @@ impl LogWriter {
             let (completions, jobs): (Vec<Job>, Vec<Job>) =
                 jobs.into_iter().partition(|job| matches!(job, Job::Complete { .. }));
             // Except for a short moment after a change of leaders, all jobs have the same epoch.
-            let epochs: BTreeSet<Epoch> = jobs.iter().map(epoch_of).collect();
+            let epochs: BTreeSet<Epoch> = jobs.iter().map(epoch_of).collect_set();
             for epoch in epochs {
                 self.write(epoch, jobs.iter().filter(|job| epoch_of(job) == epoch)).await;
             }

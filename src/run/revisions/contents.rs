@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_base::runtime;
 use quorate_cluster::member::MemberState;
 use quorate_core::definition::TaskSpec;
 use quorate_core::delegation::calls::{Call, Reply};
@@ -65,7 +66,7 @@ impl Contents {
         let key = REVISION_CONTENT.register.key(&layer.key);
         for _ in 0..READ_ATTEMPTS {
             let bytes = self.replica.get(&key).await.map_err(ContentError::Unreadable)?;
-            if let Ok(Some(content)) = tokio::task::spawn_blocking(move || REVISION_CONTENT.decode(&bytes?)).await {
+            if let Ok(Some(content)) = runtime::spawn_blocking(move || REVISION_CONTENT.decode(&bytes?)).await {
                 return Ok(content);
             }
             tokio::time::sleep(READ_PAUSE).await;
@@ -95,6 +96,6 @@ impl Contents {
             debug!(task = spec.name.as_str(), %agent, "the agent that last ran the task has nothing in its directory");
         }
         let copies = self.copies.clone();
-        Ok(tokio::task::spawn_blocking(move || copies.last_used(&spec, &view)).await.unwrap_or_default())
+        Ok(runtime::spawn_blocking(move || copies.last_used(&spec, &view)).await.unwrap_or_default())
     }
 }

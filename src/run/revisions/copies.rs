@@ -6,7 +6,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use quorate_base::clock;
+use quorate_base::runtime;
 use quorate_cluster::View;
+use quorate_cluster::collections::Collect as _;
 use quorate_core::coordinator::own_process;
 use quorate_core::definition::spec::{TaskSpec, Work};
 use quorate_core::delegation::calls::{Call, Reply};
@@ -66,8 +68,8 @@ struct Seen {
 pub fn providers(settings: &quorate_terraform::Settings) -> Providers {
     let required = settings.required_providers.iter();
     Providers {
-        required: required.map(|(name, it)| (name.clone(), (it.source.clone(), it.version.clone()))).collect(),
-        blocks: settings.providers.iter().map(quorate_terraform::Provider::id).collect(),
+        required: required.map(|(name, it)| (name.clone(), (it.source.clone(), it.version.clone()))).collect_map(),
+        blocks: settings.providers.iter().map(quorate_terraform::Provider::id).collect_set(),
     }
 }
 
@@ -101,9 +103,9 @@ impl Copies {
             for (wanted, copy) in wanted.iter_mut().zip(&mut copies) {
                 this.check_config(wanted, copy, || on_disk.get_or_init(|| this.config.as_ref()?.tasks()).as_deref());
             }
-            wanted.into_iter().map(|it| it.spec.name).zip(copies).collect()
+            wanted.into_iter().map(|it| it.spec.name).zip(copies).collect_map()
         };
-        tokio::task::spawn_blocking(read).await.unwrap_or_default()
+        runtime::spawn_blocking(read).await.unwrap_or_default()
     }
 
     /// Reads the module for a run. An edit that was made a moment ago may be the first file of a commit that is still being
@@ -119,7 +121,7 @@ impl Copies {
             let sources = self.sources.clone();
             let paths = copy.paths.clone();
             let age = move || paths.values().filter_map(|path| sources.unchanged_for(path)).min();
-            let age = tokio::task::spawn_blocking(age).await.ok()?.unwrap_or_default();
+            let age = runtime::spawn_blocking(age).await.ok()?.unwrap_or_default();
             let Some(rest) = QUIET_PERIOD.checked_sub(age) else { return Some(copy) };
             tokio::time::sleep(rest).await;
             last = copy.digests;
@@ -176,7 +178,8 @@ impl Copies {
     /// Adds the unused files that earlier revisions had and the disk no longer has to [`PackedModule::unused`].
     fn with_removed_files(&self, wanted: &ToRead, mut packed: PackedModule) -> PackedModule {
         let earlier = wanted.task.revisions.iter().flat_map(|revision| revision.listing.keys());
-        let removed: BTreeSet<String> = earlier.filter(|file| !packed.listing.contains_key(*file)).cloned().collect();
+        let removed: BTreeSet<String> =
+            earlier.filter(|file| !packed.listing.contains_key(*file)).cloned().collect_set();
         if let Some(path) = wanted.paths.get(wanted.spec.name.as_str()).filter(|_| !removed.is_empty()) {
             packed.unused = self.sources.unused(path, removed);
         }
@@ -199,8 +202,9 @@ impl Copies {
         let is_alone = copy.paths.keys().all(|key| spec.name == *key);
         let Some(source) = spec.module().filter(|_| is_alone) else { return self.pack(spec, copy) };
         let mut packed = seen.packed.entry(source.to_owned()).or_insert_with(|| self.pack(spec, copy)).clone();
-        packed.packages = packed.packages.into_values().map(|it| (spec.name.to_string(), it)).collect();
-        packed.content.packages = packed.content.packages.into_values().map(|it| (spec.name.to_string(), it)).collect();
+        packed.packages = packed.packages.into_values().map(|it| (spec.name.to_string(), it)).collect_map();
+        packed.content.packages =
+            packed.content.packages.into_values().map(|it| (spec.name.to_string(), it)).collect_map();
         packed
     }
 

@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_base::runtime;
+use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::TaskSpec;
 use quorate_core::task::Start;
 use quorate_source::vault::{self, Access};
@@ -25,9 +27,7 @@ impl Runner {
         let runner = self.clone();
         let spec = start.spec.clone();
         let check = async {
-            tokio::task::spawn_blocking(move || runner.check_machine(&spec))
-                .await
-                .map_err(|error| error.to_string())??;
+            runtime::spawn_blocking(move || runner.check_machine(&spec)).await.map_err(|error| error.to_string())??;
             // That costs requests, so it waits for a failure.
             if start.attempt > 0 { self.check_vault(&start.spec).await } else { Ok(()) }
         };
@@ -46,7 +46,7 @@ impl Runner {
             Lookup::SecretWrite(path, _) => Some((path, Access::Write)),
             Lookup::Key(_) | Lookup::File(_) => None,
         });
-        uses_vault.then(|| secrets.filter(|(path, _)| path != COMPUTED_PATH).collect())
+        uses_vault.then(|| secrets.filter(|(path, _)| path != COMPUTED_PATH).collect_set())
     }
 
     /// Blocks on the disk.

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use quorate_base::runtime::spawn_blocking;
 use quorate_core::revision::RevisionId;
 use quorate_core::task::TaskName;
 use quorate_terraform::revision::{installed_modules_ask_server, stored_modules_ask_server};
-use tokio::task::spawn_blocking;
 
 use super::run_context::RunContext;
 

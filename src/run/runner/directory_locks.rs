@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
+use quorate_base::runtime;
 use quorate_terraform::directory::real_path;
 use tokio::sync::{Mutex, OwnedMutexGuard};
 
@@ -15,7 +16,7 @@ impl DirectoryLocks {
     /// Waits until all who came earlier have left the directory.
     pub(super) async fn lock(&self, dir: &Path) -> OwnedMutexGuard<()> {
         let given = dir.to_owned();
-        let dir = tokio::task::spawn_blocking(move || real_path(&given)).await.unwrap_or_else(|_| dir.to_owned());
+        let dir = runtime::spawn_blocking(move || real_path(&given)).await.unwrap_or_else(|_| dir.to_owned());
         self.0.lock(dir).await
     }
 }

@@ -8,6 +8,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use quorate_base::runtime;
 use quorate_core::attempt::fingerprint::{of_command, with_watched};
 use quorate_core::definition::Fingerprint;
 use quorate_core::definition::spec::{TerraformWork, Work};
@@ -59,7 +60,7 @@ impl InputHasher<'_> {
         let program = argv.first().map(PathBuf::from).filter(|program| program.components().count() > 1);
         let Some(program) = program else { return Ok(*hasher.finalize().as_bytes()) };
         let hash = move || with_program(hasher, &program).map_err(|error| format!("{}: {error}", program.display()));
-        tokio::task::spawn_blocking(hash).await.map_err(|error| error.to_string())?
+        runtime::spawn_blocking(hash).await.map_err(|error| error.to_string())?
     }
 
     /// `stored`: the fingerprint of the last successful run, which the first release may have made.
@@ -89,7 +90,7 @@ impl InputHasher<'_> {
             let first = || of_first_release(&spec, &work, &inputs, &binary, &settings, &plain);
             Ok(stored.filter(|stored| *stored != now && first() == Ok(*stored)).unwrap_or(now))
         };
-        tokio::task::spawn_blocking(hash).await.map_err(|error| error.to_string())?
+        runtime::spawn_blocking(hash).await.map_err(|error| error.to_string())?
     }
 }
 

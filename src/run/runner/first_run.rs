@@ -7,6 +7,8 @@
 use std::collections::BTreeSet;
 use std::sync::OnceLock;
 
+use quorate_base::runtime;
+use quorate_cluster::collections::Collect as _;
 use quorate_core::plan::first_run::{deleted, moved};
 use quorate_core::records::{LAST_APPLY, LastApply};
 use quorate_core::task::Inputs;
@@ -61,7 +63,7 @@ impl<'a> FirstRun<'a> {
         };
         let key = LAST_APPLY.register.key(&run.start.task);
         let stored = run.wait_for(workspace.terraform.revisions.replica.get(&key)).await?.map_err(Stopped::failed)?;
-        let last = tokio::task::spawn_blocking(move || LAST_APPLY.decode(&stored?)).await.map_err(Stopped::failed)?;
+        let last = runtime::spawn_blocking(move || LAST_APPLY.decode(&stored?)).await.map_err(Stopped::failed)?;
         let last = last.filter(|last| Some(last.revision) == revision.id() && applied_by != Some(last.run.to_string()));
         Ok(last.map(|last| Self { workspace, last, paths, deleted_anyway: OnceLock::new() }))
     }
@@ -131,7 +133,7 @@ impl<'a> FirstRun<'a> {
             }
         }
         let plan = read_plan(&json)?;
-        Ok(deleted(&plan).into_iter().map(str::to_owned).collect())
+        Ok(deleted(&plan).into_iter().map(str::to_owned).collect_set())
     }
 
     async fn write(&self, inputs: &Inputs) -> Result<(), Stopped> {

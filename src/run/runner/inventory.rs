@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use quorate_base::clock;
+use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::{TaskSpec, duration};
 use quorate_guardian::{Cause, Exit, Guardian, GuardianError, GuardianEvent, RunKey, Spawn, Stream};
 use quorate_source::inventory::settings::TOKEN_VARIABLE;
@@ -81,7 +82,7 @@ impl Host for InventoryHost {
             if secrets.set.get(TOKEN_VARIABLE).is_some_and(|token| token.trim().is_empty()) {
                 return Err(unready("its token is empty"));
             }
-            let mut variables = BTreeMap::from_iter(self.environment.of_run(&self.task, &secrets));
+            let mut variables = self.environment.of_run(&self.task, &secrets).into_iter().collect_map();
             variables.insert("QUORATE_INVENTORY".into(), self.task.name.to_string().into());
             let poll = Poll { variables, secrets, launcher: Arc::clone(&self.launcher), _leases: leases };
             Ok(Arc::new(poll) as Arc<dyn PollEnvironment>)

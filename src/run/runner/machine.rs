@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::spec::{TaskSpec, Work};
 use quorate_terraform::directory::DirectoryError;
 use quorate_terraform::template;
@@ -32,7 +33,7 @@ impl<'a> MachineCheck<'a> {
     pub fn new(runner: &'a Runner) -> Self {
         let env = runner.environment.own.iter();
         let env = env.filter_map(|(name, value)| Some((name.to_str()?.to_owned(), value.to_str()?.to_owned())));
-        Self { runner, env: env.collect(), users: BTreeMap::new(), programs: BTreeMap::new() }
+        Self { runner, env: env.collect_map(), users: BTreeMap::new(), programs: BTreeMap::new() }
     }
 
     /// Checks the user and the programs of a task, and the files and variables that its templates read.

@@ -7,6 +7,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use aho_corasick::{AhoCorasick, AhoCorasickKind, Input, MatchKind};
+use quorate_cluster::collections::Sort as _;
 use quorate_core::definition::spec::HIDDEN;
 use serde_json::Value;
 
@@ -39,7 +40,7 @@ impl Mask {
     /// Creates it for these values and their usual encodings.
     pub(super) fn of(secrets: &[String]) -> Result<Self, String> {
         let mut forms: Vec<String> = secrets.iter().flat_map(|secret| forms(secret)).collect();
-        forms.sort();
+        forms.order();
         forms.dedup();
         if forms.is_empty() {
             return Ok(Self(None));

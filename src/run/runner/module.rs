@@ -1,5 +1,7 @@
 //! Runs a Terraform module: writes the workspace, finds the state, runs the steps, and secures the state.
 
+use quorate_base::runtime;
+use quorate_cluster::collections::Collect as _;
 use quorate_core::coordinator::TrialResult;
 use quorate_core::definition::spec::TerraformWork;
 use quorate_core::task::{Outcome, RunKind};
@@ -60,8 +62,8 @@ impl<'a> ModuleRun<'a> {
             run.note(&line);
         }
         let own = environment.own.iter().filter_map(|(k, v)| Some((k.to_str()?.to_owned(), v.to_str()?.to_owned())));
-        let handlers =
-            quorate_terraform::handler::for_task(&secrets.settings, work, &own.collect()).map_err(Stopped::Failed)?;
+        let handlers = quorate_terraform::handler::for_task(&secrets.settings, work, &own.collect_map())
+            .map_err(Stopped::Failed)?;
         Ok(WorkingDir {
             run,
             terraform,
@@ -100,7 +102,7 @@ impl<'a> ModuleRun<'a> {
             let is_initialised = program.has_usual_data_dir() && initialised::is_initialised(&dir, workspace, &binary);
             secrets.chown_directory().map(|()| Some((is_initialised, notes))).map_err(Stopped::Failed)
         };
-        tokio::task::spawn_blocking(write).await.map_err(Stopped::failed)?
+        runtime::spawn_blocking(write).await.map_err(Stopped::failed)?
     }
 
     /// Returns the outcome, and what the caller of a trial run gets.

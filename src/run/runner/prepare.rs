@@ -1,6 +1,7 @@
 //! Writes the directories of disabled tasks when this agent becomes leader, as CTS does at its start, so that operators
 //! see what would run. It runs nothing and needs no data from Consul.
 
+use quorate_base::runtime;
 use quorate_core::definition::spec::{TaskSpec, Work};
 use quorate_terraform::{location, workspace};
 use tracing::{debug, warn};
@@ -33,7 +34,7 @@ pub(super) async fn disabled(
         // If the task is enabled now, its run writes the same files.
         let _alone = terraform.directories.lock(&task.working_dir).await;
         let write = move || workspace::prepare(&task.working_dir, &task, &work, &binary, &settings, &state);
-        match tokio::task::spawn_blocking(write).await.map_err(|error| error.to_string()) {
+        match runtime::spawn_blocking(write).await.map_err(|error| error.to_string()) {
             Ok(Ok(_)) => debug!(task = name.as_str(), "the directory of a disabled task is prepared"),
             Ok(Err(error)) => warn!(task = name.as_str(), "the directory of a disabled task is not prepared: {error}"),
             Err(error) => warn!(task = name.as_str(), error, "the directory of a disabled task is not prepared"),

@@ -4,6 +4,7 @@ use std::os::unix::ffi::OsStringExt as _;
 use std::path::Path;
 
 use quorate_base::clock;
+use quorate_base::runtime;
 use quorate_core::attempt::{self, Outdated, PlanSource, SAVED_BYTES_MAX, SavedPlan, Verdict};
 use quorate_core::hold::{Hold, Reason};
 use quorate_core::plan::TerraformPlan;
@@ -141,7 +142,7 @@ impl PlanReview<'_> {
         let mut limit = CONTENT_MAX;
         if size <= limit as u64 {
             let read = move || Directory::existing(&dir).and_then(|directory| directory.read(PLAN_FILE, limit as u64));
-            let file = tokio::task::spawn_blocking(read).await.map_err(|error| Stopped::Failed(error.to_string()))?;
+            let file = runtime::spawn_blocking(read).await.map_err(|error| Stopped::Failed(error.to_string()))?;
             let file = file.map_err(|error| Stopped::Failed(format!("the stored plan cannot be read: {error}")))?;
             if file.len() <= PLAIN_MAX {
                 return Ok(file);
@@ -249,7 +250,7 @@ impl PlanReview<'_> {
         let remove = move || {
             Directory::open(&dir).and_then(|directory| directory.remove(PLAN_FILE).and(directory.remove(JSON_FILE)))
         };
-        if let Ok(Err(error)) = tokio::task::spawn_blocking(remove).await {
+        if let Ok(Err(error)) = runtime::spawn_blocking(remove).await {
             warn!(task = self.run.start.task.as_str(), %error, "the file of the plan cannot be removed; it may hold secrets");
         }
     }

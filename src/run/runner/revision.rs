@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use quorate_base::runtime;
 use quorate_core::definition::spec::TaskSpec;
 use quorate_core::delegation::calls::{Call, Reply};
 use quorate_core::records::REVISION_CONTENT;
@@ -274,7 +275,7 @@ impl RunRevision {
     /// No process of the run is left.
     pub(super) async fn end_writing(&self) {
         let writing = lock(&self.progress).writing.take();
-        drop(tokio::task::spawn_blocking(move || drop(writing)).await);
+        drop(runtime::spawn_blocking(move || drop(writing)).await);
     }
 
     /// Gets the files of the revision from the leader.
@@ -306,7 +307,7 @@ impl RunRevision {
         };
         self.check_not_overwritten(&program).await?;
         let (this, is_kept, base) = (self.clone(), order.is_kept, order.stored.as_ref().map(ModuleSnapshot::id));
-        let read = tokio::task::spawn_blocking(move || this.read_back(&program, order, content.as_deref())).await;
+        let read = runtime::spawn_blocking(move || this.read_back(&program, order, content.as_deref())).await;
         let read = read.map_err(|error| Stopped::Failed(error.to_string()))?;
         let Some(Captured { revision, content, mut warnings }) = read.map_err(|error| self.failure(&error))? else {
             return Ok(Vec::new());

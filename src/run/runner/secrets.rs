@@ -8,7 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::sync::Arc;
 
+use quorate_base::runtime;
 use quorate_base::secret::{credentials_of, is_secret_name};
+use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::spec::{Inherit, Limits, RunEnv, TaskSpec, TerraformWork, Work};
 use quorate_core::task::Start;
 use quorate_guardian::{Bounds, Launch, run_env};
@@ -170,7 +172,7 @@ impl Environment {
                 || name.to_ascii_uppercase().ends_with("_PROXY")
                 || !quorate_terraform::template::is_template_variable(text)
         };
-        let set = settings.providers.into_iter().flat_map(|it| it.task_env).chain(set).filter(is_needed).collect();
+        let set = settings.providers.into_iter().flat_map(|it| it.task_env).chain(set).filter(is_needed).collect_map();
         let values = self.fill_in.fill(&RunTexts { task, set, ..RunTexts::default() }).await;
         let RunValues { filled, leases, .. } = values.map_err(Stopped::Failed)?;
         let required_providers = settings.required_providers;
@@ -261,7 +263,7 @@ impl Environment {
 async fn account_of(spec: &TaskSpec) -> Result<Option<RunUser>, Stopped> {
     let Some(run_as) = spec.run.run_as.clone() else { return Ok(None) };
     // The lookup of a user may wait for a directory service, so it runs on a thread that may block.
-    let found = tokio::task::spawn_blocking(move || RunUser::find(&run_as)).await;
+    let found = runtime::spawn_blocking(move || RunUser::find(&run_as)).await;
     let found = found.unwrap_or_else(|error| Err(error.to_string()));
     found.map(Some).map_err(|why| Stopped::Failed(format!("task {:?} cannot run: {why}", spec.name)))
 }
@@ -295,7 +297,7 @@ async fn leaves(texts: Vec<String>) -> Result<Vec<String>, Stopped> {
         let constants = texts.iter().filter_map(|text| literal::from_text(text).ok());
         constants.flat_map(literal::Constant::into_leaves).collect()
     };
-    tokio::task::spawn_blocking(read).await.map_err(|error| Stopped::Failed(error.to_string()))
+    runtime::spawn_blocking(read).await.map_err(|error| Stopped::Failed(error.to_string()))
 }
 
 /// The values that are written in the configuration under a name such as `password` or `AWS_SECRET_ACCESS_KEY`, and

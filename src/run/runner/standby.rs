@@ -11,6 +11,8 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use quorate_base::runtime;
+use quorate_cluster::collections::{Collect as _, Sort as _};
 use quorate_core::coordinator::BlockedTasks;
 use quorate_core::definition::address::hide_credentials;
 use quorate_core::definition::spec::{Executor, TaskSpec};
@@ -47,7 +49,7 @@ impl Prepared {
     /// Returns it unless one of its providers has been removed or changed since.
     pub(super) async fn if_intact(prepared: Option<Arc<Self>>) -> Option<Arc<Self>> {
         let prepared = prepared?;
-        tokio::task::spawn_blocking(move || prepared.providers.are_intact().then_some(prepared)).await.ok()?
+        runtime::spawn_blocking(move || prepared.providers.are_intact().then_some(prepared)).await.ok()?
     }
 }
 
@@ -114,7 +116,7 @@ impl Standby {
             let period = CHECK_PERIOD.max(CHECK_PERIOD_PER_TASK * u32::try_from(tasks.len()).unwrap_or(u32::MAX));
             let now = Instant::now();
             let mut due: Vec<&mut Entry> = tasks.values_mut().filter(|entry| entry.due <= now).collect();
-            due.sort_by_key(|entry| (entry.result.is_some(), entry.due));
+            due.order_by_key(|entry| (entry.result.is_some(), entry.due));
             if due.is_empty() {
                 tokio::time::sleep(POLL_PERIOD).await;
             }
@@ -179,7 +181,7 @@ impl Standby {
     /// Removes the directories of tasks that are gone, and the providers that no task uses.
     async fn remove_leftovers(&self) {
         let specs = self.contents.copies.roster().unwrap_or_default().tasks().into_iter();
-        let dirs: BTreeMap<TaskName, PathBuf> = specs.map(|it| (it.name, it.working_dir)).collect();
+        let dirs: BTreeMap<TaskName, PathBuf> = specs.map(|it| (it.name, it.working_dir)).collect_map();
         self.runner.terraform.revisions.prepared.all().retain(|task, _| dirs.contains_key(task));
         let base = self.dir.clone();
         let remove = move || {
@@ -205,7 +207,7 @@ fn publish(
     findings: &mut Findings,
 ) -> bool {
     let failed = tasks.iter().filter(|(_, entry)| matches!(&entry.result, Some(Err(why)) if why.stops_runs()));
-    let unprepared = failed.map(|(task, _)| task.clone()).collect();
+    let unprepared = failed.map(|(task, _)| task.clone()).collect_set();
     let preparation = Arc::new(BlockedTasks { unprepared, has_tried_all, ..BlockedTasks::default() });
     let standby = Some(Arc::new(report(tasks, commands, &findings.lacks)));
     let has_changed = findings.standby != standby || findings.preparation != preparation;
@@ -225,7 +227,7 @@ fn report(
         return StandbyReport::default();
     }
     let ready = commands.iter().filter(|task| !lacks.contains_key(*task)).count();
-    let failed = lacks.iter().map(|(task, why)| (task.to_string(), why.clone())).collect();
+    let failed = lacks.iter().map(|(task, why)| (task.to_string(), why.clone())).collect_map();
     let mut report = StandbyReport { ready, pending: 0, failed };
     for (task, entry) in tasks.iter().filter(|(task, _)| !lacks.contains_key(*task)) {
         match &entry.result {

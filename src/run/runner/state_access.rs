@@ -1,9 +1,9 @@
 //! Which backend has the Terraform state of a run, and how the run reaches it.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use quorate_cluster::collections::Collect as _;
 use quorate_core::journal;
 use quorate_core::state::{self, Token};
 use quorate_proto::codec;
@@ -68,7 +68,7 @@ impl StateAccess {
         let relay = self.service.relay(&self.credentials, address.port());
         run.processes.guardian.prepare_state_relay(codec::encode(&relay).unwrap_or_default());
         let (user, password) = (&credential.username, &credential.password);
-        let env = BTreeMap::from_iter(backend_http::env_for_run(Vec::new(), address, &start.task, user, password));
+        let env = backend_http::env_for_run(Vec::new(), address, &start.task, user, password).into_iter().collect_map();
         let default = DefaultBackend::Cluster(Chosen { backend: backend_http::backend(), env });
         Ok((backend::choose(None, consul.as_ref(), &default), Some(open)))
     }

@@ -3,6 +3,7 @@
 
 use nix::unistd::{Uid, User};
 use quorate_base::clock;
+use quorate_base::runtime;
 use quorate_core::workspace::usage::{LockAdvice, Usage};
 use quorate_guardian::Exit;
 use quorate_terraform::state_lock::{Lock, LockError, advice_for_pg};
@@ -125,7 +126,7 @@ impl<'a> StateLock<'a> {
             Some(account.name.clone())
         } else {
             let name = || Some(User::from_uid(Uid::current()).ok()??.name);
-            tokio::task::spawn_blocking(name).await.unwrap_or_default()
+            runtime::spawn_blocking(name).await.unwrap_or_default()
         };
         let in_env = || self.dir.env.iter().find(|(name, _)| name == "USER").map(|(_, user)| user.clone());
         format!("{}@{}", user.or_else(in_env).unwrap_or_default(), rustix::system::uname().nodename().to_string_lossy())

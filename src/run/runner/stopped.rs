@@ -2,6 +2,7 @@
 
 use std::fmt::Display;
 
+use quorate_base::runtime;
 use quorate_core::task::Outcome;
 
 /// Why a process did not end by itself.
@@ -52,5 +53,5 @@ impl Stopped {
 pub(super) async fn blocking<T: Send + 'static, E: Display + Send + 'static>(
     work: impl FnOnce() -> Result<T, E> + Send + 'static,
 ) -> Result<T, Stopped> {
-    tokio::task::spawn_blocking(work).await.map_err(Stopped::failed)?.map_err(Stopped::failed)
+    runtime::spawn_blocking(work).await.map_err(Stopped::failed)?.map_err(Stopped::failed)
 }

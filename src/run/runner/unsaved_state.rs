@@ -6,6 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
 
+use quorate_base::runtime;
+use quorate_base::runtime::spawn_blocking;
+use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::spec::{TaskSpec, Work};
 use quorate_core::hold::{Hold, Reason, dismiss_command};
 use quorate_core::journal;
@@ -16,7 +19,6 @@ use quorate_proto::{MemberId, hex};
 use quorate_terraform::backend_http::{self, ERRORED};
 use quorate_terraform::directory::Directory;
 use quorate_terraform::{StepKind, steps};
-use tokio::task::spawn_blocking;
 
 use super::run_context::RunContext;
 use super::stopped::Stopped;
@@ -98,7 +100,7 @@ impl StateGuard<'_> {
         if is_unanswered(&self.ask_with_authority(&call).await) {
             let service = self.service.clone();
             let pending = self.run.processes.exits.begin_delivery(self.run.start.run);
-            tokio::spawn(async move {
+            runtime::spawn(async move {
                 while is_unanswered(&service.handle_borrowed(&call).await) {
                     tokio::time::sleep(RETRY_PAUSE).await;
                 }
@@ -199,7 +201,7 @@ pub(super) async fn deliver_left_behind(
     let of_api = TaskSpec::new("", Work::Command { argv: Vec::new() }).grace;
     let longest = modules.iter().map(|task| task.grace).fold(of_api, Duration::max);
     let of_files: BTreeMap<PathBuf, String> =
-        modules.into_iter().map(|it| (it.working_dir, it.name.to_string())).collect();
+        modules.into_iter().map(|it| (it.working_dir, it.name.to_string())).collect_map();
     for pause in [Duration::ZERO, Duration::from_secs(3), journal::wait(longest)] {
         tokio::time::sleep(pause).await;
         let working_dir = working_dir.clone();

@@ -6,6 +6,7 @@ use std::io::{self, Write as _};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use quorate_base::runtime;
 use quorate_core::plan::filter::PlanFilter;
 use quorate_core::state::CONTENT_MAX;
 use quorate_core::state::holds::mebibytes;
@@ -168,7 +169,7 @@ impl WorkingDir<'_> {
                 let unlocked = quorate_terraform::revision::unlock_outdated(&dir, &said).ok()?;
                 secrets.chown_directory().ok().filter(|()| !unlocked.is_empty()).map(|()| unlocked.join(", "))
             };
-            let Ok(Some(unlocked)) = tokio::task::spawn_blocking(unlock).await else { return Ok(ended) };
+            let Ok(Some(unlocked)) = runtime::spawn_blocking(unlock).await else { return Ok(ended) };
             self.run.note(&format!("the version constraints have changed: choosing a new version of {unlocked}"));
         }
     }
@@ -340,7 +341,7 @@ impl WorkingDir<'_> {
         let mut file: io::Result<Option<File>> = Ok(None);
         if is_plan && start.kind != RunKind::DriftCheck && !start.spec.run.review.policy.is_empty() {
             let dir = self.run.dir().to_owned();
-            let created = tokio::task::spawn_blocking(move || Directory::existing(&dir)?.create(JSON_FILE).map(Some));
+            let created = runtime::spawn_blocking(move || Directory::existing(&dir)?.create(JSON_FILE).map(Some));
             file = created.await.map_err(io::Error::other).flatten();
         }
         spawn.lossless = true;

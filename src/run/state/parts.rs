@@ -5,6 +5,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use quorate_base::clock;
+use quorate_base::runtime::spawn_blocking;
 use quorate_core::records::STAGED;
 use quorate_core::state::holds::mebibytes;
 use quorate_core::state::parts::{Assembly, Manifest, PART_SIZE, PLAIN_MAX, PartError, PartSet, compress};
@@ -15,7 +16,6 @@ use quorate_core::task::TaskName;
 use quorate_proto::Epoch;
 use quorate_proto::message::Entry;
 use tokio::sync::{RwLock, RwLockReadGuard};
-use tokio::task::spawn_blocking;
 
 use super::{Registers, not_written};
 

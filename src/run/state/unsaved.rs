@@ -5,13 +5,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_base::runtime;
+use quorate_base::runtime::spawn_blocking;
 use quorate_core::state::{
     CONTENT_MAX, SetAside, StateAnswer, StateCall, StateCaller, StateMetadata, StateRequest, StateService, Token,
 };
 use quorate_core::task::{RunId, TaskName};
 use quorate_proto::{Epoch, MemberId, hex};
 use quorate_terraform::backend_http::{self, Errored};
-use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 
 use super::now_ms;
@@ -139,7 +140,7 @@ impl UnsavedState {
 
     /// Goes on in the background until a leader has decided. `pending` ends with the first answer.
     pub(crate) fn deliver_later(mut self, mut pending: Option<PendingDelivery>) {
-        tokio::spawn(async move {
+        runtime::spawn(async move {
             while let delivery @ (Delivery::Postponed | Delivery::Unanswered) = self.deliver().await {
                 pending.take_if(|_| delivery == Delivery::Postponed);
                 // Each attempt sends the whole state: a second more for each 4 MiB.

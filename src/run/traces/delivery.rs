@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_base::clock;
+use quorate_base::runtime;
 use quorate_report::metrics::{Metrics, Spans};
 use quorate_report::telemetry::{Exporter, SendError, SpanRecord};
 use tokio::sync::{mpsc, watch};
@@ -44,7 +45,7 @@ impl Queue {
         let (done, closed) = watch::channel(false);
         let closing = CancellationToken::new();
         let delivery = Delivery { exporter, queue, closing: closing.clone(), metrics: metrics.clone(), is_away: false };
-        tokio::spawn(async move {
+        runtime::spawn(async move {
             delivery.run().await;
             done.send_replace(true);
         });

@@ -6,6 +6,7 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 
 use base64::Engine as _;
+use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::Instance;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -39,7 +40,9 @@ pub(crate) fn parse(endpoint: &Endpoint, status: u16, body: &[u8]) -> Result<Con
         Endpoint::Catalog { .. } => {
             let mut names: BTreeMap<String, Option<Vec<String>>> = json(body)?;
             names.values_mut().flatten().for_each(|tags| tags.sort_unstable());
-            Content::Catalog(Arc::new(names.into_iter().map(|(name, tags)| (name, tags.unwrap_or_default())).collect()))
+            Content::Catalog(Arc::new(
+                names.into_iter().map(|(name, tags)| (name, tags.unwrap_or_default())).collect_map(),
+            ))
         }
         Endpoint::Checks(_) => Content::Checks(Arc::new(checks(body)?)),
         Endpoint::Nodes(_) => Content::Nodes,
@@ -184,7 +187,7 @@ fn checks(body: &[u8]) -> Result<BTreeMap<String, u64>, String> {
         let hasher = hashers.entry(check.service_name).or_default();
         (check.node, check.id, check.status, check.modify_index).hash(hasher);
     }
-    Ok(hashers.into_iter().map(|(name, hasher)| (name, hasher.finish())).collect())
+    Ok(hashers.into_iter().map(|(name, hasher)| (name, hasher.finish())).collect_map())
 }
 
 fn pairs(body: &[u8]) -> Result<BTreeMap<String, String>, String> {
@@ -207,15 +210,15 @@ fn pairs(body: &[u8]) -> Result<BTreeMap<String, String>, String> {
 /// The names whose values differ.
 pub(super) fn differing<V: PartialEq>(old: &BTreeMap<String, V>, new: &BTreeMap<String, V>) -> BTreeSet<String> {
     let changed = new.iter().filter(|(name, value)| old.get(*name) != Some(value)).map(|(name, _)| name);
-    changed.chain(old.keys().filter(|name| !new.contains_key(*name))).cloned().collect()
+    changed.chain(old.keys().filter(|name| !new.contains_key(*name))).cloned().collect_set()
 }
 
 /// Changes with everything that Consul knows about an instance. It does not depend on the text of the answer: the
 /// streaming backend writes empty values in another way.
 fn revision(entry: &Entry) -> u64 {
     let checks = entry.checks.iter().flatten();
-    let checks: BTreeSet<_> =
-        checks.map(|it| (&it.id, it.modify_index, &it.status, it.output.as_deref().unwrap_or_default())).collect();
+    let checks =
+        checks.map(|it| (&it.id, it.modify_index, &it.status, it.output.as_deref().unwrap_or_default())).collect_set();
     let mut hasher = DefaultHasher::new();
     (entry.node.modify_index, entry.service.modify_index, checks).hash(&mut hasher);
     hasher.finish()

@@ -7,6 +7,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
+use quorate_cluster::collections::Collect as _;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
@@ -75,7 +76,7 @@ impl NodeDump {
             }
         }
         Ok(Self {
-            services: services.into_iter().map(|(name, hash)| (name.to_owned(), hash)).collect(),
+            services: services.into_iter().map(|(name, hash)| (name.to_owned(), hash)).collect_map(),
             instances: nodes.iter().map(|node| node.services.len()).sum(),
         })
     }

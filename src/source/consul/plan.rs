@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::Data;
 use quorate_core::definition::consul_query::{CatalogQuery, ConsulQuery, RegexpQuery};
 use regex::Regex;
@@ -166,7 +167,7 @@ pub(super) fn compose<'a>(
         ConsulQuery::Catalog(_) => match content(&catalog(query))? {
             Content::Catalog(names) => {
                 let matching = names.iter().filter(|(name, _)| compiled.matches(name));
-                Some(Data::Catalog(matching.map(|(name, tags)| (name.clone(), tags.clone())).collect()))
+                Some(Data::Catalog(matching.map(|(name, tags)| (name.clone(), tags.clone())).collect_map()))
             }
             _ => None,
         },

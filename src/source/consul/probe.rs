@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
+use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::Query;
 use quorate_core::definition::consul_query::ConsulQuery;
 use quorate_core::task::Seen;
@@ -47,7 +48,7 @@ impl Probe {
         mut queries: BTreeSet<ConsulQuery>,
         seen: BoxFuture<'_, BTreeMap<Query, Seen>>,
     ) -> Failures {
-        let datacenters: BTreeSet<String> = queries.iter().map(|query| scope(query).datacenter).collect();
+        let datacenters: BTreeSet<String> = queries.iter().map(|query| scope(query).datacenter).collect_set();
         let answers = join_all(datacenters.iter().map(|datacenter| ping(client, datacenter, TIMEOUT))).await;
         let mut failures = Failures::new();
         for (datacenter, answer) in datacenters.iter().zip(answers) {
@@ -85,7 +86,7 @@ async fn check_rights(client: &Client, queries: BTreeSet<ConsulQuery>, seen: &BT
                 valid_until += PAUSE_AFTER_EVIDENCE;
             }
             if !found.denied.is_empty() {
-                let denied = found.denied.iter().cloned().collect();
+                let denied = found.denied.iter().cloned().collect_set();
                 concerned.retain(|query| !needed(query, seen).is_disjoint(&denied));
             }
             found.require_none_denied(client)?;
@@ -129,5 +130,5 @@ fn needed(query: &ConsulQuery, seen: &BTreeMap<Query, Seen>) -> BTreeSet<Right> 
         ConsulQuery::Kv(query) if !query.recurse => Some(Right::Key(query.path.clone())),
         _ => None,
     };
-    seen.get(&Query::Consul(query.clone())).into_iter().flat_map(rights::of).chain(named).collect()
+    seen.get(&Query::Consul(query.clone())).into_iter().flat_map(rights::of).chain(named).collect_set()
 }

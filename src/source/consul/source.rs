@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
+use quorate_base::runtime;
 use quorate_base::secret::without_credentials;
+use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::consul_query::ConsulQuery;
 use quorate_core::definition::{Fault, Query};
 use quorate_core::task::Seen;
@@ -30,7 +32,7 @@ impl Consul {
         updates: mpsc::UnboundedSender<Update>,
     ) -> Result<Self, ConsulError> {
         let (watcher, mut news) = Watcher::new(settings, seed).await?;
-        tokio::spawn(async move {
+        runtime::spawn(async move {
             while let Some(super::Update { query, data, answered, refresh }) = news.recv().await {
                 let query = Query::Consul(query);
                 drop(updates.send(match (data, refresh) {
@@ -52,15 +54,15 @@ impl Consul {
 impl Source for Consul {
     fn watch(&self, queries: &BTreeSet<Query>, resources: &Arc<dyn Resources>) {
         self.watcher.set_resources(Arc::clone(resources));
-        self.watcher.set_queries(queries.iter().filter_map(own).collect());
+        self.watcher.set_queries(queries.iter().filter_map(own).collect_set());
     }
 
     fn expect(&self, query: &Query, seen: Seen) {
-        self.watcher.expect(own(query).map(|query| (query, seen)).into_iter().collect());
+        self.watcher.expect(own(query).map(|query| (query, seen)).into_iter().collect_map());
     }
 
     fn refresh_queries(self: Arc<Self>, queries: BTreeSet<Query>, asked: std::time::Duration) {
-        self.watcher.refresh(queries.iter().filter_map(own).collect(), asked);
+        self.watcher.refresh(queries.iter().filter_map(own).collect_set(), asked);
     }
 
     fn health(&self) -> Health {
@@ -76,7 +78,7 @@ impl Source for Consul {
         Health {
             quote: String::new(),
             address: self.address.clone(),
-            faults: faults.into_iter().map(fault).collect(),
+            faults: faults.into_iter().map(fault).collect_map(),
             waiting,
             warnings: left_out.into_iter().map(warning).collect(),
         }
@@ -96,13 +98,13 @@ impl Source for Consul {
         seen: BoxFuture<'a, BTreeMap<Query, Seen>>,
     ) -> BoxFuture<'a, Result<(), ProbeFailure>> {
         Box::pin(async move {
-            let queries = queries.iter().filter_map(own).collect();
+            let queries = queries.iter().filter_map(own).collect_set();
             let mut failed = self.probe.lock().await.check(self.client(), queries, seen).await;
             // The probe uses the descriptors that the watches must leave, so it does not notice that limit itself.
             let faults = self.watcher.health().faults.into_iter();
             failed.extend(faults.filter(|(_, error)| matches!(error, ConsulError::OpenFiles(_))));
             let Some(fault) = failed.values().next().cloned().map(Fault::new) else { return Ok(()) };
-            Err(ProbeFailure { fault, queries: failed.into_keys().map(Query::Consul).collect() })
+            Err(ProbeFailure { fault, queries: failed.into_keys().map(Query::Consul).collect_set() })
         })
     }
 }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use quorate_base::runtime;
 use quorate_core::definition::Data;
 use quorate_core::definition::consul_query::{ConsulQuery, KvQuery};
 use quorate_core::task::Seen;
@@ -86,7 +87,7 @@ impl Watcher {
             began: Instant::now(),
             answered: Instant::now(),
         };
-        let driver = tokio::spawn(driver.run(asked)).abort_handle();
+        let driver = runtime::spawn(driver.run(asked)).abort_handle();
         Ok((Self { client, commands, health, driver }, receiver))
     }
 

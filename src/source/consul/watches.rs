@@ -23,6 +23,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::Data;
 use quorate_core::definition::consul_query::ConsulQuery;
 use quorate_core::task::Seen;
@@ -280,8 +281,7 @@ impl Watches {
     pub(super) fn faults(&self) -> (BTreeMap<ConsulQuery, ConsulError>, usize) {
         let failing: Vec<_> =
             self.slots.iter().filter_map(|(endpoint, slot)| Some((endpoint, slot.failures.error.as_ref()?))).collect();
-        let mut faults: BTreeMap<_, _> =
-            self.queries.held.errors().map(|(it, why)| (it.clone(), why.clone())).collect();
+        let mut faults = self.queries.held.errors().map(|(it, why)| (it.clone(), why.clone())).collect_map();
         for query in self.queries.compiled.keys().filter(|_| !failing.is_empty()) {
             let why = failing.iter().find(|(endpoint, _)| self.depends(query, endpoint));
             faults.extend(why.map(|(endpoint, error)| (query.clone(), unreadable::named(query, endpoint, error))));
@@ -463,7 +463,7 @@ impl Watches {
             |query: &ConsulQuery| self.queries.topics.get(query).is_some_and(|topic| topic.published.is_none());
         let readers = self.queries.readers.get(endpoint).into_iter().flatten();
         let concerned = readers.filter(|query| has_changed || is_unanswered(query));
-        concerned.chain(&self.queries.doubted).cloned().collect()
+        concerned.chain(&self.queries.doubted).cloned().collect_set()
     }
 
     /// Whether an answer or a failure of the endpoint affects the query.

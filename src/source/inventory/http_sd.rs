@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use quorate_base::secret::without_credentials;
+use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::Instance;
 use serde::Deserialize;
 use serde_json::Value;
@@ -104,8 +105,7 @@ fn answer(groups: Vec<Group>, settings: &settings::HttpSd) -> Result<Answer, Fai
 fn entries(groups: Vec<Group>) -> BTreeSet<Entry> {
     let mut entries = BTreeSet::new();
     for Group { targets, labels } in groups {
-        let labels: BTreeMap<_, _> =
-            labels.into_iter().filter_map(|(key, value)| Some((key, scalar(value)?))).collect();
+        let labels = labels.into_iter().filter_map(|(key, value)| Some((key, scalar(value)?))).collect_map();
         entries.extend(targets.into_iter().map(|it| Entry { target: it.unwrap_or_default(), labels: labels.clone() }));
     }
     entries
@@ -117,7 +117,7 @@ fn require_label(entries: &BTreeSet<Entry>, key: &str, label: &str) -> Result<()
         return Ok(());
     }
     let failure = Failure::new(format_args!("no entry of the list has the label {label:?} of `{key}`"));
-    let known: BTreeSet<&str> = entries.iter().flat_map(|entry| entry.labels.keys()).map(String::as_str).collect();
+    let known: BTreeSet<&str> = entries.iter().flat_map(|entry| entry.labels.keys()).map(String::as_str).collect_set();
     Err(match super::nearest(label, known.into_iter().filter(|other| *other != label)) {
         Some(other) => failure.quoting(&format!("the nearest is {other:?}")),
         None => failure,

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
+use quorate_base::runtime;
 use quorate_core::definition::{Fault, Instance, PodEndpoints, duration};
 use tokio_util::sync::DropGuard;
 
@@ -160,7 +161,7 @@ pub(super) async fn within<T>(
 pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Failure> + Send + 'static,
 ) -> Result<T, Failure> {
-    tokio::task::spawn_blocking(work).await.map_err(Failure::new)?
+    runtime::spawn_blocking(work).await.map_err(Failure::new)?
 }
 
 /// The agent's machine, as one inventory may use it.

@@ -6,6 +6,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use quorate_base::text_file::{self, ReadError};
+use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::{Instance, PodEndpoint};
 use serde::de::{Deserialize, Deserializer, Error as _, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
@@ -64,7 +65,8 @@ pub(super) fn parse(output: Vec<u8>) -> Result<Answer, OutputError> {
     require_unique("key", instances.iter().map(Instance::key))?;
     let endpoint =
         |(it, pod): (&Instance, _)| PodEndpoint { instance: it.id.clone(), pod, is_ready: it.status == PASSING };
-    let pods = pods.iter().any(Option::is_some).then(|| Arc::new(instances.iter().zip(pods).map(endpoint).collect()));
+    let pods =
+        pods.iter().any(Option::is_some).then(|| Arc::new(instances.iter().zip(pods).map(endpoint).collect_set()));
     Ok(Answer {
         pods,
         warnings: warning.into_iter().collect(),

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::{Data, Fault, Instance, InventoryQuery, Selector, duration};
 
 use super::lister::{Answer, Failure, PASSING};
@@ -172,7 +173,7 @@ impl Polls {
     fn publish(&mut self, answer: Answer, started: Duration, now: Duration) -> Published {
         self.answer = Arc::new(answer);
         let services = self.answer.instances.chunk_by(|a, b| a.name == b.name);
-        let services = services.map(|all| (all[0].name.as_str(), all)).collect();
+        let services = services.map(|all| (all[0].name.as_str(), all)).collect_map();
         let is_unstable = self.failed.is_some_and(|failed| now.saturating_sub(failed) < UNSTABLE_WINDOW + RETRY_MAX);
         let settled = now + if is_unstable { SETTLE_UNSTABLE } else { SETTLE };
         let topics = self.topics.iter_mut().filter(|(_, topic)| topic.since <= started);
@@ -286,7 +287,7 @@ impl Topic {
             return None;
         }
         let services: BTreeSet<String> =
-            found.chunk_by(|a, b| a.name == b.name).map(|all| all[0].name.clone()).collect();
+            found.chunk_by(|a, b| a.name == b.name).map(|all| all[0].name.clone()).collect_set();
         let is_total = found.is_empty();
         if is_total || !self.services.is_subset(&services) {
             let loss = earlier.filter(|loss| loss.is_total || !is_total).unwrap_or(Loss { until: settled, is_total });

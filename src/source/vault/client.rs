@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_base::runtime;
 use quorate_base::secret::{SecretString, without_credentials};
 use quorate_base::text_file::{self, ReadError};
 use quorate_base::tls::TlsProblem;
@@ -278,7 +279,7 @@ impl Client {
     async fn given_token(&self) -> Result<SecretString, VaultError> {
         let Some(path) = self.0.settings.token_file.clone() else { return Ok(self.0.settings.token.clone()) };
         let file = path.clone();
-        let read = tokio::task::spawn_blocking(move || text_file::read_secret(&file)).await;
+        let read = runtime::spawn_blocking(move || text_file::read_secret(&file)).await;
         let text = read.unwrap_or_else(|error| Err(ReadError::Io(error.into()))).map_err(|why| match why {
             why if why.is_not_found() => VaultError::NoTokenFile(path),
             why => VaultError::File { path, why: format!("the file of the token {why}") },
@@ -300,7 +301,7 @@ impl Client {
     /// Starts a task that [`Self::close`] waits for.
     pub(super) fn spawn<T: Send + 'static>(&self, task: impl Future<Output = T> + Send + 'static) -> JoinHandle<T> {
         let counted = self.0.tasks.subscribe();
-        tokio::spawn(async move {
+        runtime::spawn(async move {
             let _counted = counted;
             task.await
         })

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use quorate_cluster::collections::Collect as _;
 use quorate_core::revision::{ModuleSnapshot, Package, RevisionContent};
 
 use super::files::{Files, PackError};
@@ -84,7 +85,7 @@ impl Capture<'_> {
             Some(why) => self.leave_out(key, &mut package, path, &why),
             None => self.warnings.extend(files.exposed(Path::new(path))),
         }
-        let mut needs: BTreeSet<String> = dirs.iter().flat_map(|dir| files.private_inputs(dir)).collect();
+        let mut needs: BTreeSet<String> = dirs.iter().flat_map(|dir| files.private_inputs(dir)).collect_set();
         let read = dirs.iter().flat_map(|dir| files.uses.of_module(dir)).filter(|it| it.access == Access::Read);
         needs.extend(read.filter(|it| it.is_outside()).map(|it| it.fixed_part().to_owned()));
         package.needs = needs.into_iter().filter(|need| Path::new(path).join(need).exists()).collect();

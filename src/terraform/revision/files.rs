@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read as _};
 use std::path::Path;
 
+use quorate_cluster::collections::Collect as _;
 use quorate_core::revision::{Digest, FILES_SIZE_MAX, FileHashes};
 
 use super::pack::{self, Item, Pack, Packer, UNPACKED_MAX};
@@ -165,7 +166,7 @@ impl Files {
     }
 
     pub(super) fn listing(&self) -> FileHashes {
-        self.versions().map(|(entry, version)| (entry.name().into_owned(), listed(entry.kind, version))).collect()
+        self.versions().map(|(entry, version)| (entry.name().into_owned(), listed(entry.kind, version))).collect_map()
     }
 
     /// The paths that stay on this agent.
@@ -190,7 +191,7 @@ impl Files {
             return Err(PackError::TooLarge);
         }
         let plain = stored.iter().map(|file| &file.entry).filter(|entry| entry.target.is_none());
-        let inodes: BTreeMap<_, _> = plain.map(|entry| (entry.name(), entry.inode)).collect();
+        let inodes = plain.map(|entry| (entry.name(), entry.inode)).collect_map();
         let mut packer = Packer::new(tree.mode()?);
         for File { entry, role, .. } in stored {
             let mut content = entry.target.clone().filter(|_| entry.kind == Kind::Link).unwrap_or_default();
@@ -220,7 +221,7 @@ impl Files {
     pub(super) fn equal(&self, pack: &Pack, copy: Option<&Self>, modes: Modes) -> bool {
         let written = copy.map(|copy| copy.changed_since(pack)).unwrap_or_default();
         let files = self.all.iter().filter(|file| file.entry.kind != Kind::Directory);
-        let mut own: BTreeMap<&[u8], &File> = files.map(|file| (&file.entry.path[..], file)).collect();
+        let mut own: BTreeMap<&[u8], &File> = files.map(|file| (&file.entry.path[..], file)).collect_map();
         own.retain(|path, _| !written.contains(path));
         let has_modes = pack.mode.is_some();
         let is_equal = |item: &Item| match own.remove(&item.path[..]) {
@@ -254,10 +255,10 @@ impl Files {
     /// The files of this copy that are new or have another content than in its pack, except for configuration.
     fn changed_since(&self, pack: &Pack) -> BTreeSet<&[u8]> {
         let packed: BTreeMap<&[u8], [u8; 32]> =
-            pack.items.iter().map(|item| (&item.path[..], blake3::hash(&item.content).into())).collect();
+            pack.items.iter().map(|item| (&item.path[..], blake3::hash(&item.content).into())).collect_map();
         let files = self.versions().filter(|(entry, _)| entry.kind == Kind::File && !is_configuration(&entry.name()));
         let changed = files.filter(|(entry, (hash, _))| packed.get(&entry.path[..]) != Some(hash));
-        changed.map(|(entry, _)| &entry.path[..]).collect()
+        changed.map(|(entry, _)| &entry.path[..]).collect_set()
     }
 
     /// A private path that has configuration of the module in this directory.
@@ -275,7 +276,7 @@ impl Files {
         let uses = self.uses.of_module(dir);
         let is_written = |path: &str| uses.iter().any(|it| it.access == Access::Write && is_at(it, path));
         let is_input = |path: &String| uses.iter().any(|it| reads(it, path)) && !is_written(path);
-        self.private().filter(is_input).collect()
+        self.private().filter(is_input).collect_set()
     }
 
     /// A warning for each stored file of the local package at `root` that may be a secret.
@@ -319,7 +320,7 @@ pub fn list_packed(packed: &[u8]) -> io::Result<FileHashes> {
         (String::from_utf8_lossy(&item.path).into_owned(), listed(item.kind, version))
     };
     let files = Pack::read(packed)?.items.into_iter().filter(|item| item.kind != Kind::Directory).map(listed);
-    Ok(files.filter(|(path, _)| Uses::default().role(path) != Role::Incidental).collect())
+    Ok(files.filter(|(path, _)| Uses::default().role(path) != Role::Incidental).collect_map())
 }
 
 /// A file that cannot be read counts as an empty one: Terraform may not need it.

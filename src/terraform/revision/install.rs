@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use quorate_cluster::collections::Collect as _;
 use quorate_core::revision::{Digest, ModuleDefinition, ModuleSnapshot, Package, RevisionContent};
 
 use super::capture::Capture;
@@ -325,7 +326,7 @@ impl Installation<'_> {
     pub fn mark(&self, revision: &ModuleSnapshot) -> Result<(), InstallError> {
         let modules = self.modules()?;
         let copy = |(key, it): (&String, &Package)| Some((key.clone(), (it.digest, modules.directory_id(key)?)));
-        let copies = revision.packages.iter().filter_map(copy).collect();
+        let copies = revision.packages.iter().filter_map(copy).collect_map();
         let (manifest, lock) = (self.manifest_digest(revision), self.lock_digest()?);
         Ok(modules.write_marks(&Marks { manifest, copies, lock, compared: modules.marks.compared.clone() })?)
     }
@@ -333,7 +334,9 @@ impl Installation<'_> {
     /// Hashes the code that this agent has now in the place of each local package of a revision, by directory.
     pub fn own_code(&self, revision: &ModuleSnapshot, guarded: Guarded) -> BTreeMap<String, Digest> {
         let paths = revision.packages.iter().filter_map(|(key, package)| self.path_of(key, package));
-        paths.filter_map(|path| Some((path.to_owned(), self.sources.files(path)?.guarded_digest(guarded)))).collect()
+        paths
+            .filter_map(|path| Some((path.to_owned(), self.sources.files(path)?.guarded_digest(guarded))))
+            .collect_map()
     }
 
     /// Whether a package that runs in place has other code than [`Self::own_code`] has found `before`.

@@ -7,6 +7,7 @@ use std::os::fd::AsFd as _;
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
+use quorate_cluster::collections::Sort as _;
 use quorate_core::revision::{Digest, Package};
 use serde::{Deserialize, Serialize};
 
@@ -73,7 +74,7 @@ impl Installed {
         let entries = Tree::installed(&self.dir, key).and_then(|tree| tree.list(true)).unwrap_or_default();
         let files = entries.into_iter().filter(|entry| entry.kind == Kind::File);
         let mut paths: Vec<String> = files.filter_map(|entry| String::from_utf8(entry.path).ok()).collect();
-        paths.sort_by_key(|path| !is_configuration(path));
+        paths.order_by_key(|path| !is_configuration(path));
         paths.truncate(LISTED_MAX);
         self.dir.replace(&files_note(key), &serde_json::to_vec(&paths).unwrap_or_default()).map(drop)
     }

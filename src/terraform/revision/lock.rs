@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
+use quorate_cluster::collections::Collect as _;
+
 use crate::binary::Kind;
 use crate::directory::Directory;
 
@@ -38,7 +40,7 @@ pub(super) fn versions(text: &str) -> BTreeMap<String, String> {
     let version = |(provider, line): (Option<&str>, &str)| {
         Some((provider?.to_owned(), quoted(line.trim_start().strip_prefix("version")?)?.to_owned()))
     };
-    lines(text).filter_map(version).collect()
+    lines(text).filter_map(version).collect_map()
 }
 
 /// The address that a provider without a host has for this program, if `address` is the one of the other program.

@@ -8,6 +8,7 @@
 
 use std::collections::BTreeMap;
 
+use quorate_cluster::collections::Collect as _;
 use serde::{Deserialize, Serialize};
 
 use super::files::{Files, Version};
@@ -44,7 +45,7 @@ impl Outputs {
     /// A run begins with these files, which [`Self::observe`] has seen.
     pub(super) fn begin(&mut self, files: &Files) {
         self.runs += 1;
-        self.before = Some(files.versions().map(|(entry, version)| (entry.name().into_owned(), version)).collect());
+        self.before = Some(files.versions().map(|(entry, version)| (entry.name().into_owned(), version)).collect_map());
     }
 
     /// A run has ended. Call [`Self::observe`] next.
@@ -80,8 +81,8 @@ impl Outputs {
             None => before.is_some_and(|before| !before.contains_key(path)),
         };
         let versions = files.versions().map(|(entry, version)| (entry.name().into_owned(), version));
-        self.appeared = versions.filter(|(path, now)| is_run_file(path, now)).collect();
-        files.written_in_runs = self.appeared.keys().cloned().collect();
+        self.appeared = versions.filter(|(path, now)| is_run_file(path, now)).collect_map();
+        files.written_in_runs = self.appeared.keys().cloned().collect_set();
         if self.runs == 0 {
             self.before = None;
         }

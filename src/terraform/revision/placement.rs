@@ -6,6 +6,7 @@
 
 use std::path::{Component, Path, PathBuf};
 
+use quorate_cluster::collections::Sort as _;
 use quorate_core::revision::RevisionContent;
 
 use super::installed::Installed;
@@ -88,7 +89,7 @@ impl Placement {
 /// would download the modules that it calls. A module that may have left its path in the state keeps that path, if it
 /// leads to the same files.
 pub(super) fn place(list: &mut Manifest, dir: &Path, data_dir: &Path, is_link: impl Fn(&str) -> bool) {
-    list.modules.sort_by(|a, b| a.key.cmp(&b.key));
+    list.modules.order_by(|a, b| a.key.cmp(&b.key));
     let place = |module: &Module| {
         let (package, inner) = list.locate(module)?;
         let whole = data_dir.join("modules").join(package).join(&inner);

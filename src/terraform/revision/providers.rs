@@ -15,6 +15,8 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
+use quorate_cluster::collections::Collect as _;
+
 use super::files::Files;
 use super::install::Program;
 use super::lock;
@@ -91,7 +93,8 @@ impl ProviderStore {
     /// Removes the providers below `base` to which none of these directories of tasks has a link.
     pub fn remove_unused(base: &Path, dirs: &[PathBuf]) -> io::Result<()> {
         let links = dirs.iter().filter_map(|dir| Directory::existing(dir).ok()?.inside(".terraform").ok());
-        let used: BTreeSet<PathBuf> = links.flat_map(|data| links_to_stores(&data)).map(|(_, target)| target).collect();
+        let used: BTreeSet<PathBuf> =
+            links.flat_map(|data| links_to_stores(&data)).map(|(_, target)| target).collect_set();
         let mirrors = children(&base.join(STORES)).flat_map(|store| children(&store));
         mirrors.filter(|mirror| !used.iter().any(|it| it.starts_with(mirror))).try_for_each(|it| remove_all(&it))
     }

@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use quorate_cluster::collections::Collect as _;
+
 use super::path_uses::{self, Access, PathUse};
 use super::tree::{Entry, Inode, Kind, Tree};
 use crate::initialised::is_configuration;
@@ -37,7 +39,7 @@ impl Uses {
         for (path, text) in files {
             texts.entry(split(&path).0.to_owned()).or_default().extend(text);
         }
-        Self(texts.into_iter().map(|(dir, texts)| (dir.clone(), path_uses::find(&dir, &texts))).collect())
+        Self(texts.into_iter().map(|(dir, texts)| (dir.clone(), path_uses::find(&dir, &texts))).collect_map())
     }
 
     pub(super) fn of_module(&self, dir: &str) -> &[PathUse] {
@@ -108,10 +110,10 @@ impl Uses {
 /// The role of each entry. `variable_files`: those of this agent's tasks.
 pub(super) fn roles(entries: &[Entry], uses: &Uses, is_local: bool, variable_files: &[Inode]) -> Vec<Role> {
     let is_private = |entry: &&Entry| entry.is_ignored || variable_files.contains(&entry.inode);
-    let private: BTreeSet<String> = entries.iter().filter(is_private).map(|it| it.name().into_owned()).collect();
+    let private: BTreeSet<String> = entries.iter().filter(is_private).map(|it| it.name().into_owned()).collect_set();
     // A link leads to a private file or directory under another name.
     let targets: BTreeSet<Inode> =
-        entries.iter().filter(is_private).filter(|it| it.target.is_none()).map(|it| it.inode).collect();
+        entries.iter().filter(is_private).filter(|it| it.target.is_none()).map(|it| it.inode).collect_set();
     let is_alias = |entry: &&Entry| {
         let target = entry.target.as_ref().filter(|_| is_local).map(|target| link_target(&entry.name(), target));
         let is_below = |target: &str| !entries.iter().any(|it| it.name() == target) && lies_in(target, &private);
@@ -120,7 +122,7 @@ pub(super) fn roles(entries: &[Entry], uses: &Uses, is_local: bool, variable_fil
     let aliases: BTreeSet<String> = if private.is_empty() {
         BTreeSet::new()
     } else {
-        entries.iter().filter(is_alias).map(|it| it.name().into_owned()).collect()
+        entries.iter().filter(is_alias).map(|it| it.name().into_owned()).collect_set()
     };
     let role = |entry: &Entry| {
         let path = entry.name();

@@ -8,6 +8,7 @@ use std::io;
 use std::path::{Component, Path, PathBuf};
 
 use quorate_base::text_file;
+use quorate_cluster::collections::Collect as _;
 use quorate_core::revision::{Digest, FILES_SIZE_MAX};
 use serde_json::Value;
 
@@ -86,7 +87,7 @@ pub fn packed_configuration(packed: &[u8]) -> io::Result<BTreeMap<String, String
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let items = Pack::read(packed)?.items;
     let files = items.iter().filter(|item| item.kind == Kind::File && is_configuration(&text(&item.path)));
-    Ok(files.map(|item| (text(&item.path), text(&item.content))).collect())
+    Ok(files.map(|item| (text(&item.path), text(&item.content))).collect_map())
 }
 
 /// Gives an entry the mode that Git records, so that the umask of a checkout makes no revision. A key that only its

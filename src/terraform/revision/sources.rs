@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use chrono::DateTime;
 use quorate_base::clock;
+use quorate_cluster::collections::Collect as _;
 use quorate_core::revision::{Digest, FileHashes, Package, RevisionContent};
 use tracing::{info, warn};
 
@@ -28,7 +29,7 @@ pub struct VariableFiles(Arc<Mutex<BTreeSet<PathBuf>>>);
 impl VariableFiles {
     /// A list of these files.
     pub fn of(paths: &[PathBuf]) -> Self {
-        Self(Arc::new(Mutex::new(paths.iter().cloned().collect())))
+        Self(Arc::new(Mutex::new(paths.iter().cloned().collect_set())))
     }
 
     /// Adds these files.
@@ -207,7 +208,7 @@ impl Sources {
     }
 
     fn record(&self, path: &str, before: &Outputs, now: &Outputs) {
-        let before: BTreeSet<&String> = before.paths().collect();
+        let before: BTreeSet<&String> = before.paths().collect_set();
         let new: Vec<&String> = now.paths().filter(|file| !before.contains(file)).collect();
         if let Some(file) = new.first() {
             let files = new.len();

@@ -12,6 +12,7 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
 
 use quorate_base::text_file;
+use quorate_cluster::collections::Sort as _;
 use rustix::fs::{AtFlags, FileType, Mode, OFlags};
 use rustix::io::Errno;
 
@@ -201,7 +202,7 @@ fn names(dir: BorrowedFd<'_>) -> io::Result<Vec<CString>> {
             names.push(name);
         }
     }
-    names.sort();
+    names.order();
     Ok(names)
 }
 

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::LazyLock;
 
+use quorate_cluster::collections::Collect as _;
 use regex::Regex;
 
 use super::pack::{self, Item, Pack};
@@ -15,7 +16,8 @@ use crate::initialised::is_configuration;
 ///
 /// A backup or dotfile is used if a used file contains its name, as when a script loads `.env`.
 pub(super) fn find(paths: &BTreeSet<String>, uses: &Uses, text: impl Fn(&str) -> Option<String>) -> BTreeSet<String> {
-    let modules: BTreeSet<&str> = paths.iter().filter(|path| is_configuration(path)).map(|it| split(it).0).collect();
+    let modules: BTreeSet<&str> =
+        paths.iter().filter(|path| is_configuration(path)).map(|it| split(it).0).collect_set();
     // If the package root is not the module, the module may be in a directory such as `.infra`.
     let may_hold_module =
         |name: &str| !modules.contains("") && modules.iter().any(|dir| dir.split('/').any(|it| it == name));
@@ -35,7 +37,7 @@ pub(super) fn find(paths: &BTreeSet<String>, uses: &Uses, text: impl Fn(&str) ->
         let text = text(path).unwrap_or_default();
         unsearched.extend(strays.extract_if(.., |name, _| mentions(&text, name)).flat_map(|(_, paths)| paths));
     }
-    documents.into_iter().chain(strays.into_values().flatten()).cloned().collect()
+    documents.into_iter().chain(strays.into_values().flatten()).cloned().collect_set()
 }
 
 /// Whether two packed modules differ only in unused files, or in the umask of their checkouts.
@@ -47,18 +49,18 @@ pub fn have_same_code(one: &[u8], other: &[u8]) -> io::Result<bool> {
 fn packed_code(packed: &[u8]) -> io::Result<BTreeMap<String, (u8, bool, blake3::Hash)>> {
     let items = Pack::read(packed)?.items.into_iter().filter(|item| item.kind != Kind::Directory);
     let mut files: BTreeMap<String, Item> =
-        items.map(|it| (String::from_utf8_lossy(&it.path).into_owned(), it)).collect();
+        items.map(|it| (String::from_utf8_lossy(&it.path).into_owned(), it)).collect_map();
     files.retain(|path, _| Uses::default().role(path) != Role::Incidental);
     let text = |path: &str| Some(String::from_utf8_lossy(&files.get(path)?.content).into_owned());
     let configuration = files.keys().filter(|path| is_configuration(path));
     let uses = Uses::of_configuration(configuration.map(|path| (path.clone(), text(path))));
-    let unused = find(&files.keys().cloned().collect(), &uses, text);
+    let unused = find(&files.keys().cloned().collect_set(), &uses, text);
     let describe = |(path, item): (String, Item)| {
         // Programs such as `ssh` check that only the owner can read a key.
         let is_private = item.mode & 0o044 == 0 && !is_configuration(&path);
         (path, (pack::letter(item.kind, item.mode), is_private, blake3::hash(&item.content)))
     };
-    Ok(files.into_iter().filter(|(path, _)| !unused.contains(path)).map(describe).collect())
+    Ok(files.into_iter().filter(|(path, _)| !unused.contains(path)).map(describe).collect_map())
 }
 
 /// Whether this is the name of a dotfile, a saved plan or a backup, such as `main.tf.bak`, `push.sh-old2` or `main.tf.2026-01-31`.

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use quorate_cluster::collections::Collect as _;
 use serde_json::Value;
 
 use super::super::Settings;
@@ -111,12 +112,12 @@ impl RunTexts {
             });
             looked.is_ok() && found
         };
-        self.settings.providers.iter().filter(|it| has(&it.args)).map(|it| it.name.clone()).collect()
+        self.settings.providers.iter().filter(|it| has(&it.args)).map(|it| it.name.clone()).collect_set()
     }
 
     /// Names of the variables that are templates.
     pub fn templated_variables(&self) -> BTreeSet<String> {
-        self.variables.iter().filter(|(_, text)| is_template_variable(text)).map(|(name, _)| name.clone()).collect()
+        self.variables.iter().filter(|(_, text)| is_template_variable(text)).map(|(name, _)| name.clone()).collect_set()
     }
 
     /// Quotes variables whose templates were filled in. A template gives a plain text, but a variable is an HCL value.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use quorate_cluster::collections::Sort as _;
 use quorate_core::definition::spec::{TaskSpec, TerraformWork};
 use serde_json::{Map, Value};
 
@@ -73,7 +74,7 @@ fn providers<'a>(
         }
         providers.push((name, provider));
     }
-    providers.sort_by_key(|(name, _)| *name);
+    providers.order_by_key(|(name, _)| *name);
     Ok(providers)
 }
 

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use quorate_cluster::collections::Sort as _;
 use quorate_core::definition::run_data::{Subject, parts};
 use quorate_core::definition::spec::{Services, TaskSpec};
 use quorate_core::definition::{Attribute, Data, Instance, Query};
@@ -59,7 +60,7 @@ fn answer(inputs: &Inputs, query: Query) -> Result<&Data, WorkspaceError> {
 /// `"name" = ["a", "b"]`, tags in order.
 fn tagged(name: &str, tags: &[String]) -> (String, Expr) {
     let mut tags = tags.to_vec();
-    tags.sort();
+    tags.order();
     (name.to_owned(), Expr::List(tags.into_iter().map(Expr::String).collect()))
 }
 
@@ -79,7 +80,7 @@ fn instances(services: &Services, inputs: &Inputs) -> Result<Vec<(String, Expr)>
 pub(super) fn by_name(services: &Services) -> Services {
     let mut sorted = services.clone();
     if let Services::Names(names) = &mut sorted {
-        names.sort_by(|a, b| a.query.name.cmp(&b.query.name));
+        names.order_by(|a, b| a.query.name.cmp(&b.query.name));
     }
     sorted
 }

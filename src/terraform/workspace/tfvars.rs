@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_cluster::collections::Collect as _;
 use serde_json::Value;
 
 use super::super::Provider;
@@ -26,7 +27,7 @@ pub(super) fn providers(parts: &CheckedTask<'_>) -> Body {
 /// All arguments and the alias, sorted.
 pub(super) fn provider_value(provider: &Provider) -> Expr {
     let mut all: BTreeMap<String, Expr> =
-        provider.args.iter().map(|(name, value)| (name.clone(), sorted(value))).collect();
+        provider.args.iter().map(|(name, value)| (name.clone(), sorted(value))).collect_map();
     if let Some(alias) = &provider.alias {
         all.insert("alias".to_owned(), Expr::string(alias));
     }
@@ -56,7 +57,7 @@ pub(super) fn by_env(parts: &CheckedTask<'_>, sensitive: &BTreeSet<String>) -> B
     let providers = parts.providers.iter().filter_map(|(name, provider)| Some((*name, (*provider)?)));
     let providers = providers.filter(|(_, provider)| provider.by_env);
     let providers = providers.map(|(name, provider)| (name, expression(provider_value(provider))));
-    own.chain(providers).map(|(name, text)| (format!("TF_VAR_{name}"), text)).collect()
+    own.chain(providers).map(|(name, text)| (format!("TF_VAR_{name}"), text)).collect_map()
 }
 
 fn expression(value: Expr) -> String {

@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_base::runtime;
+use quorate_cluster::collections::Collect as _;
 use quorate_core::coordinator::BlockedTasks;
 use quorate_core::records::SEEN;
 use quorate_core::task::seen;
@@ -35,7 +37,7 @@ impl Probe for SourceProbe {
     }
 
     async fn check(&mut self, needs: &Arc<Needs>) -> Checked {
-        let all: BTreeSet<_> = needs.tasks.iter().flat_map(|task| task.queries.union(&task.keys)).cloned().collect();
+        let all = needs.tasks.iter().flat_map(|task| task.queries.union(&task.keys)).cloned().collect_set();
         let mut failure = None;
         let mut failed = BTreeSet::new();
         for (id, queries) in by_source(all) {
@@ -75,7 +77,7 @@ impl VaultProbe {
     /// The error concerns all tasks that use Vault.
     async fn check_secrets(&mut self, needs: &Needs) -> Result<Checked, String> {
         let client = self.runner.environment.fill_in.vault()?;
-        let secrets = needs.tasks.iter().flat_map(|task| &task.secrets).cloned().collect();
+        let secrets = needs.tasks.iter().flat_map(|task| &task.secrets).cloned().collect_set();
         let Ok(answer) = timeout(PERIOD, self.probe.denied(&client, &secrets)).await else {
             return Err(format!("Vault does not answer within {} seconds", PERIOD.as_secs()));
         };
@@ -147,6 +149,6 @@ type FileStamp = (u64, i64, i64);
 
 async fn stamp(path: &Path) -> Option<FileStamp> {
     let path = path.to_owned();
-    let file = tokio::task::spawn_blocking(move || std::fs::metadata(path)).await.ok()?.ok()?;
+    let file = runtime::spawn_blocking(move || std::fs::metadata(path)).await.ok()?.ok()?;
     Some((file.ino(), file.ctime(), file.ctime_nsec()))
 }

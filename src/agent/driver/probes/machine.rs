@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use quorate_base::runtime::{self, BlockingTask};
 use quorate_core::task::TaskName;
 use quorate_report::health::{Dependency, Findings};
 use quorate_run::runner::Runner;
 use quorate_run::runner::machine::{self, MachineCheck};
 use tokio::sync::watch;
-use tokio::task::JoinHandle;
 use tracing::{info, warn};
 
 use super::needs::Needs;
@@ -24,7 +24,7 @@ pub(super) struct MachineProbe {
     working_dir: PathBuf,
     findings: watch::Sender<Findings>,
     /// A check that has not ended in time. No other one begins, so a disk that hangs holds only one thread.
-    unfinished: Option<JoinHandle<(Checked, Lacks)>>,
+    unfinished: Option<BlockingTask<(Checked, Lacks)>>,
 }
 
 impl MachineProbe {
@@ -32,11 +32,11 @@ impl MachineProbe {
         Self { runner, working_dir, findings, unfinished: None }
     }
 
-    fn begin(&self, needs: Arc<Needs>) -> JoinHandle<(Checked, Lacks)> {
+    fn begin(&self, needs: Arc<Needs>) -> BlockingTask<(Checked, Lacks)> {
         let runner = self.runner.clone();
         let working_dir = self.working_dir.clone();
         let delegates = self.findings.borrow().delegates;
-        tokio::task::spawn_blocking(move || check_tasks(&runner, &working_dir, &needs, delegates))
+        runtime::spawn_blocking(move || check_tasks(&runner, &working_dir, &needs, delegates))
     }
 
     /// Logs what has changed, and keeps the reasons for `quorate status`.

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::consul_query::KvQuery;
 use quorate_core::definition::spec::Executor;
 use quorate_core::definition::{Query, TaskSpec};
@@ -31,7 +32,7 @@ impl Needs {
 
     /// The names of the tasks that meet a condition.
     pub(super) fn names(&self, condition: impl Fn(&TaskNeeds) -> bool) -> BTreeSet<TaskName> {
-        self.tasks.iter().filter(|task| condition(task)).map(|task| task.spec.name.clone()).collect()
+        self.tasks.iter().filter(|task| condition(task)).map(|task| task.spec.name.clone()).collect_set()
     }
 }
 
@@ -81,7 +82,7 @@ impl NeedsFinder {
             }
             let tasks: Vec<_> = tasks.into_iter().map(|(unsupplied, spec)| self.of(spec, unsupplied)).collect();
             let new =
-                Needs { dependencies: tasks.iter().flat_map(|task| &task.dependencies).copied().collect(), tasks };
+                Needs { dependencies: tasks.iter().flat_map(|task| &task.dependencies).copied().collect_set(), tasks };
             found.send_modify(|findings| {
                 findings.knows_tasks = true;
                 findings.all.retain(|dependency, _| new.has(*dependency));
@@ -100,7 +101,7 @@ impl NeedsFinder {
     fn of(&self, spec: TaskSpec, unsupplied: Option<String>) -> TaskNeeds {
         let mut needs = TaskNeeds {
             runs_here: self.executor.as_ref().is_none_or(|own| spec.run.run_on.allows(&self.runner.me, &own.labels)),
-            queries: BTreeSet::from_iter(spec.queries()),
+            queries: spec.queries().into_iter().collect_set(),
             keys: BTreeSet::new(),
             secrets: BTreeSet::new(),
             dependencies: [Dependency::WorkingDir].into(),

@@ -7,6 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
+use quorate_base::runtime;
 use quorate_core::coordinator::NewQueries;
 use quorate_core::definition::Query;
 use quorate_core::task::TaskName;
@@ -78,5 +79,5 @@ impl EarlierStates {
 /// Whether Terraform has had a backend or a state in this directory.
 async fn in_directory(dir: &Path) -> bool {
     let dir = dir.to_owned();
-    !matches!(tokio::task::spawn_blocking(move || last_backend::recorded(&dir)).await, Ok(Ok(None)))
+    !matches!(runtime::spawn_blocking(move || last_backend::recorded(&dir)).await, Ok(Ok(None)))
 }

@@ -6,6 +6,7 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt 
 use std::path::{Path, PathBuf};
 
 use quorate_base::text_file;
+use quorate_cluster::collections::Sort as _;
 
 /// The folder that stays with the operator. Every other folder belongs to a machine.
 pub(super) const ADMIN: &str = "admin";
@@ -63,7 +64,7 @@ impl Directory {
                 ids.push(entry.file_name().to_string_lossy().into_owned());
             }
         }
-        ids.sort();
+        ids.order();
         Ok(ids)
     }
 

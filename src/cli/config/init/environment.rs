@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use quorate_cluster::collections::Sort as _;
 use quorate_core::state::quoted;
 
 const ADDRESS: &str = "export QUORATE_HTTP_ADDR=";
@@ -28,7 +29,7 @@ pub(super) fn update(text: &str, agents: &[String], founders: &[String]) -> Stri
     let is_gone = |url: &str| former.iter().any(|it| it == url) && agents.iter().all(|it| it != url);
     // Agents keep their place, so that a call without news changes nothing.
     let mut ordered = agents.to_vec();
-    ordered.sort_by_key(|url| former.iter().position(|it| it == url).unwrap_or(usize::MAX));
+    ordered.order_by_key(|url| former.iter().position(|it| it == url).unwrap_or(usize::MAX));
     let all = format!("{ALL_ADDRESSES}{}", list(&ordered));
     let updated = |line: &str| {
         if line.starts_with(ALL_ADDRESSES) {

@@ -10,6 +10,7 @@ use quorate_api::bodies::{
     BatchBody, ChangeOutcome, ClusterTaskBody, ClusterTasksBody, DeployRequest, States, TaskDirectoryBody,
 };
 use quorate_api::endpoints::{GET_CLUSTER_TASKS, GET_STATES};
+use quorate_cluster::collections::Sort as _;
 use quorate_config::task_directory;
 use quorate_core::rollout::chain::{ChainError, Chains};
 use quorate_core::task::TaskName;
@@ -78,7 +79,7 @@ fn read_tasks(dir: &Path, client: &Client) -> Result<Vec<SentTask>, Failure> {
         chains.check_known(spec).map_err(invalid)?;
     }
     let mut sorted: Vec<_> = files.iter().collect();
-    sorted.sort_by_cached_key(|file| chains.rank(&file.spec));
+    sorted.order_by_key(|file| chains.rank(&file.spec));
     sorted.into_iter().map(|file| SentTask::pack(file, &files)).collect()
 }
 

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use quorate_api::bodies::TaskDirectoryBody;
+use quorate_cluster::collections::Collect as _;
 
 use crate::cli::output::print_stderr;
 
@@ -16,7 +17,7 @@ const UNREADABLE: &str = "==> Warning: `git` cannot read this checkout, so renam
 pub(super) fn commit(dir: &Path, paths: &BTreeSet<PathBuf>) -> Option<String> {
     let found = git(dir, &["rev-parse", "--show-toplevel", "--verify", "--quiet", "HEAD"], "")?;
     let (top, commit) = found.trim_end().rsplit_once('\n')?;
-    let paths: BTreeSet<PathBuf> = paths.iter().filter_map(|path| path.canonicalize().ok()).collect();
+    let paths: BTreeSet<PathBuf> = paths.iter().filter_map(|path| path.canonicalize().ok()).collect_set();
     let status = git(dir, &["status", "--porcelain", "-z", "--no-renames", "--untracked-files=all"], "")?;
     // Each entry has two letters and a blank before its path.
     let mut changed = status.split('\0').filter_map(|entry| entry.get(3..)).map(|path| Path::new(top).join(path));

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use quorate_api::bodies::{DeployRequest, SentModule, TaskObject};
+use quorate_cluster::collections::Collect as _;
 use quorate_config::TaskFile;
 use quorate_core::definition::TaskSpec;
 use quorate_core::roster::module_directory;
@@ -34,7 +35,7 @@ impl SentTask {
     /// the module, because they may have secrets.
     pub(super) fn pack(task: &TaskFile, all: &[TaskFile]) -> Result<Self, Failure> {
         let mut object = task.object.clone();
-        let mut paths: BTreeSet<PathBuf> = own_files(task).collect();
+        let mut paths: BTreeSet<PathBuf> = own_files(task).collect_set();
         let mut sent = Self { spec: task.spec.clone(), request: DeployRequest::default(), files: Vec::new() };
         if let Some((source, directory)) = task.spec.module().zip(module_directory(&task.spec)) {
             let private: Vec<PathBuf> = all.iter().flat_map(own_files).collect();

@@ -16,6 +16,7 @@ use quorate_proto::{BlobHash, BootNonce, Epoch, Instance, MemberId, Stamp};
 
 use super::window::{Rounds, Window, holder_length, millis};
 use crate::Now;
+use crate::collections::Collect as _;
 use crate::leadership::node::Node;
 use crate::leadership::quorum::Quorum;
 use crate::leadership::registers::Registers;
@@ -332,7 +333,7 @@ impl Claiming {
                 && (a.voters <= newest || !node.keeps(Rule::HighestVoterSet))
                 && quorum.contains(id, a.instance)
         };
-        let merged: BTreeSet<MemberId> = self.answers.iter().filter(counts).map(|(id, _)| id.clone()).collect();
+        let merged: BTreeSet<MemberId> = self.answers.iter().filter(counts).map(|(id, _)| id.clone()).collect_set();
         if !quorum.is_met_by(&merged) {
             return None;
         }

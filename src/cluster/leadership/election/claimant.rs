@@ -30,6 +30,7 @@ use super::pre_claim::PreClaiming;
 use super::window::surely_over;
 use super::{Election, Role};
 use crate::Now;
+use crate::collections::Collect as _;
 use crate::leadership::leading::Leading;
 use crate::leadership::node::{AfterPersist, Node};
 use crate::leadership::{Rule, restore, version};
@@ -272,7 +273,7 @@ impl Election {
         self.succession.is_removed |= reason == RefuseReason::NotAVoter;
         let refused = refusals.clone();
         let others: BTreeSet<MemberId> =
-            quorum.voters().iter().filter(|v| !refused.contains_key(&v.id)).map(|v| v.id.clone()).collect();
+            quorum.voters().iter().filter(|v| !refused.contains_key(&v.id)).map(|v| v.id.clone()).collect_set();
         let overtaken = promised > epoch;
         if overtaken || !quorum.is_met_by(&others) {
             let wait = refused.values().min().copied().unwrap_or_default();

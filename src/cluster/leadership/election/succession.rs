@@ -10,6 +10,7 @@ use rand::RngExt;
 use rand::rngs::StdRng;
 
 use crate::Now;
+use crate::collections::Sort as _;
 use crate::leadership::node::Node;
 use crate::leadership::node::peer::is_here;
 use crate::leadership::registers::UNABLE_PREFIX;
@@ -303,7 +304,7 @@ fn candidates_but(node: &Node, excluded: impl Fn(&MemberId) -> bool) -> Vec<&Mem
     };
     let mut ids = node.voter_ids();
     ids.retain(|id| may(id));
-    ids.sort_by_cached_key(|id| (node.assessment.isolated.contains(*id), is_unable(node, id), *id));
+    ids.order_by_key(|id| (node.assessment.isolated.contains(*id), is_unable(node, id), *id));
     ids
 }
 

@@ -10,6 +10,7 @@ use super::followers::Follower;
 use super::followers::Followers;
 use crate::Now;
 use crate::clock::earliest;
+use crate::collections::{Collect as _, Sort as _};
 use crate::leadership::Rule;
 use crate::leadership::election::window::{Rounds, Window, holder_length};
 use crate::leadership::node::Node;
@@ -80,13 +81,13 @@ impl Renewals {
             // Voters may grant shorter leases than this agent would: R = D / 4 counts from the granted length.
             self.next_round = now.mono + node.timing.renew.min(length / 4);
             // Only voters are asked again. The answer of a learner does not extend the lease.
-            self.unanswered = followers.quorum.ids().filter(|id| **id != node.me.id).cloned().collect();
+            self.unanswered = followers.quorum.ids().filter(|id| **id != node.me.id).cloned().collect_set();
         } else {
             receivers.retain(|(id, _)| self.unanswered.contains(id));
         }
         self.next_retry = now.mono + node.timing.retry;
         // The lease depends only on the voters, so they do not wait behind the learners.
-        receivers.sort_by_key(|(id, _)| !self.unanswered.contains(id));
+        receivers.order_by_key(|(id, _)| !self.unanswered.contains(id));
         // This agent is a grantor as well, and extends its own grant with each round.
         node.acceptor.extend(node.timing.grant, now.mono);
         for (_, addr) in receivers {

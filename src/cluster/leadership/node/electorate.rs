@@ -10,6 +10,7 @@ use quorate_proto::{Instance, MemberId};
 use super::Node;
 use super::peer::is_here;
 use crate::Now;
+use crate::collections::Collect as _;
 use crate::leadership::Rule;
 use crate::leadership::quorum::Quorum;
 use crate::member::MemberState;
@@ -67,8 +68,12 @@ impl Node {
     }
 
     fn alive_as_voters(&self) -> Voters {
-        let mut all: BTreeMap<&MemberId, Instance> =
-            self.peers.iter().filter(|(_, peer)| is_here(peer.state)).map(|(id, peer)| (id, peer.instance)).collect();
+        let mut all: BTreeMap<&MemberId, Instance> = self
+            .peers
+            .iter()
+            .filter(|(_, peer)| is_here(peer.state))
+            .map(|(id, peer)| (id, peer.instance))
+            .collect_map();
         all.insert(&self.me.id, self.me.instance);
         Voters(all.into_iter().map(|(id, instance)| Voter { id: id.clone(), instance }).collect())
     }

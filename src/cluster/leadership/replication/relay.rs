@@ -16,6 +16,7 @@ use quorate_proto::identity::AgentRole;
 use quorate_proto::message::{Body, Share};
 use quorate_proto::{Epoch, MemberId, Seq, Stamp};
 
+use crate::collections::{Collect as _, Sort as _};
 use crate::leadership::node::Node;
 use crate::leadership::voters::selection;
 use crate::leadership::{Peer, version};
@@ -43,7 +44,7 @@ fn learners(node: &Node) -> impl Iterator<Item = (&MemberId, &Peer)> {
 pub(crate) fn ranked_learners(node: &Node) -> Vec<(&MemberId, &Peer)> {
     let lowest: Vec<_> = selection::below_all_voters(node).take(node.rules.near_learners() / 2).collect();
     let mut learners: Vec<_> = learners(node).collect();
-    learners.sort_by_cached_key(|(id, peer)| {
+    learners.order_by_key(|(id, peer)| {
         (
             peer.state != MemberState::Alive,
             version::is_too_old(node, id),
@@ -74,7 +75,7 @@ pub(crate) fn appoint(
     let Some((near, distant)) = learners.split_at_checked(near_max) else { return BTreeSet::new() };
     let relays = near.iter().filter(|(id, peer)| is_current(id, peer)).take(RELAYS_MAX.min(distant.len()));
     let relays: Vec<_> = relays.map(|(_, peer)| peer.addr).collect();
-    let distant = distant.iter().filter(|_| !relays.is_empty()).map(|(id, _)| (*id).clone()).collect();
+    let distant = distant.iter().filter(|_| !relays.is_empty()).map(|(id, _)| (*id).clone()).collect_set();
     let of = u8::try_from(relays.len()).unwrap_or(u8::MAX);
     for (index, addr) in (0..).zip(relays) {
         node.send(addr, Body::Relay { epoch, share: Share { index, of } });

@@ -9,6 +9,7 @@ use quorate_proto::{BootNonce, Epoch, MemberId, Seq, Stamp};
 
 use super::recovery_parts;
 use crate::Now;
+use crate::collections::Collect as _;
 use crate::leadership::node::Node;
 use crate::leadership::quorum::Quorum;
 use crate::leadership::registers;
@@ -101,7 +102,7 @@ impl Writes {
             return;
         }
         let audience = audience(node);
-        let in_flight: BTreeSet<Seq> = self.in_flight().map(|(seq, _)| *seq).collect();
+        let in_flight: BTreeSet<Seq> = self.in_flight().map(|(seq, _)| *seq).collect_set();
         // A batch waits in the same queues as those before it.
         let mut bytes = 0;
         for (seq, pending) in self.pending.iter_mut().filter(|(seq, _)| in_flight.contains(seq)) {

@@ -13,6 +13,7 @@ use quorate_proto::message::{Body, Process, Proposal, VOTERS_KEY, Value, Voter, 
 use quorate_proto::{ClusterId, Epoch, Instance, MemberId, Seq, Stamp};
 
 use crate::Now;
+use crate::collections::Collect as _;
 use crate::durable::{Change, Durable, Founding};
 use crate::leadership::election::succession::Succession;
 use crate::leadership::node::{AfterPersist, Node};
@@ -145,7 +146,7 @@ impl FoundingMachine {
             only_joins: !settings.contacts.is_empty() && !settings.founds_paused,
             record: durable.founding.clone(),
             accepted: Acceptances {
-                by: accepted.then(|| durable.id.clone()).into_iter().collect(),
+                by: accepted.then(|| durable.id.clone()).into_iter().collect_set(),
                 is_durable: accepted,
                 at: None,
             },
@@ -227,7 +228,7 @@ impl FoundingMachine {
 
     fn targets(&self, node: &Node) -> BTreeSet<SocketAddr> {
         let seeds = self.seeds.addresses.values().flatten().copied();
-        node.reachable().into_iter().chain(seeds).filter(|addr| !self.is_own(*addr)).collect()
+        node.reachable().into_iter().chain(seeds).filter(|addr| !self.is_own(*addr)).collect_set()
     }
 
     fn found_body(&self) -> Body {

@@ -11,6 +11,7 @@ use quorate_proto::{MemberId, Seq};
 use super::VoterChanges;
 use super::swap::{self, Swap};
 use crate::Now;
+use crate::collections::{Collect as _, Sort as _};
 use crate::leadership::election::succession::Succession;
 use crate::leadership::leading::followers::Followers;
 use crate::leadership::node::Node;
@@ -33,7 +34,7 @@ impl Step {
             Self::Add(incoming) | Self::BeginSwap(Swap { incoming, .. }) => voters.push(incoming.clone()),
             Self::Remove(id) => voters.retain(|voter| voter.id != *id),
         }
-        voters.sort();
+        voters.order();
         Voters(voters)
     }
 }
@@ -76,7 +77,7 @@ impl Selection<'_> {
         // R19: a majority of the new set has every register too, and the new voter has promised this epoch (it answers
         // renewals and has applied everything that is committed).
         let ready = new.0.iter().filter(|v| v.id == self.node.me.id || self.is_ready(v, now));
-        let ready: BTreeSet<MemberId> = ready.map(|v| v.id.clone()).collect();
+        let ready: BTreeSet<MemberId> = ready.map(|v| v.id.clone()).collect_set();
         (!self.node.keeps(Rule::StateFirst) || self.node.majority(&new).is_met_by(&ready)).then_some(step)
     }
 
@@ -88,7 +89,7 @@ impl Selection<'_> {
         let is_incomplete =
             if self.node.is_tiebreaker_in_use() { rest.0.len() < 2 } else { rest.0.len().is_multiple_of(2) };
         let mut learners: Vec<Voter> = self.learners(&rest).map(|(it, _)| it).filter(|it| it != going).collect();
-        learners.sort_by_key(|learner| !self.is_ready(learner, now));
+        learners.order_by_key(|learner| !self.is_ready(learner, now));
         witness::next_voter(self.node, &rest, learners, None, rest.0.len() + 1).filter(|_| is_incomplete)
     }
 
@@ -100,7 +101,7 @@ impl Selection<'_> {
         ready.retain(|learner| witness::may_ever_lead(self.node, &learner.id));
         let Some(other) = old.0.iter().find(|v| v.id != self.node.me.id) else {
             let mut pair = vec![me.clone(), ready.first()?.clone()];
-            pair.sort();
+            pair.order();
             return Some(Voters(pair));
         };
         let replaced = self.is_replaced(other, now);

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_cluster::collections::Collect as _;
 use quorate_proto::MemberId;
 use serde::{Deserialize, Serialize};
 
@@ -66,7 +67,7 @@ pub struct AbilityReport {
 impl AbilityReport {
     /// The tasks whose runs another member should execute.
     pub(in crate::coordinator) fn tasks_to_avoid(&self) -> BTreeSet<TaskName> {
-        self.blocked.iter().flat_map(|blocked| blocked.as_executor.union(&blocked.unprepared)).cloned().collect()
+        self.blocked.iter().flat_map(|blocked| blocked.as_executor.union(&blocked.unprepared)).cloned().collect_set()
     }
 }
 
@@ -92,9 +93,9 @@ pub(super) fn shortfalls<'a>(
     let is_prepared_somewhere =
         |task: &&TaskName| lists.iter().any(|it| it.has_tried_all && !it.unprepared.contains(*task));
     let unprepared: BTreeSet<&TaskName> =
-        lists.iter().flat_map(|it| &it.unprepared).filter(is_prepared_somewhere).collect();
+        lists.iter().flat_map(|it| &it.unprepared).filter(is_prepared_somewhere).collect_set();
     let count = |id: &MemberId, blocked: &BlockedTasks| {
-        let mut tasks: BTreeSet<&TaskName> = blocked.as_leader.iter().collect();
+        let mut tasks: BTreeSet<&TaskName> = blocked.as_leader.iter().collect_set();
         if executors == Executors::Leader {
             tasks.extend(&blocked.as_executor);
             // A follower that has not tried is no better than one that has failed.
@@ -107,5 +108,5 @@ pub(super) fn shortfalls<'a>(
         tasks: if compares_tasks { report.blocked.as_ref().map_or(0, |blocked| count(id, blocked)) } else { 0 },
         fails_check: report.ability == Ability::Unable,
     };
-    known.iter().map(|(id, report)| (*id, shortfall(id, report))).collect()
+    known.iter().map(|(id, report)| (*id, shortfall(id, report))).collect_map()
 }

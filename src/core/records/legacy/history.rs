@@ -11,9 +11,10 @@
 mod resources;
 mod run_details;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 
 use chrono::{DateTime, Local, TimeZone};
+use quorate_cluster::collections::Collect as _;
 use quorate_proto::MemberId;
 use quorate_proto::bincode_derive::{Decode, Encode};
 use quorate_proto::message::Entry;
@@ -285,9 +286,9 @@ pub(in crate::records) fn read(task: &str, newest: &[u8], values: &Values) -> Op
         let Some(block) = block(number).get(values, task).filter(|block| block.number == number) else { break };
         events.extend(block.events);
     }
-    let known_ids: BTreeSet<RunId> = events.iter().map(|event| event.id).collect();
+    let known_ids: BTreeSet<RunId> = events.iter().map(|event| event.id).collect_set();
     events.extend(old.into_iter().filter(|event| !known_ids.contains(&event.id)));
-    let outcomes: BTreeMap<_, _> = OUTCOMES.get(values, task).unwrap_or_default().0.into_iter().collect();
+    let outcomes = OUTCOMES.get(values, task).unwrap_or_default().0.into_iter().collect_map();
     let whole = |event: LegacyEvent| LegacyEvent {
         outcome: outcomes.get(&event.id).copied().unwrap_or(event.outcome),
         ..event
@@ -335,6 +336,8 @@ pub(in crate::records) fn decode_terraform_runs(bytes: &[u8]) -> Option<Terrafor
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use std::sync::Arc;
 
     use quorate_proto::codec;

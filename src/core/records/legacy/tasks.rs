@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use quorate_cluster::collections::Collect as _;
 use quorate_proto::message::Entry;
 use serde::{Deserialize, Serialize};
 
@@ -81,7 +82,7 @@ impl PartialTask {
         let task = |(name, record): (&TaskName, _)| {
             (name.clone(), Self { module: modules.remove(name), watched: watched.remove(name), ..Self::new(record) })
         };
-        records.iter().map(task).collect()
+        records.iter().map(task).collect_map()
     }
 
     /// The same task for an agent that runs its own files.

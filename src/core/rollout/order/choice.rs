@@ -11,6 +11,8 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_cluster::collections::Collect as _;
+
 use super::{AnswersByQuery, Link};
 use crate::definition::{Data, Instance, Query, QueryAnswer};
 use crate::ids::TaskName;
@@ -130,7 +132,8 @@ impl<'a> Chooser<'a> {
         let waiting = self.waiting(link, &present, &kept, &mut choice);
         choice.waiting = self.first_times(&waiting, before.map(|it| &it.waiting));
         if waiting.is_empty() && kept.is_empty() {
-            choice.answers = present.iter().map(|(query, _)| (query.clone(), self.answers[query].clone())).collect();
+            choice.answers =
+                present.iter().map(|(query, _)| (query.clone(), self.answers[query].clone())).collect_map();
             choice.instances = ids(&present);
             choice.listed = present;
             return Some(choice);
@@ -168,7 +171,7 @@ impl<'a> Chooser<'a> {
         if new.is_empty() && kept.is_empty() {
             return waiting;
         }
-        let kept_ids: BTreeSet<&String> = kept.values().map(|it| &it.instance.id).collect();
+        let kept_ids: BTreeSet<&String> = kept.values().map(|it| &it.instance.id).collect_set();
         for entry in entries(present) {
             // An instance that has moved has its old key, so its new address must wait until the old one is gone.
             if kept_ids.contains(&entry.instance.id) && kept.contains_key(&entry.instance.key()) {
@@ -190,7 +193,7 @@ impl<'a> Chooser<'a> {
         before: Option<&BTreeMap<InstanceId, Duration>>,
     ) -> BTreeMap<InstanceId, Duration> {
         let since = |id| before.and_then(|it| it.get(&id).copied()).unwrap_or(self.now);
-        entries.iter().map(|it| (it.id, since(it.id))).collect()
+        entries.iter().map(|it| (it.id, since(it.id))).collect_map()
     }
 
     /// Those of the leaving instances that a later task must remove first.
@@ -316,7 +319,7 @@ impl<'a> Chooser<'a> {
             let link = self.links.get(name)?;
             let own = link.place.queries.iter().filter(|query| !of.place.queries.contains(query));
             let sees = own.filter_map(|query| self.present.get(query)).flat_map(Instances::iter).map(|(id, _)| id);
-            Some(Other { name, link, sees: sees.collect() })
+            Some(Other { name, link, sees: sees.collect_set() })
         };
         names.iter().filter_map(other).collect()
     }
@@ -333,10 +336,10 @@ fn leaving<'a>(link: &'a Link, present: &Listed) -> Vec<ListedInstance<'a>> {
 
 /// Those of the leaving instances that the source lists with another address or port.
 fn moved(leaving: &[ListedInstance<'_>], present: &Listed) -> BTreeSet<InstanceId> {
-    let ids: BTreeSet<&String> = leaving.iter().map(|it| &it.instance.id).collect();
+    let ids: BTreeSet<&String> = leaving.iter().map(|it| &it.instance.id).collect_set();
     let similar = entries(present).filter(|it| ids.contains(&it.instance.id));
-    let keys: BTreeSet<String> = similar.map(|it| it.instance.key()).collect();
-    leaving.iter().filter(|it| keys.contains(&it.instance.key())).map(|it| it.id).collect()
+    let keys: BTreeSet<String> = similar.map(|it| it.instance.key()).collect_set();
+    leaving.iter().filter(|it| keys.contains(&it.instance.key())).map(|it| it.id).collect_set()
 }
 
 /// Keeps the instances that are gone if their service would have none while its successors wait, or if the task would have
@@ -348,7 +351,7 @@ fn keep_the_last<'a>(
     waiting: &[ListedInstance<'_>],
     kept: &mut Kept<'a>,
 ) {
-    let mut emptied: BTreeSet<&String> = waiting.iter().map(|it| &it.instance.name).collect();
+    let mut emptied: BTreeSet<&String> = waiting.iter().map(|it| &it.instance.name).collect_set();
     let mut staying = BTreeSet::new();
     for entry in chosen.iter().chain(kept.values()) {
         // A filter can list instances that take no traffic.

@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use quorate_cluster::collections::Collect as _;
+
 use crate::definition::{Query, TaskSpec};
 use crate::ids::TaskName;
 use crate::rollout::chain::Chains;
@@ -45,7 +47,7 @@ impl ChainPosition {
 
 /// The places of the tasks that name another, are named, or store their outputs.
 pub(super) fn places(tasks: &[&TaskSpec]) -> BTreeMap<TaskName, ChainPosition> {
-    let named: BTreeSet<&TaskName> = tasks.iter().flat_map(|task| task.depends_on()).collect();
+    let named: BTreeSet<&TaskName> = tasks.iter().flat_map(|task| task.depends_on()).collect_set();
     let is_linked =
         |task: &&TaskSpec| task.run.rollout.outputs || task.depends_on().next().is_some() || named.contains(&task.name);
     let linked = || tasks.iter().copied().filter(is_linked);
@@ -54,7 +56,7 @@ pub(super) fn places(tasks: &[&TaskSpec]) -> BTreeMap<TaskName, ChainPosition> {
     for task in linked() {
         let place = ChainPosition {
             after: task.run.rollout.after.clone(),
-            ancestors: chains.earlier(task).map(|earlier| earlier.name.clone()).collect(),
+            ancestors: chains.earlier(task).map(|earlier| earlier.name.clone()).collect_set(),
             queries: task.queries().into_iter().filter(Query::lists_instances).collect(),
             exports: task.run.rollout.outputs,
             min_instances: task.guards.min_instances.map_or(0, |min| usize::try_from(min).unwrap_or(usize::MAX)),

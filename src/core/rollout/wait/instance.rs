@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::net::IpAddr;
 
+use quorate_cluster::collections::Collect as _;
+
 use super::{Facts, WaitError};
 use crate::access::{Role, ScopedRoles};
 use crate::definition::{Instance, Query};
@@ -108,7 +110,7 @@ impl InstanceName {
         if is_address && let Some(task) = tasks.iter().find(is_hidden) {
             return Err(WaitError::AddressHidden(task.spec.name.clone()));
         }
-        let services = found.iter().map(|it| it.name.clone()).collect();
+        let services = found.iter().map(|it| it.name.clone()).collect_set();
         Ok(Identified { services, is_host: (is_address || self.pod_instances.is_some()) && self.port.is_none() })
     }
 
@@ -124,7 +126,7 @@ impl InstanceName {
         for task in tasks {
             let applied = if counts_applied { task.applied.as_slice() } else { &[] };
             let named = applied.iter().chain(&task.listed).filter(|it| self.is_id_of(it) && !self.is_address_of(it));
-            let own: BTreeMap<_, _> = named.map(|it| ((it.key(), &it.name), (&it.address, it.port))).collect();
+            let own = named.map(|it| ((it.key(), &it.name), (&it.address, it.port))).collect_map();
             is_twice_in_a_task |= own.len() > 1;
             found.extend(own);
         }
@@ -205,7 +207,7 @@ impl Departures {
         let is_same = |(old, new): &(&Instance, &Instance)| place(old) == place(new);
         let head = before.iter().zip(after).take_while(is_same).count();
         let tail = before[head..].iter().rev().zip(after[head..].iter().rev()).take_while(is_same).count();
-        let staying: BTreeSet<_> = after[head..after.len() - tail].iter().map(place).collect();
+        let staying = after[head..after.len() - tail].iter().map(place).collect_set();
         for instance in before[head..before.len() - tail].iter().filter(|it| !staying.contains(&place(it))) {
             self.0.truncate(DEPARTURES_MAX - 1);
             self.0.push_front((query.clone(), instance.clone()));

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use quorate_cluster::collections::Collect as _;
+
 use super::instance::workloads;
 use super::mistake::close_match;
 use super::{Goal, Hint, InstanceName, Mistake, Question, WaitError, Waits};
@@ -20,7 +22,7 @@ pub struct Candidates<'a> {
 
 impl Candidates<'_> {
     fn sources(&self) -> BTreeSet<SourceId> {
-        self.queries.iter().map(|query| query.source()).collect()
+        self.queries.iter().map(|query| query.source()).collect_set()
     }
 }
 
@@ -31,14 +33,16 @@ impl Waits {
             return name.clone();
         }
         let sources = candidates.sources();
-        name.as_workload(sources.iter().flat_map(|source| self.pods.instances_of(name.workload(), source)).collect())
+        name.as_workload(
+            sources.iter().flat_map(|source| self.pods.instances_of(name.workload(), source)).collect_set(),
+        )
     }
 
     /// Whether one of a task's instances came from a pod that this leader never saw. Any unknown name could be that pod.
     pub fn has_unnamed_pod(&self, task: &Candidates<'_>) -> bool {
         task.queries.iter().any(|query| {
             let Some(endpoints) = self.pods.endpoints(&query.source()) else { return false };
-            let named: BTreeSet<&String> = endpoints.map(|it| &it.instance).collect();
+            let named: BTreeSet<&String> = endpoints.map(|it| &it.instance).collect_set();
             task.instances.iter().any(|it| query.may_list(&it.name) && !named.contains(&it.id))
         })
     }
@@ -73,7 +77,7 @@ impl Waits {
 
     fn close_match(&self, text: &str, candidates: &Candidates<'_>) -> Option<String> {
         let instances = || self.current_and_departed(candidates);
-        let ids: BTreeSet<&str> = instances().map(|it| it.id.as_str()).collect();
+        let ids: BTreeSet<&str> = instances().map(|it| it.id.as_str()).collect_set();
         let sources = candidates.sources();
         let endpoints = sources.iter().filter_map(|source| self.pods.endpoints(source)).flatten();
         // An inventory also has pods of services that the caller's tasks do not watch.

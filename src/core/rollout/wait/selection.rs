@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use quorate_cluster::collections::Sort as _;
+
 use super::{Question, WaitError};
 use crate::access::{Role, matches};
 use crate::definition::TaskSpec;
@@ -16,7 +18,7 @@ pub fn select<'a>(question: &Question, all: &[&'a TaskSpec]) -> Result<Vec<&'a T
     let Question { patterns, roles, goal, .. } = question;
     let chains = Chains::new(all.iter().copied());
     let mut tasks: Vec<&TaskSpec> = all.iter().copied().filter(|it| roles.allow_task(Role::Read, &it.name)).collect();
-    tasks.sort_by_cached_key(|task| chains.rank(task));
+    tasks.order_by_key(|task| chains.rank(task));
     if let Some(unused) = patterns.iter().find(|pattern| !tasks.iter().any(|task| matches(pattern, &task.name))) {
         return Err(WaitError::NoMatch(unused.clone()));
     }

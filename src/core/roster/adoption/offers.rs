@@ -11,6 +11,7 @@ mod variants;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_cluster::collections::Collect as _;
 use serde::{Deserialize, Serialize};
 
 use super::edits::CountedCode;
@@ -241,7 +242,7 @@ impl Offers {
     /// Adds parts that a run has discovered, such as a nested module, to the files that last counted.
     pub(in crate::roster) fn add_parts(&mut self, parts: BTreeMap<String, Digest>) {
         let before = self.counted.clone();
-        self.counted.parts = parts.into_iter().chain(before.parts.clone()).collect();
+        self.counted.parts = parts.into_iter().chain(before.parts.clone()).collect_map();
         for files in self.differing.values_mut().chain([&mut self.agreed]).filter(|files| **files == before) {
             files.clone_from(&self.counted);
         }

@@ -1,5 +1,7 @@
 //! Explains a task to people: its report, what it waits for, and which command would help. Nothing here changes it.
 
+use quorate_cluster::collections::Sort as _;
+
 use super::{BufferState, Run, RunPhase, Slot};
 use crate::definition::retry_later;
 use crate::definition::spec::Work;
@@ -68,7 +70,7 @@ impl Slot {
     pub(in crate::task) fn shown_obstacles(&self) -> Vec<Obstacle> {
         let found = self.obstacles.iter().filter(|it| !self.waives(it.kind)).cloned();
         let mut all: Vec<Obstacle> = found.chain(self.progress()).chain(self.why_no_run_is_due()).collect();
-        all.sort_by_key(|obstacle| obstacle.kind);
+        all.order_by_key(|obstacle| obstacle.kind);
         all
     }
 

@@ -1,5 +1,7 @@
 //! What people ask of a task: to run it, to try it, or to cancel its run.
 
+use quorate_cluster::collections::Collect as _;
+
 use super::{TaskError, ending};
 use crate::definition::fingerprint::digest;
 use crate::definition::{Fingerprint, TaskSpec};
@@ -117,7 +119,7 @@ impl RequestHandler<'_> {
         let names = passes.iter().map(|kind| kind.name().to_owned());
         match &mut slot.history.sync_mut().forced {
             Some((forced, known)) if *forced == ticket => known.extend(names),
-            forced => *forced = Some((ticket, names.collect())),
+            forced => *forced = Some((ticket, names.collect_set())),
         }
         // The trigger of a take-over can be days old by now, and is not why the task runs.
         if let Some(pending) = &mut slot.pending

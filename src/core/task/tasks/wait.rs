@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use quorate_cluster::collections::Collect as _;
+
 use crate::access::{Role, ScopedRoles};
 use crate::definition::{Instance, PodEndpoints, Presence, Query, SourceId};
 use crate::rollout::wait::{self, Candidates, Facts, InstanceLocation, InstanceName, Question, WaitError, WaitStatus};
@@ -70,7 +72,7 @@ impl WaitHandler<'_> {
 
     /// The instances that these tasks may have, and those that their sources list.
     fn candidates<'a>(&'a self, slots: &[&'a Slot]) -> Candidates<'a> {
-        let queries: BTreeSet<&Query> = slots.iter().flat_map(|slot| slot.definition.queries.iter()).collect();
+        let queries: BTreeSet<&Query> = slots.iter().flat_map(|slot| slot.definition.queries.iter()).collect_set();
         let answers = queries.iter().filter_map(|query| self.sources.newest(query));
         let mut instances: Vec<_> = answers.flat_map(|answer| answer.data.instances()).collect();
         for slot in slots {
@@ -138,5 +140,5 @@ fn essence(instance: &Instance) -> Essence<'_> {
 }
 
 fn sorted<'a>(instances: impl Iterator<Item = &'a Instance>) -> BTreeSet<Essence<'a>> {
-    instances.map(essence).collect()
+    instances.map(essence).collect_set()
 }

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::consul_query::KvQuery;
 use reqwest::{Method, RequestBuilder, StatusCode};
 use serde::Deserialize;
@@ -77,7 +78,7 @@ async fn listed(client: &Client, scope: &Scope) -> Result<BTreeSet<Right>, Consu
     let services: BTreeMap<String, serde_json::Value> =
         read(client, client.get(&services, None)).await?.unwrap_or_default();
     let nodes: Vec<Node> = read(client, client.get(&nodes, None)).await?.unwrap_or_default();
-    Ok(services.into_keys().map(Right::Service).chain(nodes.into_iter().map(|it| Right::Node(it.node))).collect())
+    Ok(services.into_keys().map(Right::Service).chain(nodes.into_iter().map(|it| Right::Node(it.node))).collect_set())
 }
 
 /// All rules of the token and its roles. `None`: one of them cannot be read or understood, and it might deny anything.

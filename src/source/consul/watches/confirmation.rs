@@ -6,9 +6,9 @@
 //!   it shrinks, it waits a moment for its other services, because a lost node changes them all at once.
 //! - A stream can keep the rights with which it began, and so lack what a server shows. A server must confirm its losses.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
+use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::Data;
 use quorate_core::definition::consul_query::ConsulQuery;
 
@@ -130,7 +130,7 @@ impl Watches {
         let has_waited = self.slots.get(endpoint).is_some_and(|slot| slot.request.has_waited);
         match (self.content(endpoint), &reply.content) {
             (Some(Content::Service(old)), Some(Content::Service(new))) if reply.is_streamed && has_waited => {
-                let present: BTreeSet<_> = new.iter().map(|it| (&it.node, &it.id)).collect();
+                let present = new.iter().map(|it| (&it.node, &it.id)).collect_set();
                 old.iter().any(|it| !present.contains(&(&it.node, &it.id)))
             }
             _ => false,

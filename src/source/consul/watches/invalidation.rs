@@ -11,6 +11,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use quorate_cluster::collections::Collect as _;
+
 use super::{INTERVAL_MIN, Watches};
 use crate::consul::answer::{Content, differing};
 use crate::consul::error::ConsulError;
@@ -136,7 +138,7 @@ impl Watches {
     fn read_again(&mut self, scope: &Scope, changed: &BTreeSet<String>, suspects: Suspects, now: Duration) {
         let sweep = times(SWEEP_INTERVAL, self.watched(scope));
         // Consul ignores the case of a name in a request, and answers with the name as it was registered.
-        let changed: BTreeSet<String> = changed.iter().map(|name| name.to_lowercase()).collect();
+        let changed: BTreeSet<String> = changed.iter().map(|name| name.to_lowercase()).collect_set();
         for (endpoint, slot) in self.slots.iter_mut().filter(|(_, slot)| slot.kind == Kind::Read) {
             let Endpoint::Service { scope: own, name, .. } = endpoint else { continue };
             let is_urgent = !changed.is_empty() && changed.contains(&name.to_lowercase());

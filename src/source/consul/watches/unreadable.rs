@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::Data;
 use quorate_core::definition::consul_query::ConsulQuery;
 
@@ -54,7 +55,7 @@ impl Watches {
             Endpoint::Service { name, .. } if slot.failures.is_left_out => Some(name.clone()),
             _ => None,
         });
-        names.collect()
+        names.collect_set()
     }
 }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use quorate_cluster::collections::Collect as _;
 use reqwest::Response;
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
@@ -148,7 +149,7 @@ impl Api {
         Ok(Catalog {
             index,
             registrations,
-            allocations: allocations.into_iter().map(|it| (it.id.clone(), it)).collect(),
+            allocations: allocations.into_iter().map(|it| (it.id.clone(), it)).collect_map(),
         })
     }
 

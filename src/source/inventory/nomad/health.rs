@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use quorate_cluster::collections::{Collect as _, Sort as _};
 use quorate_core::definition::Instance;
 
 use super::api::{Allocation, Catalog, Check, ClientStatus, Registration};
@@ -58,7 +59,7 @@ impl Health {
         }
         for (id, all) in by_allocation {
             let mut known = before.remove(id).unwrap_or_default();
-            let registrations: BTreeSet<String> = all.iter().map(|it| it.id.clone()).collect();
+            let registrations: BTreeSet<String> = all.iter().map(|it| it.id.clone()).collect_set();
             if !known.can_answer() || !registrations.is_subset(&known.registrations) {
                 known.since = now;
                 known.asked = None;
@@ -127,7 +128,7 @@ impl Health {
         let is_paused = |known: &Known| self.paused.get(&known.node).is_some_and(|until| now < *until);
         let mut wanted: Vec<_> =
             self.allocations.iter().filter(|(_, it)| it.can_answer() && !is_paused(it) && is_wanted(it)).collect();
-        wanted.sort_by_key(|(_, known)| known.asked);
+        wanted.order_by_key(|(_, known)| known.asked);
         let mut positions = BTreeMap::new();
         let mut nodes = ByNode::new();
         for (id, known) in wanted.into_iter().take(count_max) {
@@ -148,7 +149,7 @@ impl Health {
         let is_unknown = |it: &Registration| allocation(it).is_some_and(|it| it.client_status == ClientStatus::Unknown);
         let is_healthy = |it: &Registration| self.is_healthy(it, allocation(it));
         let served: BTreeSet<&String> =
-            complete.iter().filter(|it| !is_unknown(it) && is_healthy(it)).map(|it| &it.service_name).collect();
+            complete.iter().filter(|it| !is_unknown(it) && is_healthy(it)).map(|it| &it.service_name).collect_set();
         let instances = complete.iter().map(|it| Instance {
             id: it.id.clone(),
             name: it.service_name.clone(),
@@ -186,7 +187,7 @@ impl Health {
 
     fn warning(&self) -> Option<String> {
         let silent = self.allocations.values().filter(|it| it.is_silent && it.status == Some(ClientStatus::Running));
-        let nodes: BTreeSet<&String> = silent.map(|known| &known.node).collect();
+        let nodes: BTreeSet<&String> = silent.map(|known| &known.node).collect_set();
         let first = nodes.first()?;
         let others = if nodes.len() > 1 { format!(" and {} more", nodes.len() - 1) } else { String::new() };
         Some(format!(

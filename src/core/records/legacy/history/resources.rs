@@ -2,9 +2,10 @@
 //!
 //! Counts and addresses have a register each, so that long addresses do not displace the counts of older runs.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
+use quorate_cluster::collections::Collect as _;
 use quorate_proto::bincode_derive::{Decode, Encode};
 use quorate_proto::codec::{self, Wire};
 use quorate_proto::message::Entry;
@@ -85,7 +86,7 @@ fn as_many_as_fit<T: Wire>(newest_first: impl Iterator<Item = T>) -> Vec<T> {
 pub(super) fn add_to_events(task: &str, events: &mut VecDeque<RunEvent>, values: &Values) {
     let counted = RESOURCE_COUNTS.get(values, task).into_iter().flatten();
     let counted = counted.map(|it| (it.run, ResourceChanges { summary: it.summary, named: vec![], more: it.changes }));
-    let mut by_run: BTreeMap<_, _> = counted.collect();
+    let mut by_run = counted.collect_map();
     by_run.extend(RESOURCE_NAMES.get(values, task).into_iter().flatten().map(|it| (it.run, it.resources)));
     for event in events {
         event.resources = by_run.remove(&short(event.id)).map(Arc::new);

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use quorate_cluster::collections::Collect as _;
 use quorate_proto::bincode_derive::{Decode, Encode};
 use quorate_proto::message::Entry;
 use quorate_proto::{MemberId, codec};
@@ -69,7 +70,7 @@ pub(super) fn changed_entry(task: &str, kept: &SavedHistory) -> Option<Entry> {
 /// Adds the changed inputs to the events.
 pub(super) fn add_changes(task: &str, events: &mut VecDeque<RunEvent>, values: &Values) {
     let Some(all) = INPUT_CHANGES.get(values, task) else { return };
-    let mut by_run: BTreeMap<RunId, StoredChanges> = all.into_iter().map(|stored| (stored.run, stored)).collect();
+    let mut by_run: BTreeMap<RunId, StoredChanges> = all.into_iter().map(|stored| (stored.run, stored)).collect_map();
     for event in events {
         event.changed = by_run.remove(&event.id).map(|stored| Arc::new(stored.read()));
     }
@@ -118,7 +119,7 @@ impl StoredExecutors {
 pub(super) fn add_executors(task: &str, events: &mut VecDeque<RunEvent>, values: &Values) {
     let Some(StoredExecutors { agents, runs }) = RUN_EXECUTORS.get(values, task) else { return };
     let runs: BTreeMap<[u8; 8], (u8, Option<i32>)> =
-        runs.into_iter().map(|(run, by, code)| (run, (by, code))).collect();
+        runs.into_iter().map(|(run, by, code)| (run, (by, code))).collect_map();
     for event in events {
         if let Some((by, code)) = runs.get(&short(event.id)) {
             (event.agent, event.exit_code) = (agents.get(usize::from(*by)).cloned(), *code);
@@ -142,7 +143,7 @@ impl StoredRevisions {
 /// Adds the revisions to the events.
 pub(super) fn add_revisions(task: &str, events: &mut VecDeque<RunEvent>, values: &Values) {
     let Some(StoredRevisions(all)) = RUN_REVISIONS.get(values, task) else { return };
-    let by_run: BTreeMap<[u8; 8], RevisionId> = all.into_iter().collect();
+    let by_run: BTreeMap<[u8; 8], RevisionId> = all.into_iter().collect_map();
     for event in events {
         event.revision = by_run.get(&short(event.id)).copied();
     }
