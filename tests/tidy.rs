@@ -176,6 +176,16 @@ fn http_clients_are_built_in_one_place() {
     assert!(matches!(&files[..], [only] if only.ends_with("src/base/http_client.rs")), "{files:?}");
 }
 
+/// Every direct call would compile another copy of Tokio's task machinery.
+#[test]
+fn tokio_tasks_are_spawned_in_one_place() {
+    let spawns = |text: &str| ["tokio::spawn(", "tokio::task::spawn"].iter().any(|call| text.contains(call));
+    let is_exempt = |file: &Path| file.ends_with("src/base/runtime.rs") || file.iter().any(|folder| folder == "tests");
+    let wrong: Vec<_> =
+        lines_of("src").into_iter().filter(|(file, _, text)| spawns(text) && !is_exempt(file)).collect();
+    assert!(wrong.is_empty(), "use quorate_base::runtime: {wrong:#?}");
+}
+
 #[test]
 fn only_the_codec_names_bincode_in_code() {
     let allowed =
