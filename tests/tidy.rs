@@ -187,6 +187,46 @@ fn tokio_tasks_are_spawned_in_one_place() {
 }
 
 #[test]
+fn public_functions_and_traits_have_typed_errors() {
+    let mut wrong = Vec::new();
+    let mut signature = String::new();
+    let mut is_in_public_trait = false;
+    for (file, line, text) in ["src", "proto/src"].into_iter().flat_map(lines_of) {
+        is_in_public_trait = text.starts_with("pub trait ") && text.ends_with('{') || is_in_public_trait && text != "}";
+        let code = text.split("//").next().unwrap_or_default().trim();
+        if !signature.is_empty() || code.contains("fn ") && (code.starts_with("pub ") || is_in_public_trait) {
+            signature.push_str(code);
+        }
+        if code.ends_with(['{', '}', ';']) && has_string_error(&std::mem::take(&mut signature)) {
+            wrong.push(format!("{}:{line}: {code}", file.display()));
+        }
+    }
+    assert!(wrong.is_empty(), "use an error type, or `pub(crate)`:\n{}", wrong.join("\n"));
+}
+
+#[test]
+fn a_string_error_is_told_from_a_string_value() {
+    assert!(has_string_error("fn f() -> BoxFuture<'a, Result<Vec<[u8; 4]>, String>>;"));
+    assert!(!has_string_error("fn f() -> io::Result<BTreeMap<String, String>> {"));
+    assert!(!has_string_error("fn f(a: Result<String, E>, b: BTreeMap<u8, String>) {"));
+}
+
+/// Whether a signature contains `Result<_, String>`.
+fn has_string_error(signature: &str) -> bool {
+    let signature = signature.replace("->", "");
+    let mut are_results = Vec::new();
+    for (at, bracket) in signature.match_indices(['<', '>']) {
+        let before = &signature[..at];
+        if bracket == "<" {
+            are_results.push(before.ends_with("Result"));
+        } else if are_results.pop() == Some(true) && before.ends_with(", String") {
+            return true;
+        }
+    }
+    false
+}
+
+#[test]
 fn only_the_codec_names_bincode_in_code() {
     let allowed =
         ["proto/src/codec.rs", "proto/src/lib.rs", "proto/src/ids.rs", "proto/src/identity.rs", "proto/src/message.rs"];

@@ -42,19 +42,23 @@ pub fn directory(path: &Path) -> std::io::Result<()> {
 /// search path for programs.
 pub fn runs(spec: &TaskSpec, path: &str) -> Vec<String> {
     let mut found = Vec::new();
-    found.extend(spec.run.run_as.as_ref().and_then(|run_as| RunUser::find(run_as).err()));
+    found
+        .extend(spec.run.run_as.as_ref().and_then(|run_as| RunUser::find(run_as).err()).map(|error| error.to_string()));
     let dir = &spec.working_dir;
     found.extend(directory(dir).err().map(|error| format!("its directory {} cannot be used: {error}", dir.display())));
     if let Work::Command { argv } = &spec.work {
-        found.extend(argv.first().and_then(|name| program(name, path).err()));
+        found.extend(argv.first().and_then(|name| program(name, path).err()).map(|error| error.to_string()));
     }
     found
 }
 
 /// The same for the program of an inventory, which has no directory.
 pub fn polls(inventory: &quorate_source::inventory::Settings, path: &str) -> Vec<String> {
-    let user = inventory.run.run_as.as_ref().and_then(|run_as| RunUser::find(run_as).err());
-    user.into_iter().chain(inventory.command().first().and_then(|name| program(name, path).err())).collect()
+    let user =
+        inventory.run.run_as.as_ref().and_then(|run_as| RunUser::find(run_as).err()).map(|error| error.to_string());
+    user.into_iter()
+        .chain(inventory.command().first().and_then(|name| program(name, path).err()).map(|error| error.to_string()))
+        .collect()
 }
 
 impl StartError {

@@ -47,6 +47,17 @@ use super::watchdog::Watchdog;
 /// Requests of the API that wait for the agent.
 const REQUEST_QUEUE: usize = 256;
 
+/// Why a running agent stopped without being asked to.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum FatalError {
+    /// The agent cannot continue, or `-once` or `-inspect` failed.
+    #[error("{0}")]
+    Failed(String),
+    /// The guardian is gone, so nothing supervises the runs.
+    #[error("{0}")]
+    GuardianLost(String),
+}
+
 /// A running agent.
 #[derive(Debug)]
 pub struct Agent {
@@ -69,7 +80,7 @@ pub struct Agent {
     /// Cancel it to stop cleanly.
     pub shutdown: CancellationToken,
     /// Ends with the agent: `Err` when it had to stop by itself.
-    pub done: tokio::task::JoinHandle<Result<(), String>>,
+    pub done: tokio::task::JoinHandle<Result<(), FatalError>>,
 }
 
 impl Agent {

@@ -20,7 +20,7 @@ pub mod settings;
 pub mod snapshot;
 mod watchdog;
 
-pub use driver::{Agent, StartError};
+pub use driver::{Agent, FatalError, StartError};
 pub use handle::Handle;
 pub use settings::Settings;
 pub use watchdog::Watchdog;

@@ -60,7 +60,7 @@ pub(super) fn senders(settings: &Settings) -> Result<Vec<Sender>, (String, Strin
     let of_runs = &settings.runs.environment;
     let environment = run_env(of_runs.inherited.iter().cloned(), false, &of_runs.run_env.names, &of_runs.own_secrets);
     let sender = |block: &notify::Settings| {
-        Sender::new(block.clone(), environment.clone()).map_err(|why| (block.name.clone(), why))
+        Sender::new(block.clone(), environment.clone()).map_err(|why| (block.name.clone(), why.to_string()))
     };
     settings.reporting.notify.iter().map(sender).collect()
 }

@@ -19,19 +19,29 @@ pub use quorate_run::revisions::ConfigOnDisk;
 
 /// Reads the configuration again, for a reload. Implemented where files are read.
 pub trait Reload: ConfigOnDisk {
-    /// The tasks that the files define now, or why they cannot be read (the text of a report; nothing changes then).
-    fn load(&self) -> Result<Reloaded, String>;
+    /// The tasks that the files define now. After an error, nothing has changed.
+    fn load(&self) -> Result<Reloaded, ReloadError>;
     /// The variable files of the tasks. Each [`Self::load`] adds to this list.
     fn variable_files(&self) -> quorate_terraform::revision::VariableFiles;
 }
 
 /// Converts task objects of the API. Implemented where the configuration is read.
 pub trait TaskObjects: std::fmt::Debug + Send + Sync {
-    /// The definition of a task object. `Err`: what is wrong with the object.
-    fn read(&self, object: &serde_json::Value) -> Result<TaskSpec, String>;
+    /// The definition of a task object.
+    fn read(&self, object: &serde_json::Value) -> Result<TaskSpec, InvalidTask>;
     /// The task object of a definition, with the defaults filled in.
     fn show(&self, spec: &TaskSpec) -> serde_json::Value;
 }
+
+/// The rendered diagnostics of a configuration that cannot be reloaded.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct ReloadError(pub String);
+
+/// What is wrong with the task object in a request.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct InvalidTask(pub String);
 
 /// The result of reading the files again.
 #[derive(Debug, Clone)]

@@ -303,7 +303,7 @@ impl Cluster {
     }
 
     /// Checks that a batch does not exceed the limit of keys. Deleted keys count: see `leadership::registers`.
-    pub fn check_keys(&self, puts: &[Put]) -> Result<(), String> {
+    pub fn check_keys(&self, puts: &[Put]) -> Result<(), leadership::registers::KeyLimitError> {
         leadership::registers::check_keys(&self.leadership.durable().registers, puts)
     }
 

@@ -59,7 +59,7 @@ pub use settings::{
     HTTP_ADDR, HTTP_PORT, HighAvailability, Metadata, Reporting, RunSettings, Settings, Sources,
 };
 use span::{Format, SourceFile};
-pub use task_file::{TaskFile, task_directory, task_file};
+pub use task_file::{TaskFile, TaskFileError, task_directory, task_file};
 
 /// Width of diagnostics in columns.
 pub const REPORT_WIDTH: usize = 100;

@@ -40,30 +40,43 @@ pub struct TaskFile {
     pub warnings: Vec<Diagnostic>,
 }
 
+/// Why a task file or a task directory cannot be used.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum TaskFileError {
+    /// This file has no task.
+    #[error("task file {0} does not contain a task (write one `task {{ .. }}` block)")]
+    NoTask(PathBuf),
+    /// This file has more than one task.
+    #[error("task file {0} cannot contain more than 1 task, contains {1} tasks")]
+    SeveralTasks(PathBuf, usize),
+    /// The rendered diagnostics of unreadable or invalid files.
+    #[error("{0}")]
+    Invalid(String),
+}
+
 /// Reads a file with one task. `Err`: the errors as text.
 /// Relative paths start at `cwd`.
-pub fn task_file(path: &Path, cwd: &Path) -> Result<TaskFile, String> {
+pub fn task_file(path: &Path, cwd: &Path) -> Result<TaskFile, TaskFileError> {
     let mut problems = Problems::default();
     let files = if path == "-" {
         source::standard_input(&mut problems)
     } else {
         source::collect(&[path.to_owned()], cwd, &mut problems)
     };
-    let (raw, warnings) = parse_tasks(&files, problems)?;
-    let name = path.display();
+    let (raw, warnings) = parse_tasks(&files, problems).map_err(TaskFileError::Invalid)?;
     match blocks(&raw) {
-        [] => Err(format!("task file {name} does not contain a task (write one `task {{ .. }}` block)")),
-        [block] => resolve(block, cwd.join(path), warnings, cwd),
-        more => Err(format!("task file {name} cannot contain more than 1 task, contains {} tasks", more.len())),
+        [] => Err(TaskFileError::NoTask(path.to_owned())),
+        [block] => resolve(block, cwd.join(path), warnings, cwd).map_err(TaskFileError::Invalid),
+        more => Err(TaskFileError::SeveralTasks(path.to_owned(), more.len())),
     }
 }
 
 /// Reads every task in the files of a directory, without its subdirectories. `Err`: the errors of all files, as text.
-pub fn task_directory(path: &Path, cwd: &Path) -> Result<Vec<TaskFile>, String> {
+pub fn task_directory(path: &Path, cwd: &Path) -> Result<Vec<TaskFile>, TaskFileError> {
     let mut problems = Problems::default();
     let files =
         source::collect_where(&[path.to_owned()], cwd, |file| !is_dotfile(file) || defines_task(file), &mut problems);
-    let mut untold = warnings(problems)?;
+    let mut untold = warnings(problems).map_err(TaskFileError::Invalid)?;
     let mut tasks: Vec<TaskFile> = Vec::new();
     let mut errors = Vec::new();
     for file in files.iter().filter(|file| !OF_TERRAFORM.iter().any(|end| file.name.ends_with(end))) {
@@ -93,7 +106,7 @@ pub fn task_directory(path: &Path, cwd: &Path) -> Result<Vec<TaskFile>, String> 
         }
     }
     if !errors.is_empty() {
-        return Err(errors.join("\n"));
+        return Err(TaskFileError::Invalid(errors.join("\n")));
     }
     if let Some(first) = tasks.first_mut() {
         first.warnings.append(&mut untold);
@@ -243,7 +256,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("t.hcl"), text).unwrap();
         std::fs::write(dir.path().join("v.tfvars"), "n = 8080\n").unwrap();
-        task_file(Path::new("t.hcl"), dir.path()).map(|file| file.object)
+        task_file(Path::new("t.hcl"), dir.path()).map(|file| file.object).map_err(|error| error.to_string())
     }
 
     #[test]
@@ -274,7 +287,7 @@ mod tests {
         assert_eq!(found, [("a", 0), ("b", 0)]);
         for broken in [&b"task {\n name = "[..], b"# caf\xe9\ntask {}"] {
             write(".a.hcl", broken);
-            assert!(task_directory(Path::new("."), dir.path()).unwrap_err().contains(".a.hcl"));
+            assert!(task_directory(Path::new("."), dir.path()).unwrap_err().to_string().contains(".a.hcl"));
         }
     }
 

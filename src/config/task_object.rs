@@ -67,23 +67,39 @@ const CONDITIONS: [(&str, &str); 5] = [
     ("members", "members"),
 ];
 
+/// Why JSON is not a valid task.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ObjectError {
+    /// The value is not an object.
+    #[error("a task must be an object")]
+    NotAnObject,
+    /// A field is unknown, missing or invalid.
+    #[error("{0}")]
+    Field(String),
+    /// The task sets a policy command.
+    #[error("`command` of `policy` confines the runs of a task, so only the agents' files can set it")]
+    Policy,
+}
+
 /// Converts a task object to a definition. `Err`: all errors as text.
-pub fn from_object(object: &Value, context: &ObjectContext) -> Result<TaskSpec, String> {
-    let Value::Object(fields) = object else { return Err("a task must be an object".to_owned()) };
-    only(fields, &FIELDS, "task")?;
+pub fn from_object(object: &Value, context: &ObjectContext) -> Result<TaskSpec, ObjectError> {
+    let Value::Object(fields) = object else { return Err(ObjectError::NotAnObject) };
+    only(fields, &FIELDS, "task").map_err(ObjectError::Field)?;
     let mut fields = fields.clone();
-    let buffer = buffer(fields.remove("buffer_period").as_ref())?;
+    let buffer = buffer(fields.remove("buffer_period").as_ref()).map_err(ObjectError::Field)?;
     if let Some(condition) = fields.remove("condition") {
-        fields.extend(condition_block(&condition)?.map(|block| ("condition".to_owned(), block)));
+        fields.extend(
+            condition_block(&condition).map_err(ObjectError::Field)?.map(|block| ("condition".to_owned(), block)),
+        );
     }
     if let Some(input) = fields.remove("module_input") {
-        fields.extend(input_blocks(&input)?.map(|blocks| ("module_input".to_owned(), blocks)));
-    }
-    let mut spec = as_configured(&Value::Object(fields), context)?;
-    if !spec.run.review.policy.is_empty() {
-        return Err(
-            "`command` of `policy` confines the runs of a task, so only the agents' files can set it".to_owned()
+        fields.extend(
+            input_blocks(&input).map_err(ObjectError::Field)?.map(|blocks| ("module_input".to_owned(), blocks)),
         );
+    }
+    let mut spec = as_configured(&Value::Object(fields), context).map_err(ObjectError::Field)?;
+    if !spec.run.review.policy.is_empty() {
+        return Err(ObjectError::Policy);
     }
     if let (Some(own), false) = (buffer, matches!(spec.condition, Condition::Schedule { .. })) {
         spec.buffer = own;

@@ -28,7 +28,7 @@ mod token_table;
 pub use self::caller::Caller;
 pub use self::identity::{Identity, NAME_MAX, NAMES_MAX, TokenIdentity};
 pub use self::lockout::{Locked, Lockout};
-pub use self::pattern::{PATTERN_MAX, check_pattern, matches};
+pub use self::pattern::{PATTERN_MAX, PatternError, check_pattern, matches};
 pub use self::record::{DESCRIPTION_MAX, PATTERNS_MAX, RecordError, TokenRecord};
 pub use self::role::{Need, Role, Scope, ScopedRole, ScopedRoles, TaskSelector};
 pub use self::rules::{AccessRules, Anonymous, CertificateRule, OPEN_BY_DEFAULT, OPENABLE, Unknown};

@@ -86,7 +86,7 @@ struct Write<W> {
     epoch: Epoch,
     keys: BTreeSet<String>,
     /// `None`: its large values are not on disk yet.
-    puts: Option<Result<Vec<Put>, String>>,
+    puts: Option<Result<Vec<Put>, ProposeError>>,
     only: BTreeMap<String, Stamp>,
     caller: W,
 }
@@ -120,7 +120,7 @@ impl<W, R> CommitQueue<W, R> {
     }
 
     /// The values of a write are ready, or cannot be stored for this reason.
-    pub fn handle_prepared(&mut self, place: QueuePosition, puts: Result<Vec<Put>, String>) {
+    pub fn handle_prepared(&mut self, place: QueuePosition, puts: Result<Vec<Put>, ProposeError>) {
         let write = self.waiting.iter_mut().rev().find_map(|operation| match operation {
             Operation::Write(write) if write.place == place => Some(write),
             Operation::Write(_) | Operation::Read { .. } => None,
@@ -205,7 +205,7 @@ impl<W, R> CommitQueue<W, R> {
         let puts = puts.unwrap_or(Ok(Vec::new())).and_then(|puts| check_room(&puts, cluster).map(|()| puts));
         let outcome = match puts {
             _ if cluster.lease(now).is_none_or(|lease| lease.epoch() != epoch) => Err(ProposeError::NotLeader),
-            Err(why) => Err(ProposeError::Refused(why)),
+            Err(error) => Err(error),
             Ok(mut puts) => {
                 let registers = cluster.registers();
                 let stamp = |key: &String| registers.get(key).map(|(stamp, _)| stamp);
@@ -244,7 +244,11 @@ fn has_prefix(keys: &BTreeSet<String>, prefix: &str) -> bool {
 
 /// Checks the limit of keys. The coordinator limits its tasks instead, because all its later writes, deletions too, wait
 /// for one that is refused.
-fn check_room(puts: &[Put], cluster: &Cluster) -> Result<(), String> {
+fn check_room(puts: &[Put], cluster: &Cluster) -> Result<(), ProposeError> {
     let is_exempt = |put: &Put| records::OF_COORDINATOR.iter().any(|register| register.has(&put.key));
-    if puts.iter().all(is_exempt) { Ok(()) } else { cluster.check_keys(puts) }
+    if puts.iter().all(is_exempt) {
+        Ok(())
+    } else {
+        cluster.check_keys(puts).map_err(|error| ProposeError::Refused(error.to_string()))
+    }
 }

@@ -87,7 +87,7 @@ pub use self::deployments::{BatchMember, DeployOptions, DeployOutcome, Deploymen
 pub use self::events::{Happened, Recap, TaskEvent};
 pub use self::messages::{
     Answer, CallId, CancelledReport, ChangeError, ClusterCommand, InputsView, Load, LogEnd, Mode, Output, Plan,
-    Request, RunMode, RunReport, Settings, Time, TrialResult,
+    RecoverError, Request, RunMode, RunReport, SequenceError, Settings, Time, TrialResult,
 };
 use self::pausing::Pausing;
 pub use self::plans::ApprovedPlan;
@@ -156,14 +156,14 @@ impl Coordinator {
         self.recovery.begin(lease.epoch(), released, leaderships, &mut self.state);
     }
 
-    /// Takes over the data that [`Output::Recover`] has asked for. `Err`: why this agent cannot decrypt it.
-    pub fn handle_stored(&mut self, epoch: Epoch, stored: Result<RecoveredData, String>, time: Time) {
+    /// Takes over the data that [`Output::Recover`] has asked for.
+    pub fn handle_stored(&mut self, epoch: Epoch, stored: Result<RecoveredData, RecoverError>, time: Time) {
         self.state.time = time;
         if self.tenure.epoch() != Some(epoch) {
             return;
         }
         match stored {
-            Err(why) => self.tenure.give_up(&why, &mut self.state),
+            Err(why) => self.tenure.give_up(why, &mut self.state),
             Ok(_) if self.tenure.is_handing_over() => {}
             // The modules were read for the configuration before a reload.
             Ok(_) if std::mem::take(&mut self.state.is_reloaded) => self.state.emit(Output::Recover(epoch)),
@@ -627,7 +627,7 @@ impl Coordinator {
         match held {
             Held::Show(_) | Held::Event(_) | Held::Adopted(_) => {}
             Held::Output(Output::Finished(_)) => {
-                state.emit(Output::Finished(Err(ProposeError::Unknown.to_string())));
+                state.emit(Output::Finished(Err(SequenceError::Write(ProposeError::Unknown))));
             }
             Held::Output(output) => state.emit(output),
             Held::Answer { id, otherwise, .. } => state.emit(Output::Answer(id, Err(otherwise))),

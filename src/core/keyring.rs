@@ -31,7 +31,7 @@ mod tests;
 use quorate_proto::seal::{Fingerprint, Ring};
 use serde::{Deserialize, Serialize};
 
-pub use agreed::{Agreed, REGISTER, key_of_text, key_text};
+pub use agreed::{Agreed, InvalidKeyring, REGISTER, key_of_text, key_text};
 pub use decide::{KeyringChange, KeyringDecision, KeyringRefusal, MemberKeyState, MemberKeyStates, decide, find};
 pub use first_seen::FirstSeen;
 pub use own::{Configured, OwnKeys};

@@ -23,7 +23,7 @@ use quorate_proto::bincode_derive::{Decode, Encode};
 use quorate_proto::message::VALUE_MAX;
 use serde::{Deserialize, Serialize};
 
-pub use self::digest::{Digest, RevisionId};
+pub use self::digest::{Digest, ParseHashError, RevisionId};
 pub use self::layer::Layer;
 
 /// The most bytes of compressed files that a revision stores.

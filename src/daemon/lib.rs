@@ -455,7 +455,7 @@ async fn find_terraform(settings: &mut quorate_config::Settings, mode: &Mode) ->
 }
 
 /// Logs why the agent ended, and returns the exit code.
-fn report_exit(ended: Result<Result<(), String>, tokio::task::JoinError>) -> Exit {
+fn report_exit(ended: Result<Result<(), quorate_agent::FatalError>, tokio::task::JoinError>) -> Exit {
     match ended {
         Ok(Ok(())) => {
             tracing::info!("graceful shutdown");

@@ -3,6 +3,7 @@
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 use quorate_agent::handle::TaskObjects;
+use quorate_agent::settings::InvalidTask;
 use quorate_config::ObjectContext;
 use quorate_config::task_object::{from_object, to_object};
 use quorate_core::definition::TaskSpec;
@@ -33,8 +34,8 @@ impl Objects {
 }
 
 impl TaskObjects for Objects {
-    fn read(&self, object: &Value) -> Result<TaskSpec, String> {
-        from_object(object, &self.context())
+    fn read(&self, object: &Value) -> Result<TaskSpec, InvalidTask> {
+        from_object(object, &self.context()).map_err(|error| InvalidTask(error.to_string()))
     }
 
     fn show(&self, spec: &TaskSpec) -> Value {

@@ -69,7 +69,7 @@ pub fn start_problems(settings: &Settings, env: &BTreeMap<String, String>, uses:
     for block in &settings.reporting.notify {
         add(notify::Sender::new(block.clone(), Vec::new())
             .map(drop)
-            .map_err(|why| StartProblem::of(&StartError::Notify { name: block.name.clone(), why })));
+            .map_err(|why| StartProblem::of(&StartError::Notify { name: block.name.clone(), why: why.to_string() })));
     }
     if let Some(telemetry) = &settings.reporting.telemetry {
         let exporter = telemetry::Exporter::new(telemetry, Vec::new());
@@ -113,7 +113,7 @@ pub fn start_problems(settings: &Settings, env: &BTreeMap<String, String>, uses:
         let Work::Terraform(work) = &task.work else { continue };
         add(workspace::check(task, work, &settings.terraform).map_err(|why| cannot_run(task, &why.to_string())));
         let handler = handler::for_task(&settings.terraform, work, env);
-        add(handler.map(drop).map_err(|why| cannot_run(task, &why)));
+        add(handler.map(drop).map_err(|why| cannot_run(task, &why.to_string())));
     }
     if uses.listens {
         found.extend(super::registration::unreachable_check(settings).map(StartProblem::note));

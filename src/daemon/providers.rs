@@ -11,11 +11,11 @@ use percent_encoding::percent_decode_str;
 use quorate_base::runtime;
 use quorate_base::secret::without_credentials;
 use quorate_config::{Settings, Sources};
-use quorate_run::{RunLeases, RunValues, Secrets};
+use quorate_run::{NoVaultClient, RunLeases, RunValues, Secrets};
 use quorate_source::consul::settings::Credentials;
 use quorate_source::{consul, vault};
 use quorate_terraform::template::{
-    DynamicError, Filled, Lookup, RunTexts, TextLocation, Texts, Visit, fill, fill_here, lookups,
+    DynamicError, FetchError, Filled, Lookup, RunTexts, TextLocation, Texts, Visit, fill, fill_here, lookups,
 };
 use quorate_terraform::{ConsulAccess, ConsulTls};
 use serde_json::Value;
@@ -108,21 +108,22 @@ impl TemplateClients {
         Ok((filled, fetched.into_inner().unwrap_or_else(PoisonError::into_inner)))
     }
 
-    async fn fetch(&self, lookup: Lookup, fetched: &Mutex<Fetched>) -> Result<Value, String> {
+    async fn fetch(&self, lookup: Lookup, fetched: &Mutex<Fetched>) -> Result<Value, FetchError> {
         let plain = |answer| Ok(vault::Secret { answer, is_dynamic: false, lease: None });
+        let client = || self.vault().map_err(|error| FetchError(error.to_string()));
         let secret = match &lookup {
             Lookup::Key(path) => {
-                let value = key(self.consul.clone(), path).await?;
+                let value = key(self.consul.clone(), path).await.map_err(FetchError)?;
                 if !value.is_null() {
                     self.keys.note(path);
                 }
                 plain(value)
             }
-            Lookup::Secret(path) => self.vault()?.read(path).await,
-            Lookup::SecretWrite(path, data) => self.vault()?.write(path, &data.0).await,
+            Lookup::Secret(path) => client()?.read(path).await,
+            Lookup::SecretWrite(path, data) => client()?.write(path, &data.0).await,
             Lookup::File(_) => plain(Value::Null),
         };
-        let vault::Secret { answer, is_dynamic, lease } = secret.map_err(|error| error.to_string())?;
+        let vault::Secret { answer, is_dynamic, lease } = secret.map_err(|error| FetchError(error.to_string()))?;
         let stable = if is_dynamic { stable::placeholder(&lookup, &answer) } else { answer.clone() };
         let mut fetched = fetched.lock().unwrap_or_else(PoisonError::into_inner);
         fetched.answers.insert(lookup.clone(), answer.clone());
@@ -132,8 +133,12 @@ impl TemplateClients {
         Ok(answer)
     }
 
-    fn vault(&self) -> Result<&vault::Client, String> {
-        self.vault.as_ref().ok_or("there is no `vault` block")?.as_ref().map_err(Clone::clone)
+    fn vault(&self) -> Result<&vault::Client, NoVaultClient> {
+        self.vault
+            .as_ref()
+            .ok_or(NoVaultClient::NotConfigured)?
+            .as_ref()
+            .map_err(|why| NoVaultClient::Failed(why.clone()))
     }
 }
 
@@ -193,15 +198,15 @@ impl AtRun {
 }
 
 impl Secrets for AtRun {
-    fn fill<'a>(&'a self, texts: &'a RunTexts) -> BoxFuture<'a, Result<RunValues, String>> {
-        Box::pin(async move { self.values(texts).await.map_err(|error| error.to_string()) })
+    fn fill<'a>(&'a self, texts: &'a RunTexts) -> BoxFuture<'a, Result<RunValues, DynamicError>> {
+        Box::pin(self.values(texts))
     }
 
     fn leased_for_consul(&self) -> Option<Credentials> {
         self.consul.get()
     }
 
-    fn vault(&self) -> Result<vault::Client, String> {
+    fn vault(&self) -> Result<vault::Client, NoVaultClient> {
         self.asked.vault().cloned()
     }
 }
@@ -215,7 +220,7 @@ impl Texts for CredentialTexts {
         let place = |key: &str| TextLocation { block: "consul".to_owned(), key: key.to_owned(), is_strict: true };
         let mut one = |key: &str, text: &mut String| {
             let place = place(key);
-            visit(&place, text).map_err(|why| DynamicError::Template(place.clone(), why))
+            visit(&place, text).map_err(|why| DynamicError::Template(place.clone(), why.to_string()))
         };
         one("token", self.0.token.expose_mut())?;
         if let Some((user, password)) = &mut self.0.auth {

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use quorate_agent::settings::{ConfigOnDisk, Reload, Reloaded};
+use quorate_agent::settings::{ConfigOnDisk, Reload, ReloadError, Reloaded};
 use quorate_config::{Overrides, REPORT_WIDTH, Settings};
 use quorate_core::definition::TaskSpec;
 use quorate_terraform::revision::VariableFiles;
@@ -45,7 +45,7 @@ impl ConfigOnDisk for Files {
 }
 
 impl Reload for Files {
-    fn load(&self) -> Result<Reloaded, String> {
+    fn load(&self) -> Result<Reloaded, ReloadError> {
         let loaded = self.read(&Environment::read());
         self.manager.ready();
         loaded
@@ -57,9 +57,9 @@ impl Reload for Files {
 }
 
 impl Files {
-    fn read(&self, world: &Environment) -> Result<Reloaded, String> {
+    fn read(&self, world: &Environment) -> Result<Reloaded, ReloadError> {
         let mut settings = quorate_config::load(&self.paths, &self.overrides, &world.env, &world.hostname, &world.cwd)
-            .map_err(|report| report.render(false, REPORT_WIDTH))?;
+            .map_err(|report| ReloadError(report.render(false, REPORT_WIDTH)))?;
         if !settings.metadata.is_id_given {
             settings.id = self.running.id.clone(); // A restart would keep it too.
         }

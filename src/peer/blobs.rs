@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 use std::sync::mpsc;
 
-use quorate_core::commit::QueuePosition;
+use quorate_core::commit::{ProposeError, QueuePosition};
 use quorate_proto::BlobHash;
 use quorate_proto::message::{Entry, INLINE_MAX, Put, VALUE_MAX, Value};
 use quorate_store::{StoreError, Whole};
@@ -54,7 +54,7 @@ impl Blobs {
 }
 
 /// Whether large values must be stored before the proposal. An error says why the proposal is impossible.
-pub fn needs_disk(entries: &[Entry]) -> Result<bool, String> {
+pub(crate) fn needs_disk(entries: &[Entry]) -> Result<bool, String> {
     let sizes = || entries.iter().map(|e| (&e.key, e.value.as_ref().map_or(0, Vec::len)));
     if let Some((key, size)) = sizes().find(|(_, size)| *size > VALUE_MAX) {
         return Err(format!("{key} would have {size} bytes, the limit of a value is {VALUE_MAX}"));
@@ -111,7 +111,7 @@ impl Work {
                     Ok((puts, blobs)) => (Ok(puts), blobs),
                     Err(error) if error.is_disk_full() => {
                         self.full(&error);
-                        (Err(error.to_string()), Vec::new())
+                        (Err(ProposeError::Refused(error.to_string())), Vec::new())
                     }
                     Err(error) => return Err(error),
                 };

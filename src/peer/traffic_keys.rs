@@ -132,7 +132,7 @@ fn note_start(data_dir: &Path, configured: &Ring, stored: Option<&Agreed>) -> Fi
 
 /// Reads the register of the keys; logs an error if it cannot be read.
 pub fn read(value: &[u8]) -> Option<Agreed> {
-    let agreed = Agreed::decode(value);
+    let agreed = Agreed::decode(value).map_err(|error| error.to_string());
     agreed
         .inspect_err(|why| {
             error!(reason = why, "the register of the keys cannot be read; a newer version may have written it");

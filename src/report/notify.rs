@@ -15,6 +15,7 @@ use quorate_base::secret::SecretString;
 
 pub use self::body::{Notice, Subject};
 pub use self::webhook::SIGNATURE;
+pub use self::webhook::WebhookSetupError;
 
 /// The kinds of events.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -136,7 +137,10 @@ pub struct Sender {
 
 impl Sender {
     /// `environment`: what a command sees. `Err`: the authorities cannot be read.
-    pub fn new(settings: Settings, environment: Vec<(std::ffi::OsString, std::ffi::OsString)>) -> Result<Self, String> {
+    pub fn new(
+        settings: Settings,
+        environment: Vec<(std::ffi::OsString, std::ffi::OsString)>,
+    ) -> Result<Self, WebhookSetupError> {
         let client = match &settings.transport {
             Transport::Webhook { ca_cert, .. } => Some(webhook::client(ca_cert.clone(), settings.timeout)?),
             Transport::Command(_) => None,

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use quorate_base::secret::SecretString;
 
-pub use self::exporter::{Exporter, SendError};
+pub use self::exporter::{Exporter, ExporterSetupError, SendError};
 pub use self::span::{Field, SpanId, SpanRecord, TraceId, Traced, traceparent};
 
 /// Default timeout of a request, as in OpenTelemetry's specification.

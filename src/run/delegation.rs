@@ -21,7 +21,7 @@ use tokio::sync::mpsc;
 pub use self::executor::Executor;
 pub(crate) use self::exit_reports::{ExitReports, PendingDelivery};
 pub use self::leases::DelegatedLeases;
-pub use self::transport::{LeaderCall, Transport};
+pub use self::transport::{AssignError, LeaderCall, Transport};
 use crate::revisions::Copies;
 
 /// Starts answering the messages between members about runs. If only the leader executes runs, only those about files and

@@ -11,18 +11,29 @@ pub mod traces;
 use futures_util::future::BoxFuture;
 use quorate_source::consul::settings::Credentials;
 use quorate_source::vault::{self, Lease};
-use quorate_terraform::template::{Filled, RunTexts};
+use quorate_terraform::template::{DynamicError, Filled, RunTexts};
 
 /// Fills in the secrets of a run from files, the environment and Vault. Implemented where all of these are known.
 pub trait Secrets: std::fmt::Debug + Send + Sync {
-    /// Replaces the templates in the texts of one run. The error is for people and names the place of the text.
-    fn fill<'a>(&'a self, texts: &'a RunTexts) -> BoxFuture<'a, Result<RunValues, String>>;
+    /// Replaces the templates in the texts of one run.
+    fn fill<'a>(&'a self, texts: &'a RunTexts) -> BoxFuture<'a, Result<RunValues, DynamicError>>;
 
     /// The agent's present credentials for Consul, if Vault replaces them from time to time.
     fn leased_for_consul(&self) -> Option<Credentials>;
 
-    /// The client that reads from Vault. The error is for people.
-    fn vault(&self) -> Result<vault::Client, String>;
+    /// The client that reads from Vault.
+    fn vault(&self) -> Result<vault::Client, NoVaultClient>;
+}
+
+/// Why this agent has no Vault client.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum NoVaultClient {
+    /// Vault is not configured.
+    #[error("there is no `vault` block")]
+    NotConfigured,
+    /// The client could not be created when the agent started.
+    #[error("{0}")]
+    Failed(String),
 }
 
 /// The values of one run.

@@ -72,6 +72,7 @@ use quorate_report::metrics::{Metrics, Outcome as Counted};
 use quorate_terraform::template::RunTexts;
 use tracing::{debug, info};
 
+pub use self::acceptance::AcceptError;
 use self::attempt::Attempt;
 pub use self::authority::Authority;
 pub use self::inventory::lister;

@@ -157,7 +157,7 @@ impl<R: Registers> StateHandler<R> {
 
     /// Checks that there is a key for the current state of a task. The state is not decrypted. The error is for people.
     /// An agent that does not lead reports no error.
-    pub async fn can_be_read(&self, task: &str) -> Result<(), String> {
+    pub(crate) async fn can_be_read(&self, task: &str) -> Result<(), String> {
         if self.mode == LeadershipMode::Alive || self.registers.leading().is_none() {
             return Ok(());
         }

@@ -110,7 +110,7 @@ impl Traces {
         me: &MemberId,
         cluster: &str,
         metrics: Arc<Metrics>,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, telemetry::ExporterSetupError> {
         let Some(settings) = settings else { return Ok(Self::default()) };
         let resource = [
             ("service.version", env!("CARGO_PKG_VERSION")),

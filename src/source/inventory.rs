@@ -29,7 +29,7 @@ use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-pub use self::client::parse_address;
+pub use self::client::{AddressError, parse_address};
 pub use self::lister::{Answer, BYTES_MAX, Failure, Host, LeftOut, Listed, Lister, PollEnvironment, Printed, Watch};
 use self::polls::{Polls, Published, Schedule};
 use self::settings::Kind;

@@ -8,12 +8,17 @@ use std::fmt::Write as _;
 
 use regex::Regex;
 
+/// What is wrong with a regular expression, in one line.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct RegexpError(String);
+
 /// Compiles an expression. One that Go refuses is tried in the syntax of our library. The error is one line.
-pub fn compile(text: &str) -> Result<Regex, String> {
+pub fn compile(text: &str) -> Result<Regex, RegexpError> {
     let translated = Translator { rest: text, flags: Flags::default() }.all().and_then(|it| Regex::new(&it).ok());
-    translated
-        .map_or_else(|| Regex::new(text), Ok)
-        .map_err(|error| error.to_string().lines().last().unwrap_or_default().trim_start_matches("error: ").to_owned())
+    translated.map_or_else(|| Regex::new(text), Ok).map_err(|error| {
+        RegexpError(error.to_string().lines().last().unwrap_or_default().trim_start_matches("error: ").to_owned())
+    })
 }
 
 /// Compiles arbitrary bytes, for `fuzz/` and `tests/fuzz_brief.rs`. Returns whether they are an expression.
@@ -240,8 +245,8 @@ mod tests {
     #[test]
     fn what_only_our_library_knows_still_works_and_a_mistake_is_named() {
         assert!(compile(r"(?x) ^ w \u0065 b").unwrap().is_match("web"));
-        assert_eq!(compile("(").unwrap_err(), "unclosed group");
-        assert!(compile("a(?=b)").unwrap_err().contains("look-around"));
+        assert_eq!(compile("(").unwrap_err().to_string(), "unclosed group");
+        assert!(compile("a(?=b)").unwrap_err().to_string().contains("look-around"));
         assert!(compile(&"(".repeat(100_000)).is_err());
     }
 

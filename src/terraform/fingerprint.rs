@@ -32,6 +32,29 @@ const FILES_MAX: usize = 10_000;
 const BYTES_MAX: u64 = 64 * 1024 * 1024;
 const DEPTH_MAX: usize = 32;
 
+/// Why the hash of a run is unknown.
+#[derive(Debug, thiserror::Error)]
+pub enum FingerprintError {
+    /// The workspace's files cannot be generated.
+    #[error(transparent)]
+    Workspace(#[from] workspace::WorkspaceError),
+    /// This file or directory cannot be read.
+    #[error("{0}: {1}")]
+    Read(PathBuf, std::io::Error),
+    /// This directory is nested too deeply.
+    #[error("{0}: directories are nested deeper than {DEPTH_MAX}")]
+    TooDeep(PathBuf),
+    /// This directory has too many entries.
+    #[error("{0}: more than {FILES_MAX} files")]
+    TooManyFiles(PathBuf),
+    /// The module exceeds its limits at this file.
+    #[error("{0}: the module is too large to be compared ({FILES_MAX} files, {mib} MiB)", mib = BYTES_MAX >> 20)]
+    TooLarge(PathBuf),
+    /// It is unknown which other files this file reads.
+    #[error("{0}: {1}")]
+    UnknownReads(PathBuf, String),
+}
+
 /// The hash of a run, or why it is unknown. Then the task must run. Reads the disk.
 pub fn fingerprint(
     task: &TaskSpec,
@@ -40,7 +63,7 @@ pub fn fingerprint(
     binary: &Binary,
     settings: &Settings,
     state: &Chosen,
-) -> Result<[u8; 32], String> {
+) -> Result<[u8; 32], FingerprintError> {
     with_module(&of_module(work)?, task, work, inputs, binary, settings, state)
 }
 
@@ -53,13 +76,13 @@ pub fn with_module(
     binary: &Binary,
     settings: &Settings,
     state: &Chosen,
-) -> Result<[u8; 32], String> {
-    let files = workspace::files(task, work, inputs, binary, settings, state).map_err(|error| error.to_string())?;
+) -> Result<[u8; 32], FingerprintError> {
+    let files = workspace::files(task, work, inputs, binary, settings, state)?;
     Ok(quorate_core::attempt::fingerprint::of_module(module, &given(files, work, binary, settings, state)))
 }
 
 /// The hash of this agent's files of a local module. Reads the disk.
-pub fn of_module(work: &TerraformWork) -> Result<[u8; 32], String> {
+pub fn of_module(work: &TerraformWork) -> Result<[u8; 32], FingerprintError> {
     let mut module = Sum::default();
     module.local_modules(work)?;
     Ok(*module.hash.finalize().as_bytes())
@@ -74,13 +97,12 @@ pub fn of_first_release(
     binary: &Binary,
     settings: &Settings,
     state: &Chosen,
-) -> Result<[u8; 32], String> {
+) -> Result<[u8; 32], FingerprintError> {
     let mut settings = settings.clone();
     for provider in &mut settings.providers {
         provider.by_env = false;
     }
-    let mut files =
-        workspace::files(task, work, inputs, binary, &settings, state).map_err(|error| error.to_string())?;
+    let mut files = workspace::files(task, work, inputs, binary, &settings, state)?;
     if let Some((_, Some(text))) = files.iter_mut().find(|(name, _)| *name == "variables.tf") {
         *text = text.replacen("Services that are inputs of the task", "Services that the task is fed with", 1);
     }
@@ -119,14 +141,14 @@ struct Sum {
 
 impl Sum {
     /// Adds the module, if it is local, and the local modules that it calls.
-    fn local_modules(&mut self, work: &TerraformWork) -> Result<(), String> {
+    fn local_modules(&mut self, work: &TerraformWork) -> Result<(), FingerprintError> {
         if !work.module.starts_with(['/', '.']) {
             return Ok(());
         }
         let mut waiting = vec![PathBuf::from(&work.module)];
         let mut seen = BTreeSet::new();
         while let Some(dir) = waiting.pop() {
-            let real = dir.canonicalize().map_err(|error| format!("{}: {error}", dir.display()))?;
+            let real = dir.canonicalize().map_err(|error| FingerprintError::Read(dir.clone(), error))?;
             if seen.insert(real.clone()) {
                 self.directory(&real, Path::new(""), 0, &mut waiting)?;
             }
@@ -142,17 +164,23 @@ impl Sum {
     }
 
     /// Adds `root/inside`, names in order. Modules called from there are appended to `more`.
-    fn directory(&mut self, root: &Path, inside: &Path, depth: usize, more: &mut Vec<PathBuf>) -> Result<(), String> {
+    fn directory(
+        &mut self,
+        root: &Path,
+        inside: &Path,
+        depth: usize,
+        more: &mut Vec<PathBuf>,
+    ) -> Result<(), FingerprintError> {
         let dir = root.join(inside);
-        let failed = |path: &Path, error: &std::io::Error| format!("{}: {error}", path.display());
+        let failed = |path: &Path, error| FingerprintError::Read(path.to_owned(), error);
         if depth > DEPTH_MAX {
-            return Err(format!("{}: directories are nested deeper than {DEPTH_MAX}", dir.display()));
+            return Err(FingerprintError::TooDeep(dir));
         }
         let mut names = Vec::new();
-        for entry in std::fs::read_dir(&dir).map_err(|error| failed(&dir, &error))? {
-            names.push(entry.map_err(|error| failed(&dir, &error))?.file_name());
+        for entry in std::fs::read_dir(&dir).map_err(|error| failed(&dir, error))? {
+            names.push(entry.map_err(|error| failed(&dir, error))?.file_name());
             if names.len() > FILES_MAX {
-                return Err(format!("{}: more than {FILES_MAX} files", dir.display()));
+                return Err(FingerprintError::TooManyFiles(dir));
             }
         }
         names.order();
@@ -163,7 +191,7 @@ impl Sum {
                 continue;
             }
             let (path, inner) = (dir.join(&name), inside.join(&name));
-            let about = path.metadata().map_err(|error| failed(&path, &error))?;
+            let about = path.metadata().map_err(|error| failed(&path, error))?;
             if about.is_dir() {
                 self.directory(root, &inner, depth + 1, more)?;
                 continue;
@@ -171,14 +199,13 @@ impl Sum {
             self.files += 1;
             self.bytes = self.bytes.saturating_add(about.len());
             if !about.is_file() || self.files > FILES_MAX || self.bytes > BYTES_MAX {
-                let limits = format!("{FILES_MAX} files, {} MiB", BYTES_MAX / 1024 / 1024);
-                return Err(format!("{}: the module is too large to be compared ({limits})", path.display()));
+                return Err(FingerprintError::TooLarge(path));
             }
-            let content = read_regular(&path, BYTES_MAX).map_err(|error| failed(&path, &error))?;
+            let content = read_regular(&path, BYTES_MAX).map_err(|error| failed(&path, error))?;
             self.add(&inner.to_string_lossy(), &content);
             if shown.ends_with(".tf") || shown.ends_with(".tofu") {
                 calls(&dir, &String::from_utf8_lossy(&content), more)
-                    .map_err(|why| format!("{}: {why}", path.display()))?;
+                    .map_err(|why| FingerprintError::UnknownReads(path, why))?;
             }
         }
         Ok(())

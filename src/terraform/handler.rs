@@ -38,15 +38,25 @@ pub enum Handler {
 #[derive(Debug, Default)]
 pub struct Called(Mutex<BTreeSet<String>>);
 
+/// What is wrong with the provider arguments that a handler needs.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct HandlerConfigError(String);
+
+/// Why a handler failed after the apply.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct HandlerFailure(String);
+
 /// The handlers of a task's providers, in order. `env` is the agent's environment. An error is one of configuration:
 /// the task must be refused.
 pub fn for_task(
     settings: &Settings,
     work: &TerraformWork,
     env: &BTreeMap<String, String>,
-) -> Result<Vec<Handler>, String> {
+) -> Result<Vec<Handler>, HandlerConfigError> {
     let providers = work.providers.iter().filter_map(|id| settings.provider(id));
-    providers.filter_map(|provider| of(provider, env).transpose()).collect()
+    providers.filter_map(|provider| of(provider, env).map_err(HandlerConfigError).transpose()).collect()
 }
 
 fn of(provider: &Provider, env: &BTreeMap<String, String>) -> Result<Option<Handler>, String> {
@@ -68,13 +78,17 @@ fn of(provider: &Provider, env: &BTreeMap<String, String>) -> Result<Option<Hand
 }
 
 impl Handler {
-    /// Runs the handler. The error is for people, and makes the run fail.
-    pub async fn run(&self, called: &Called) -> Result<(), String> {
+    /// Runs the handler. An error makes the run fail.
+    pub async fn run(&self, called: &Called) -> Result<(), HandlerFailure> {
         match self {
-            Self::Panos(panos) => panos.commit(RETRIES, FIRST_RETRY_PAUSE).await,
+            Self::Panos(panos) => panos.commit(RETRIES, FIRST_RETRY_PAUSE).await.map_err(HandlerFailure),
             Self::Fake { name, fails, succeeds_first } => {
                 let first = called.0.lock().is_ok_and(|mut names| names.insert(name.clone()));
-                if *fails && !(first && *succeeds_first) { Err(format!("error {name}")) } else { Ok(()) }
+                if *fails && !(first && *succeeds_first) {
+                    Err(HandlerFailure(format!("error {name}")))
+                } else {
+                    Ok(())
+                }
             }
         }
     }

@@ -80,9 +80,14 @@ pub enum Action {
     Wait(Duration),
     /// The plan is stored and shown. Call [`Run::apply_plan`] or [`Run::leave_plan`], then ask again.
     Review,
-    /// The run is over. `Err`: it failed for this reason.
-    Done(Result<(), String>),
+    /// The run is over.
+    Done(Result<(), StepFailure>),
 }
+
+/// The error of the step that ended a run, with secrets masked.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct StepFailure(String);
 
 /// The purpose of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -331,7 +336,7 @@ impl Run {
                 Action::Remember
             }
             Stage::Review => Action::Review,
-            Stage::Over(result) => Action::Done(result.clone()),
+            Stage::Over(result) => Action::Done(result.clone().map_err(StepFailure)),
         }
     }
 

@@ -77,6 +77,16 @@ impl std::fmt::Display for Lookup {
     }
 }
 
+/// What is wrong with one template.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct TemplateError(String);
+
+/// Why Consul or Vault did not return a value.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct FetchError(pub String);
+
 /// Why values could not be filled in. Nothing was changed. These texts never contain a value.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DynamicError {
@@ -120,7 +130,7 @@ pub fn is_template_variable(text: &str) -> bool {
     text.contains("{{") && !literal::is_constant(text) && is_template(text)
 }
 
-/// Fills in all templates. `fetch` gets one value, and its errors are for people. It is called once for each value.
+/// Fills in all templates. `fetch` gets one value. It is called once for each value.
 /// `has_vault`: whether Vault is configured.
 pub async fn fill<T: Texts, F>(
     texts: &T,
@@ -129,7 +139,7 @@ pub async fn fill<T: Texts, F>(
     fetch: impl Fn(Lookup) -> F,
 ) -> Result<Filled<T>, DynamicError>
 where
-    F: Future<Output = Result<Value, String>>,
+    F: Future<Output = Result<Value, FetchError>>,
 {
     fill_within(FETCH_TIMEOUT, texts, env, has_vault, fetch).await
 }
@@ -142,7 +152,7 @@ async fn fill_within<T: Texts, F>(
     fetch: impl Fn(Lookup) -> F,
 ) -> Result<Filled<T>, DynamicError>
 where
-    F: Future<Output = Result<Value, String>>,
+    F: Future<Output = Result<Value, FetchError>>,
 {
     let one = async |(lookup, place): (Lookup, TextLocation)| {
         let found = match &lookup {
@@ -153,7 +163,7 @@ where
                 read.map(|read| read.unwrap_or_else(|error| Err(format!("cannot be read: {error}"))))
             }
             Lookup::Key(_) | Lookup::Secret(_) | Lookup::SecretWrite(..) => {
-                tokio::time::timeout(limit, fetch(lookup.clone())).await
+                tokio::time::timeout(limit, fetch(lookup.clone())).await.map(|found| found.map_err(|error| error.0))
             }
         };
         match found {
@@ -231,7 +241,7 @@ fn put_together<T: Texts>(
     let mut filled = texts.clone();
     let (mut secrets, mut missing, mut needed) = (Vec::new(), Vec::new(), BTreeMap::new());
     filled.each(&mut |place, text| {
-        let Some(nodes) = parse::template(text)? else { return Ok(()) };
+        let Some(nodes) = parse::template(text).map_err(TemplateError)? else { return Ok(()) };
         match evaluate(&nodes, env, fetched, place.is_strict) {
             Ok(output) => {
                 *text = output.text;
@@ -239,12 +249,12 @@ fn put_together<T: Texts>(
                 missing.extend(output.missing.into_iter().map(|key| (place.clone(), key)));
             }
             Err(Stop::Needs(_)) if round == LOOKUPS_MAX => {
-                return Err(format!("the template reads more than {LOOKUPS_MAX} values"));
+                return Err(TemplateError(format!("the template reads more than {LOOKUPS_MAX} values")));
             }
             Err(Stop::Needs(lookup)) => {
                 needed.entry(lookup).or_insert_with(|| place.clone());
             }
-            Err(Stop::Failed(why)) => return Err(why),
+            Err(Stop::Failed(why)) => return Err(TemplateError(why)),
         }
         Ok(())
     })?;
@@ -267,9 +277,9 @@ pub fn lookups<T: Texts>(texts: &T, has_vault: bool) -> Result<BTreeMap<Lookup, 
     Ok(found)
 }
 
-/// The same for one text. The error says what is wrong with its template.
-pub fn lookups_of(text: &str) -> Result<Vec<Lookup>, String> {
-    let nodes = parse::template(text)?.unwrap_or_default();
+/// The same for one text.
+pub fn lookups_of(text: &str) -> Result<Vec<Lookup>, TemplateError> {
+    let nodes = parse::template(text).map_err(TemplateError)?.unwrap_or_default();
     let lookup = |call: &parse::Call| {
         let path = call.subject().unwrap_or(COMPUTED_PATH).to_owned();
         match call.function.name {

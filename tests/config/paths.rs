@@ -73,7 +73,7 @@ fn a_task_file_says_what_it_leaves_out() {
     let config::TaskFile { object, warnings, .. } = config::task_file("t.HCL".as_ref(), dir.path()).unwrap();
     assert_eq!(object["name"], "t");
     assert_eq!(warnings[0].message, "`terraform_provider` is not sent: only the task is");
-    let skipped = config::task_file("t.txt".as_ref(), dir.path()).unwrap_err();
+    let skipped = config::task_file("t.txt".as_ref(), dir.path()).unwrap_err().to_string();
     assert_eq!(skipped, "t.txt is skipped: its name ends in neither .hcl nor .json");
 }
 
@@ -154,7 +154,12 @@ fn generated_files_replace_nothing_of_the_user() {
 
     let context = load_in(&dir, &["a.hcl"]).unwrap().api.objects;
     let object = serde_json::json!({"name": "fw", "module": "./fw", "condition": {"schedule": {"cron": "@daily"}}});
-    assert!(config::task_object::from_object(&object, &context).unwrap_err().contains("would overwrite the module"));
+    assert!(
+        config::task_object::from_object(&object, &context)
+            .unwrap_err()
+            .to_string()
+            .contains("would overwrite the module")
+    );
 }
 
 #[test]

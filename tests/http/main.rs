@@ -14,6 +14,7 @@ use quorate::agent::handle::{
     ApiRequest, ApiResponse, Caller, ChangeError, Check, ClusterSnapshot, Forward, Forwarded, Handle, Health, Message,
     Snapshots, TaskObjects, TasksSnapshot,
 };
+use quorate::agent::settings::InvalidTask;
 use quorate::api::{self, FollowerRequests, Limits, Server, Settings};
 use quorate::cluster::Lease;
 use quorate::definition::TaskSpec;
@@ -159,9 +160,9 @@ type Ends = (
 struct Objects;
 
 impl TaskObjects for Objects {
-    fn read(&self, object: &serde_json::Value) -> Result<TaskSpec, String> {
+    fn read(&self, object: &serde_json::Value) -> Result<TaskSpec, InvalidTask> {
         let name = object["name"].as_str().unwrap_or_default();
-        if name == "odd" { Err("odd is odd".to_owned()) } else { Ok(spec(name)) }
+        if name == "odd" { Err(InvalidTask("odd is odd".to_owned())) } else { Ok(spec(name)) }
     }
 
     fn show(&self, spec: &TaskSpec) -> serde_json::Value {

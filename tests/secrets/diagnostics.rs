@@ -47,7 +47,7 @@ fn no_mistake_beside_a_secret_shows_it() {
             Ok(config::TaskFile { warnings, .. }) => {
                 assert_clean("the warnings of task create", &format!("{warnings:?}"));
             }
-            Err(why) => assert_clean("the error of task create", &why),
+            Err(why) => assert_clean("the error of task create", &why.to_string()),
         }
     }
 }

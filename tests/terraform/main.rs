@@ -387,7 +387,9 @@ impl Bench {
                 Action::Pushed(_) => {}
                 Action::Wait(time) => std::thread::sleep(time),
                 Action::Review => run.apply_plan(),
-                Action::Done(result) => return Ran { result, steps, plan: run.plan().cloned() },
+                Action::Done(result) => {
+                    return Ran { result: result.map_err(|error| error.to_string()), steps, plan: run.plan().cloned() };
+                }
             }
         }
     }

@@ -11,7 +11,7 @@ use quorate_base::runtime;
 use quorate_cluster::member::MemberState;
 use quorate_cluster::view::MemberView;
 use quorate_cluster::{Event, Success};
-use quorate_core::coordinator::{self, CallId, ClusterCommand, Coordinator, Output, RecoveredData, Time};
+use quorate_core::coordinator::{self, CallId, ClusterCommand, Coordinator, Output, RecoverError, RecoveredData, Time};
 use quorate_core::delegation::calls::{Call, Reply, RunEnd};
 use quorate_core::roster::{Differs, ModuleCopies};
 use quorate_core::task::{MemberInput, RunId};
@@ -31,6 +31,7 @@ use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info};
 
+use super::FatalError;
 use super::execution::Execution;
 use super::files::{Files, ReloadReply};
 use super::peer_handle::PeerHandle;
@@ -75,7 +76,7 @@ pub(super) struct Queues {
 /// The result of work that the loop has started and does not wait for.
 #[derive(Debug)]
 enum Completion {
-    Stored(Epoch, Result<Box<RecoveredData>, String>),
+    Stored(Epoch, Result<Box<RecoveredData>, RecoverError>),
     StatesRead(Epoch, coordinator::StatesRead),
     Written(Epoch, Result<(), ProposeError>),
     RunEnded(RunId, Box<RunOutcome>),
@@ -166,7 +167,7 @@ impl EventLoop {
         this
     }
 
-    pub(super) async fn run(mut self, mut queues: Queues) -> Result<(), String> {
+    pub(super) async fn run(mut self, mut queues: Queues) -> Result<(), FatalError> {
         let mut address_book = tokio::time::interval(ADDRESS_BOOK_PERIOD);
         let mut files = tokio::time::interval(FILES_PERIOD);
         let mut sources = tokio::time::interval(SOURCES_PERIOD);
@@ -440,7 +441,7 @@ impl EventLoop {
                 }
                 Output::AskForRemoval(leader) => self.peer.control.ask_to_be_removed(leader, self.me.clone()).await,
                 Output::Finished(Ok(())) => self.coordinator.stop(time()),
-                Output::Finished(Err(why)) => end = Some(End::Failed(why)),
+                Output::Finished(Err(why)) => end = Some(End::Failed(why.to_string())),
                 output => self.carry_out_at_once(output),
             }
         }
@@ -511,7 +512,7 @@ impl EventLoop {
             Output::Assign(start, member) => {
                 let transport = self.execution.transport.clone();
                 self.spawn(async move {
-                    let why = transport.assign(&start, &member).await.err()?;
+                    let why = transport.assign(&start, &member).await.err()?.to_string();
                     Some(Completion::NotAssigned { run: start.run, attempt: start.attempt, why })
                 });
             }
@@ -545,7 +546,7 @@ impl EventLoop {
         self.spawn(async move {
             // This leader must not accept tokens that were revoked under the previous leader.
             authorizer.refresh().await;
-            Some(Completion::Stored(epoch, read.await.map_err(|why| why.to_string()).transpose()?))
+            Some(Completion::Stored(epoch, read.await.map_err(|why| RecoverError(why.to_string())).transpose()?))
         });
     }
 
@@ -574,7 +575,7 @@ impl EventLoop {
 
     // The end.
 
-    async fn end(mut self, end: End) -> Result<(), String> {
+    async fn end(mut self, end: End) -> Result<(), FatalError> {
         let guardian = self.execution.runner.processes.guardian.clone();
         let result = match end {
             End::Left => {
@@ -587,7 +588,7 @@ impl EventLoop {
                 self.command(Command::Halt).await;
                 self.drop_leadership(&why);
                 guardian.bye().await;
-                Err(why)
+                Err(FatalError::Failed(why))
             }
             // First the agent gives up the lease. Then it ends the runs, and tells the others when nothing is left of them.
             End::GuardianLost(why) => {
@@ -603,7 +604,7 @@ impl EventLoop {
                 }
                 tokio::time::sleep(GOSSIP_LINGER).await;
                 self.command(Command::Halt).await;
-                Err(why)
+                Err(FatalError::GuardianLost(why))
             }
         };
         self.execution.runner.traces.flush().await;

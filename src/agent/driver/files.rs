@@ -94,7 +94,8 @@ impl Files {
         let packs = !coordinator.runs_own_files();
         async move {
             let reload = this.reload.ok_or("this agent has no configuration files to reload")?;
-            let loaded = runtime::spawn_blocking(move || reload.load()).await.map_err(|error| error.to_string())??;
+            let loaded = runtime::spawn_blocking(move || reload.load()).await.map_err(|error| error.to_string())?;
+            let loaded = loaded.map_err(|error| error.to_string())?;
             roster.set_files(loaded.tasks.clone());
             Ok((loaded, this.copies.read(if reads { roster.to_read() } else { Vec::new() }, packs).await))
         }

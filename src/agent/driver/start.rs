@@ -51,7 +51,7 @@ pub enum StartError {
     Consul(#[source] ConsulError),
     /// The `telemetry` block, or the environment variables that replace it.
     #[error("set up traces (telemetry): {0}")]
-    Telemetry(String),
+    Telemetry(quorate_report::telemetry::ExporterSetupError),
     /// A `notify` block does not work.
     #[error("set up notify {name:?}: {why}")]
     Notify {

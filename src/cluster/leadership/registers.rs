@@ -155,17 +155,24 @@ pub(crate) fn differing(registers: &Registers, have: &[[u8; 12]], bytes_max: usi
     (answer, true)
 }
 
+/// A write would exceed the limit of keys.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "{stored} keys are stored (deleted ones count until they are forgotten), and {new} more would exceed the limit of \
+     {KEYS_MAX}"
+)]
+pub struct KeyLimitError {
+    stored: usize,
+    new: usize,
+}
+
 /// Checks that a write does not exceed the limit of keys.
-pub(crate) fn check_keys(registers: &Registers, puts: &[Put]) -> Result<(), String> {
+pub(crate) fn check_keys(registers: &Registers, puts: &[Put]) -> Result<(), KeyLimitError> {
     let new = puts.iter().filter(|put| !registers.contains_key(&put.key)).count();
     if new == 0 || registers.len() + new <= KEYS_MAX {
         return Ok(());
     }
-    Err(format!(
-        "{} keys are stored (deleted ones count until they are forgotten), and {new} more would exceed the limit of \
-         {KEYS_MAX}",
-        registers.len()
-    ))
+    Err(KeyLimitError { stored: registers.len(), new })
 }
 
 /// The approximate size of a register in a message, in bytes.

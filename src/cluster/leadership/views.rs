@@ -70,7 +70,7 @@ impl Leadership {
     }
 
     /// Whether this leader lets a new agent become ready, or what that agent waits for.
-    pub fn check_readiness(&self, agent: &Voter, now: Now) -> Result<(), String> {
+    pub(crate) fn check_readiness(&self, agent: &Voter, now: Now) -> Result<(), String> {
         readiness::check(&self.node, &self.election, agent, now)
     }
 

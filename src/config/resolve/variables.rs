@@ -70,7 +70,7 @@ fn template(text: &str) -> Result<(), (String, &'static str)> {
         let help = "write only the template, or file(\"PATH\") or env(\"NAME\"): it gets its quotes by itself";
         return Err(("a template stands for a whole text, without quotes of its own".to_owned(), help));
     }
-    lookups_of(text).map(drop).map_err(|why| (why, "see `terraform_provider` for what a template may hold"))
+    lookups_of(text).map(drop).map_err(|why| (why.to_string(), "see `terraform_provider` for what a template may hold"))
 }
 
 /// A variable of a file.

@@ -18,7 +18,7 @@ fn context() -> ObjectContext {
 }
 
 fn read(object: &Value) -> Result<TaskSpec, String> {
-    from_object(object, &context())
+    from_object(object, &context()).map_err(|error| error.to_string())
 }
 
 fn wrong(object: &Value) -> String {

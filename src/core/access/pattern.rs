@@ -3,16 +3,30 @@
 /// Longest pattern, in bytes.
 pub const PATTERN_MAX: usize = 128;
 
-/// Whether a pattern can be used. `Err`: what is wrong with it.
-pub fn check_pattern(pattern: &str) -> Result<(), String> {
+/// Why a pattern is invalid. The message follows the pattern in a sentence.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum PatternError {
+    /// The pattern is empty.
+    #[error("is empty; \"*\" matches everything")]
+    Empty,
+    /// The pattern has this many bytes.
+    #[error("has {0} bytes, the limit is {PATTERN_MAX}")]
+    TooLong(usize),
+    /// The pattern has a control character, or a slash outside a URI.
+    #[error("has a character that is not allowed in names")]
+    Character,
+}
+
+/// Checks that a pattern can be used.
+pub fn check_pattern(pattern: &str) -> Result<(), PatternError> {
     if pattern.is_empty() {
-        return Err("is empty; \"*\" matches everything".to_owned());
+        return Err(PatternError::Empty);
     }
     if pattern.len() > PATTERN_MAX {
-        return Err(format!("has {} bytes, the limit is {PATTERN_MAX}", pattern.len()));
+        return Err(PatternError::TooLong(pattern.len()));
     }
     if pattern.chars().any(|c| c.is_control() || c == '/' && !pattern.contains("://")) {
-        return Err("has a character that is not allowed in names".to_owned());
+        return Err(PatternError::Character);
     }
     Ok(())
 }
@@ -74,8 +88,8 @@ mod tests {
     #[test]
     fn an_invalid_pattern_is_reported() {
         assert!(check_pattern("web-*").is_ok() && check_pattern("spiffe://edge/ops/*").is_ok());
-        assert!(check_pattern("").unwrap_err().contains("is empty"));
-        assert!(check_pattern(&"x".repeat(129)).unwrap_err().contains("129 bytes"));
+        assert!(check_pattern("").unwrap_err().to_string().contains("is empty"));
+        assert!(check_pattern(&"x".repeat(129)).unwrap_err().to_string().contains("129 bytes"));
         assert!(check_pattern("a/b").is_err() && check_pattern("a\nb").is_err());
     }
 }

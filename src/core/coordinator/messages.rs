@@ -256,6 +256,28 @@ pub struct CancelledReport {
     pub queued: Option<&'static str>,
 }
 
+/// This agent cannot decrypt the stored data, for this reason.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("this agent gives up the leadership for good: {0}")]
+pub struct RecoverError(pub String);
+
+/// Why `-once` or `-inspect` failed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum SequenceError {
+    /// The run of this task failed.
+    #[error("error running task {0}: {1}")]
+    Run(TaskName, String),
+    /// The inspection of this task failed.
+    #[error("error inspecting task {0}: {1}")]
+    Inspect(TaskName, String),
+    /// The stored data cannot be read.
+    #[error(transparent)]
+    Recover(RecoverError),
+    /// The results may not have been stored.
+    #[error(transparent)]
+    Write(crate::commit::ProposeError),
+}
+
 /// Why a request was refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {
@@ -399,7 +421,7 @@ pub enum Output {
     /// Ask the leader at this address to remove this agent from the voters.
     AskForRemoval(SocketAddr),
     /// The agent's work is done: stop it cleanly, or end it with this error.
-    Finished(Result<(), String>),
+    Finished(Result<(), SequenceError>),
 }
 
 /// The calls of the same names of `Cluster`.

@@ -8,7 +8,7 @@ use tracing::info;
 
 use super::recorder::Held;
 use super::state::State;
-use super::{ChangeError, Mode, Output, Plan};
+use super::{ChangeError, Mode, Output, Plan, SequenceError};
 use crate::definition::TaskSpec;
 use crate::rollout::chain::Chains;
 use crate::task::{Outcome, RunId, RunKind, TaskName};
@@ -101,6 +101,6 @@ impl Sequence {
 }
 
 fn fail(task: &TaskName, why: &str, state: &mut State) {
-    let doing = if state.settings.mode == Mode::Once { "running" } else { "inspecting" };
-    state.recorder.hold(Held::Output(Output::Finished(Err(format!("error {doing} task {task}: {why}")))));
+    let error = if state.settings.mode == Mode::Once { SequenceError::Run } else { SequenceError::Inspect };
+    state.recorder.hold(Held::Output(Output::Finished(Err(error(task.clone(), why.to_owned())))));
 }

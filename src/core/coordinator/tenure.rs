@@ -14,7 +14,7 @@ use super::ability::{AbilityDecision, AbilityReport};
 use super::recorder::Held;
 use super::runs::Runs;
 use super::state::State;
-use super::{Answer, CallId, ChangeError, ClusterCommand, Load, Mode, Output, Request};
+use super::{Answer, CallId, ChangeError, ClusterCommand, Load, Mode, Output, RecoverError, Request, SequenceError};
 use crate::cluster::leadership::Postponement;
 use crate::cluster::member::MemberState;
 use crate::cluster::settings::LeadershipMode;
@@ -211,11 +211,11 @@ impl Tenure {
 
     /// Gives up the leadership for good, because this agent has no key for the stored data. It still votes, because
     /// encrypted data is replicated without a key.
-    pub(super) fn give_up(&mut self, why: &str, state: &mut State) {
-        let why = format!("this agent gives up the leadership for good: {why}");
+    pub(super) fn give_up(&mut self, error: RecoverError, state: &mut State) {
         if state.settings.mode != Mode::Daemon {
-            return state.emit(Output::Finished(Err(why)));
+            return state.emit(Output::Finished(Err(SequenceError::Recover(error))));
         }
+        let why = error.to_string();
         error!("{why}");
         state.emit(Output::Cluster(ClusterCommand::EndLease(why.clone())));
         state.emit(Output::Publish);

@@ -4,7 +4,7 @@ use std::fmt;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
-use quorate_proto::seal::{Fingerprint, Key, Ring};
+use quorate_proto::seal::{Fingerprint, Key, Ring, RingError};
 use serde::{Deserialize, Serialize};
 
 /// The key of the register.
@@ -45,6 +45,20 @@ struct Text {
     padding: String,
 }
 
+/// Why the stored keyring cannot be decoded. No message contains a key.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum InvalidKeyring {
+    /// The JSON is invalid at this column.
+    #[error("at column {0}")]
+    Syntax(usize),
+    /// A key is malformed.
+    #[error("a key is not 32 bytes in base64")]
+    Key,
+    /// The list of keys is empty, too long or has a duplicate.
+    #[error(transparent)]
+    Ring(#[from] RingError),
+}
+
 impl Agreed {
     /// The state before the first change: nothing was agreed, and the leader has these keys.
     pub fn first(ring: Ring) -> Self {
@@ -65,10 +79,10 @@ impl Agreed {
     }
 
     /// Reads the value of the register. `Err`: what is wrong with it, without any part of the keys.
-    pub fn decode(value: &[u8]) -> Result<Self, String> {
-        let text: Text = serde_json::from_slice(value).map_err(|error| format!("at column {}", error.column()))?;
+    pub fn decode(value: &[u8]) -> Result<Self, InvalidKeyring> {
+        let text: Text = serde_json::from_slice(value).map_err(|error| InvalidKeyring::Syntax(error.column()))?;
         let keys: Option<Vec<Key>> = text.keys.iter().map(|text| key_of_text(text)).collect();
-        let ring = Ring::new(keys.ok_or("a key is not 32 bytes in base64")?).map_err(|error| error.to_string())?;
+        let ring = Ring::new(keys.ok_or(InvalidKeyring::Key)?)?;
         let removed = text.removed.iter().filter_map(|text| text.parse().ok()).collect();
         Ok(Self { revision: text.revision, ring, removed })
     }

@@ -51,7 +51,7 @@ fn the_register_is_read_back_and_never_fits_a_datagram() {
         assert!(value.len() > quorate_proto::seal::PLAIN_MAX && value.len() <= 2_048, "{} bytes", value.len());
     }
     for wrong in [&b"{"[..], b"{}", b"{\"revision\":1,\"keys\":[]}", b"{\"revision\":1,\"keys\":[\"c2VjcmV0\"]}"] {
-        let why = Agreed::decode(wrong).unwrap_err();
+        let why = Agreed::decode(wrong).unwrap_err().to_string();
         assert!(!why.contains("c2VjcmV0"), "{why}");
     }
     assert!(!format!("{:?}", agreed(1, &[0x41], &[])).contains("QUFB"));

@@ -41,8 +41,15 @@ impl Digest {
     }
 }
 
-fn parse<const N: usize>(text: &str) -> Result<[u8; N], String> {
-    let refuse = || format!("expected {} hexadecimal digits", 2 * N);
+/// A text is not a [`Digest`] or a [`RevisionId`].
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("expected {digits} hexadecimal digits")]
+pub struct ParseHashError {
+    digits: usize,
+}
+
+fn parse<const N: usize>(text: &str) -> Result<[u8; N], ParseHashError> {
+    let refuse = || ParseHashError { digits: 2 * N };
     if text.len() != 2 * N || !text.bytes().all(|digit| digit.is_ascii_hexdigit()) {
         return Err(refuse());
     }
@@ -60,9 +67,9 @@ impl From<Digest> for String {
 }
 
 impl TryFrom<String> for Digest {
-    type Error = String;
+    type Error = ParseHashError;
 
-    fn try_from(text: String) -> Result<Self, String> {
+    fn try_from(text: String) -> Result<Self, ParseHashError> {
         parse(&text).map(Self)
     }
 }
@@ -74,9 +81,9 @@ impl fmt::Display for RevisionId {
 }
 
 impl FromStr for RevisionId {
-    type Err = String;
+    type Err = ParseHashError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, ParseHashError> {
         parse(text).map(Self)
     }
 }
@@ -88,9 +95,9 @@ impl From<RevisionId> for String {
 }
 
 impl TryFrom<String> for RevisionId {
-    type Error = String;
+    type Error = ParseHashError;
 
-    fn try_from(text: String) -> Result<Self, String> {
+    fn try_from(text: String) -> Result<Self, ParseHashError> {
         text.parse()
     }
 }

@@ -23,8 +23,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use self::freshness::QueryFreshness;
-pub use self::instance::InstanceName;
 use self::instance::{Departures, Identified};
+pub use self::instance::{InstanceName, InstanceNameError};
 pub use self::lookup::Candidates;
 pub use self::mistake::Mistake;
 use self::pods::PodIndex;

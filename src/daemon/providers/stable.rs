@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_terraform::template::{DynamicError, Lookup, Texts, fill, is_template};
+use quorate_terraform::template::{DynamicError, FetchError, Lookup, Texts, fill, is_template};
 use serde_json::Value;
 
 /// Fills in the templates from `answers`, in which [`placeholder`] stands for each dynamic secret. A template that
@@ -21,7 +21,7 @@ pub(super) async fn texts<T: Texts>(
     })?;
     let mut filled = BTreeMap::new();
     for template in templates {
-        let known = |lookup| std::future::ready(answers.get(&lookup).cloned().ok_or_else(String::new));
+        let known = |lookup| std::future::ready(answers.get(&lookup).cloned().ok_or(FetchError(String::new())));
         if let Ok(one) = fill(&template, env, true, known).await {
             filled.insert(template.1, one.texts.1);
         }

@@ -42,7 +42,7 @@ pub enum Command {
         /// The write.
         place: QueuePosition,
         /// Its entries, or the error of the disk.
-        puts: Result<Vec<Put>, String>,
+        puts: Result<Vec<Put>, ProposeError>,
         /// The stored contents.
         blobs: Vec<BlobHash>,
         /// Number of this message, see `peer::blobs`.

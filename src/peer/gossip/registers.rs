@@ -32,7 +32,7 @@ impl Core {
         match blobs::needs_disk(&entries) {
             Ok(false) => waiting.handle_prepared(place, Ok(entries.iter().map(Put::from).collect())),
             Ok(true) => self.storage.large_values.blobs.put(place, entries),
-            Err(why) => waiting.handle_prepared(place, Err(why)),
+            Err(why) => waiting.handle_prepared(place, Err(ProposeError::Refused(why))),
         }
     }
 

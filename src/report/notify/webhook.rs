@@ -26,13 +26,24 @@ const READ_MAX: usize = 16 << 10;
 /// A shorter part of an address is no secret.
 const PART_MIN: usize = 6;
 
+/// Why the settings of a webhook cannot work.
+#[derive(Debug, thiserror::Error)]
+pub enum WebhookSetupError {
+    /// The CA certificate cannot be used.
+    #[error("{0}")]
+    Tls(tls::FileError),
+    /// The HTTP client cannot be created.
+    #[error("{}", tls::causes(.0))]
+    Client(reqwest::Error),
+}
+
 /// A client that trusts these authorities. It follows no redirects, so that no other server gets the address, which is
 /// a secret.
-pub(super) fn client(ca_cert: Option<PathBuf>, timeout: Duration) -> Result<reqwest::Client, String> {
+pub(super) fn client(ca_cert: Option<PathBuf>, timeout: Duration) -> Result<reqwest::Client, WebhookSetupError> {
     let tls = tls::Client { verify: true, authorities: ca_cert.map(Authorities::File), identity: None };
-    let config = tls.config().map_err(|error| error.to_string())?;
+    let config = tls.config().map_err(WebhookSetupError::Tls)?;
     let builder = http_client::builder(config).timeout(timeout).redirect(reqwest::redirect::Policy::none());
-    builder.build().map_err(|error| tls::causes(&error))
+    builder.build().map_err(WebhookSetupError::Client)
 }
 
 pub(super) async fn post(

@@ -38,23 +38,39 @@ pub struct Exporter {
     resource: Vec<(String, String)>,
 }
 
+/// Why the telemetry settings cannot work.
+#[derive(Debug, thiserror::Error)]
+pub enum ExporterSetupError {
+    /// This header name is invalid.
+    #[error("{0:?} is not a valid header name")]
+    HeaderName(String),
+    /// The value of this header is invalid.
+    #[error("the value of header {0:?} is not valid")]
+    HeaderValue(String),
+    /// The CA certificate cannot be used.
+    #[error("{0}")]
+    Tls(tls::FileError),
+    /// The HTTP client cannot be created.
+    #[error("{}", tls::causes(.0))]
+    Client(reqwest::Error),
+}
+
 impl Exporter {
     /// `resource`: attributes that the agent knows by itself. Those in the settings take precedence. `Err`: the
     /// settings are invalid; the text contains no secret.
-    pub fn new(settings: &Settings, resource: Vec<(String, String)>) -> Result<Self, String> {
+    pub fn new(settings: &Settings, resource: Vec<(String, String)>) -> Result<Self, ExporterSetupError> {
         let mut headers = HeaderMap::new();
         for (name, value) in &settings.headers {
-            let key =
-                HeaderName::try_from(name.as_str()).map_err(|_| format!("{name:?} is not a valid header name"))?;
-            let mut value = HeaderValue::try_from(value.expose())
-                .map_err(|_| format!("the value of header {name:?} is not valid"))?;
+            let key = HeaderName::try_from(name.as_str()).map_err(|_| ExporterSetupError::HeaderName(name.clone()))?;
+            let mut value =
+                HeaderValue::try_from(value.expose()).map_err(|_| ExporterSetupError::HeaderValue(name.clone()))?;
             value.set_sensitive(true);
             headers.insert(key, value);
         }
         headers.insert(reqwest::header::CONTENT_TYPE, HeaderValue::from_static("application/x-protobuf"));
         let tls =
             tls::Client { verify: true, authorities: settings.ca_cert.clone().map(Authorities::File), identity: None };
-        let config = tls.config().map_err(|error| error.to_string())?;
+        let config = tls.config().map_err(ExporterSetupError::Tls)?;
         let timeout = if settings.timeout.is_zero() { TIMEOUT } else { settings.timeout };
         let client = http_client::builder(config)
             .timeout(timeout)
@@ -62,7 +78,7 @@ impl Exporter {
             .pool_max_idle_per_host(1)
             .default_headers(headers)
             .build()
-            .map_err(|error| tls::causes(&error))?;
+            .map_err(ExporterSetupError::Client)?;
         let mut all = settings.resource.clone();
         all.push(("service.name".to_owned(), settings.service_name.clone()));
         for (key, value) in resource {

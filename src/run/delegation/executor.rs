@@ -79,7 +79,7 @@ impl Executor {
         self.supply_from_own_files(&mut start).await;
         // A repeated request must not refuse a run that is under way.
         if !self.leases.holds(start.run) {
-            self.runner.accept(&start).await?;
+            self.runner.accept(&start).await.map_err(|error| error.to_string())?;
         }
         // The next run of a task can arrive before the answer to the end of its last one.
         let is_busy = || lock(&self.leases.runs).iter().any(|(run, it)| it.task == start.slot && *run != start.run);

@@ -35,6 +35,20 @@ pub struct Transport {
     pub coordinator: mpsc::UnboundedSender<LeaderCall>,
 }
 
+/// Why a member did not take an attempt.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum AssignError {
+    /// The member refused, for this reason.
+    #[error("{0} refuses the run: {1}")]
+    Refused(MemberId, String),
+    /// The reply does not fit the request.
+    #[error("{0} gave an unexpected answer; does it have another version?")]
+    UnexpectedReply(MemberId),
+    /// No reply came in time.
+    #[error("{0} does not answer")]
+    NoReply(MemberId),
+}
+
 impl Transport {
     /// Calls this agent as the leader.
     pub(super) async fn call_here(&self, call: Call) -> Reply {
@@ -51,16 +65,16 @@ impl Transport {
         self.send(to, call, limit).await
     }
 
-    /// Delegates an attempt to a member. `Err`: it has refused, or has not answered. The reason is for people.
-    pub async fn assign(&self, start: &Start, member: &MemberId) -> Result<(), String> {
+    /// Delegates an attempt to a member.
+    pub async fn assign(&self, start: &Start, member: &MemberId) -> Result<(), AssignError> {
         let record = serde_json::to_vec(&StartRecord::new(start, start.began(clock::wall()).timestamp_micros()))
             .unwrap_or_default();
         let call = Call::Assign { epoch: start.epoch, leader: self.me.clone(), start: record };
         match self.send(member, &call, ASSIGN_TIMEOUT).await {
             Some(Reply::Done) => Ok(()),
-            Some(Reply::Refused(why)) => Err(format!("{member} refuses the run: {why}")),
-            Some(_) => Err(format!("{member} gave an unexpected answer; does it have another version?")),
-            None => Err(format!("{member} does not answer")),
+            Some(Reply::Refused(why)) => Err(AssignError::Refused(member.clone(), why)),
+            Some(_) => Err(AssignError::UnexpectedReply(member.clone())),
+            None => Err(AssignError::NoReply(member.clone())),
         }
     }
 

@@ -13,27 +13,43 @@ use quorate_source::vault::{self, Access};
 use quorate_terraform::template::{self, COMPUTED_PATH, Lookup};
 
 use super::Runner;
-use super::machine::{self, MachineCheck};
+use super::machine::{self, MachineCheck, MachineError};
 
 /// The time for the check. It is shorter than the leader's wait for the answer.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
+/// Why an executor refuses a run.
+#[derive(Debug, thiserror::Error)]
+pub enum AcceptError {
+    /// The machine is missing something.
+    #[error(transparent)]
+    Machine(#[from] MachineError),
+    /// Vault is unreachable or denies a secret.
+    #[error("{0}")]
+    Vault(String),
+    /// The check timed out.
+    #[error("its disk or Vault does not answer within {} seconds", TIMEOUT.as_secs())]
+    TimedOut,
+    /// The check panicked or was canceled.
+    #[error(transparent)]
+    Aborted(#[from] tokio::task::JoinError),
+}
+
 impl Runner {
     /// Refuses a run for which this agent lacks something, if the leader has another member for it.
-    pub async fn accept(self: &Arc<Self>, start: &Start) -> Result<(), String> {
+    pub async fn accept(self: &Arc<Self>, start: &Start) -> Result<(), AcceptError> {
         if !start.leeway.may_refuse {
             return Ok(());
         }
         let runner = self.clone();
         let spec = start.spec.clone();
         let check = async {
-            runtime::spawn_blocking(move || runner.check_machine(&spec)).await.map_err(|error| error.to_string())??;
+            runtime::spawn_blocking(move || runner.check_machine(&spec)).await??;
             // That costs requests, so it waits for a failure.
-            if start.attempt > 0 { self.check_vault(&start.spec).await } else { Ok(()) }
+            if start.attempt > 0 { self.check_vault(&start.spec).await.map_err(AcceptError::Vault) } else { Ok(()) }
         };
         let checked = tokio::time::timeout(TIMEOUT, Box::pin(check)).await;
-        checked
-            .unwrap_or_else(|_| Err(format!("its disk or Vault does not answer within {} seconds", TIMEOUT.as_secs())))
+        checked.unwrap_or(Err(AcceptError::TimedOut))
     }
 
     /// The secrets in Vault whose paths are known before a run. `None`: the task does not use Vault.
@@ -50,7 +66,7 @@ impl Runner {
     }
 
     /// Blocks on the disk.
-    fn check_machine(&self, spec: &TaskSpec) -> Result<(), String> {
+    fn check_machine(&self, spec: &TaskSpec) -> Result<(), MachineError> {
         machine::directory(&spec.working_dir)?;
         if spec.module().is_some()
             && let Some(binary) = self.terraform.found()
@@ -62,7 +78,7 @@ impl Runner {
 
     async fn check_vault(&self, spec: &TaskSpec) -> Result<(), String> {
         let Some(secrets) = self.vault_secrets(spec) else { return Ok(()) };
-        let client = self.environment.fill_in.vault()?;
+        let client = self.environment.fill_in.vault().map_err(|error| error.to_string())?;
         let denied = vault::Probe::default().denied(&client, &secrets).await.map_err(|error| error.to_string())?;
         denied.values().next().map_or(Ok(()), |why| Err(why.to_string()))
     }

@@ -83,12 +83,13 @@ impl InputHasher<'_> {
             state.env.extend(workspace::by_env(&spec, &work, &settings).map_err(|error| error.to_string())?);
             state.env.extend(workspace::secret_outputs(&inputs.outputs).map_err(|error| error.to_string())?);
             let now = match module {
-                Some(Some(module)) => with_module(&module, &spec, &work, &inputs, &binary, &settings, &state)?,
+                Some(Some(module)) => with_module(&module, &spec, &work, &inputs, &binary, &settings, &state),
                 Some(None) => return Err("the module is too large, or may read files outside of it".to_owned()),
-                None => fingerprint(&spec, &work, &inputs, &binary, &settings, &state)?,
+                None => fingerprint(&spec, &work, &inputs, &binary, &settings, &state),
             };
+            let now = now.map_err(|error| error.to_string())?;
             let first = || of_first_release(&spec, &work, &inputs, &binary, &settings, &plain);
-            Ok(stored.filter(|stored| *stored != now && first() == Ok(*stored)).unwrap_or(now))
+            Ok(stored.filter(|stored| *stored != now && first().ok() == Some(*stored)).unwrap_or(now))
         };
         runtime::spawn_blocking(hash).await.map_err(|error| error.to_string())?
     }

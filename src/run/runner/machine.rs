@@ -3,7 +3,7 @@
 //! A finding only makes the cluster prefer another agent. It never stops a run that no other agent would take.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use quorate_cluster::collections::Collect as _;
 use quorate_core::definition::spec::{TaskSpec, Work};
@@ -12,20 +12,55 @@ use quorate_terraform::template;
 use rustix::fs::Access;
 
 use super::Runner;
-use super::run_user::RunUser;
+use super::run_user::{RunUser, RunUserError};
 
 /// The search path of a process without the variable `PATH`.
 pub const DEFAULT_PATH: &str = "/bin:/usr/bin";
 /// The first argument of these programs is a script, unless it is an option.
 const INTERPRETERS: [&str; 7] = ["sh", "bash", "dash", "python", "python3", "perl", "ruby"];
 
+/// What this machine is missing for a run.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum MachineError {
+    /// The user in `run_as` cannot be used.
+    #[error(transparent)]
+    User(#[from] RunUserError),
+    /// This directory is a symbolic link.
+    #[error("{}", DirectoryError::NotOurs(.0.clone()))]
+    Symlink(PathBuf),
+    /// This directory cannot be created or written.
+    #[error("the directory {0} cannot be used: {1}")]
+    Directory(PathBuf, String),
+    /// The directory's disk has less than this many KiB free.
+    #[error("the disk of {0} is full: less than {1} KiB are free")]
+    DiskFull(PathBuf, u64),
+    /// The directory's disk is out of inodes.
+    #[error("the disk of {0} is full: it has no free inode")]
+    NoInode(PathBuf),
+    /// An interpreter's script is missing.
+    #[error("there is no script {0}")]
+    NoScript(String),
+    /// This file is not executable.
+    #[error("{0} is not a program that this user can start")]
+    NotExecutable(String),
+    /// No file has this path.
+    #[error("there is no program {0}")]
+    NoProgram(String),
+    /// The program is not on this search path.
+    #[error("there is no program {0:?} on the PATH ({1})")]
+    NotOnPath(String, String),
+    /// A template cannot be filled in from local files and variables.
+    #[error("{0}")]
+    Template(String),
+}
+
 /// One pass over some tasks. It looks each user and program up only once, and blocks on the disk.
 pub struct MachineCheck<'a> {
     runner: &'a Runner,
     env: BTreeMap<String, String>,
-    users: BTreeMap<String, Result<(), String>>,
+    users: BTreeMap<String, Result<(), RunUserError>>,
     /// By name and search path.
-    programs: BTreeMap<(String, String), Result<(), String>>,
+    programs: BTreeMap<(String, String), Result<(), MachineError>>,
 }
 
 impl<'a> MachineCheck<'a> {
@@ -37,7 +72,7 @@ impl<'a> MachineCheck<'a> {
     }
 
     /// Checks the user and the programs of a task, and the files and variables that its templates read.
-    pub fn task(&mut self, spec: &TaskSpec) -> Result<(), String> {
+    pub fn task(&mut self, spec: &TaskSpec) -> Result<(), MachineError> {
         if let Some(run_as) = &spec.run.run_as {
             self.users.entry(run_as.to_string()).or_insert_with(|| RunUser::find(run_as).map(drop)).clone()?;
         }
@@ -50,58 +85,60 @@ impl<'a> MachineCheck<'a> {
             self.programs.entry((name.clone(), path.to_owned())).or_insert_with(|| program(name, path)).clone()?;
         }
         script(argv)?;
-        template::local_errors(texts, &self.env).into_iter().next().map_or(Ok(()), Err)
+        template::local_errors(texts, &self.env)
+            .into_iter()
+            .next()
+            .map_or(Ok(()), |why| Err(MachineError::Template(why)))
     }
 }
 
 /// Checks that a run could create this directory and write into it.
-pub fn directory(dir: &Path) -> Result<(), String> {
+pub fn directory(dir: &Path) -> Result<(), MachineError> {
     if dir.is_symlink() {
-        return Err(DirectoryError::NotOurs(dir.to_owned()).to_string());
+        return Err(MachineError::Symlink(dir.to_owned()));
     }
     writable(dir)
 }
 
 /// Checks that a directory can be created or written, and that its disk has room.
-pub fn writable(dir: &Path) -> Result<(), String> {
-    quorate_store::check_directory(dir)
-        .map_err(|error| format!("the directory {} cannot be used: {error}", dir.display()))?;
+pub fn writable(dir: &Path) -> Result<(), MachineError> {
+    quorate_store::check_directory(dir).map_err(|error| MachineError::Directory(dir.to_owned(), error.to_string()))?;
     let Some(disk) = dir.ancestors().find_map(|dir| rustix::fs::statvfs(dir).ok()) else { return Ok(()) };
     let free = disk.f_bavail.saturating_mul(disk.f_frsize);
     // A small volume may be enough for its tasks. One without a limit reports a size of zero.
     let needed = quorate_store::RESERVE.min(disk.f_blocks.saturating_mul(disk.f_frsize) / 8);
     if free < needed {
-        return Err(format!("the disk of {} is full: less than {} KiB are free", dir.display(), needed >> 10));
+        return Err(MachineError::DiskFull(dir.to_owned(), needed >> 10));
     }
     if disk.f_files > 0 && disk.f_favail == 0 {
-        return Err(format!("the disk of {} is full: it has no free inode", dir.display()));
+        return Err(MachineError::NoInode(dir.to_owned()));
     }
     Ok(())
 }
 
 /// Checks that the script of a command such as `sh /srv/sync.sh` exists.
-fn script(argv: &[String]) -> Result<(), String> {
+fn script(argv: &[String]) -> Result<(), MachineError> {
     let [program, first, ..] = argv else { return Ok(()) };
     let is_interpreter = INTERPRETERS.iter().any(|name| Path::new(program).ends_with(name));
     if is_interpreter && !first.starts_with('-') && first.contains('/') && !Path::new(first).exists() {
-        return Err(format!("there is no script {first}"));
+        return Err(MachineError::NoScript(first.clone()));
     }
     Ok(())
 }
 
 /// Checks that this program exists, with the search rules of `execvp`.
-pub fn program(name: &str, path: &str) -> Result<(), String> {
+pub fn program(name: &str, path: &str) -> Result<(), MachineError> {
     let can_run = |file: &Path| file.is_file() && rustix::fs::access(file, Access::EXEC_OK).is_ok();
     if name.contains('/') {
         let file = Path::new(name);
         return match (can_run(file), file.exists()) {
             (true, _) => Ok(()),
-            (false, true) => Err(format!("{name} is not a program that this user can start")),
-            (false, false) => Err(format!("there is no program {name}")),
+            (false, true) => Err(MachineError::NotExecutable(name.to_owned())),
+            (false, false) => Err(MachineError::NoProgram(name.to_owned())),
         };
     }
     let found = std::env::split_paths(path).any(|dir| can_run(&dir.join(name)));
-    if found { Ok(()) } else { Err(format!("there is no program {name:?} on the PATH ({path})")) }
+    if found { Ok(()) } else { Err(MachineError::NotOnPath(name.to_owned(), path.to_owned())) }
 }
 
 #[cfg(test)]
@@ -116,16 +153,16 @@ mod tests {
         let plain = file.to_str().unwrap();
         assert_eq!(program("sh", "/none:/bin"), Ok(()));
         assert_eq!(program("/bin/sh", ""), Ok(()));
-        assert!(program("sh", "/none").unwrap_err().contains("no program \"sh\" on the PATH (/none)"));
-        assert!(program(plain, "/bin").unwrap_err().contains("not a program that this user can start"));
+        assert!(program("sh", "/none").unwrap_err().to_string().contains("no program \"sh\" on the PATH (/none)"));
+        assert!(program(plain, "/bin").unwrap_err().to_string().contains("not a program that this user can start"));
         assert!(program("plain", dir.path().to_str().unwrap()).is_err());
-        assert_eq!(program("/none/sh", "/bin"), Err("there is no program /none/sh".to_owned()));
+        assert_eq!(program("/none/sh", "/bin").unwrap_err().to_string(), "there is no program /none/sh");
     }
 
     #[test]
     fn only_the_script_of_an_interpreter_must_exist() {
         let check = |line: &str| script(&line.split(' ').map(str::to_owned).collect::<Vec<_>>());
-        assert_eq!(check("/bin/sh /none/sync.sh"), Err("there is no script /none/sync.sh".to_owned()));
+        assert_eq!(check("/bin/sh /none/sync.sh").unwrap_err().to_string(), "there is no script /none/sync.sh");
         for line in ["sh /bin/sh", "sh -c /none/x", "tee /none/out", "ssh /none/x", "sh"] {
             assert_eq!(check(line), Ok(()), "{line}");
         }

@@ -141,7 +141,9 @@ impl Manual<'_> {
         let mut json = Vec::new();
         loop {
             match steps.next() {
-                Action::Done(result) => return result.map(|()| None).map_err(Stopped::Failed),
+                Action::Done(result) => {
+                    return result.map(|()| None).map_err(Stopped::failed);
+                }
                 Action::Review => return Ok(Some(json)),
                 Action::Remember | Action::Pushed(_) => {}
                 Action::Wait(time) => workspace.run.pause(time).await?,

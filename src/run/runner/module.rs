@@ -63,7 +63,7 @@ impl<'a> ModuleRun<'a> {
         }
         let own = environment.own.iter().filter_map(|(k, v)| Some((k.to_str()?.to_owned(), v.to_str()?.to_owned())));
         let handlers = quorate_terraform::handler::for_task(&secrets.settings, work, &own.collect_map())
-            .map_err(Stopped::Failed)?;
+            .map_err(Stopped::failed)?;
         Ok(WorkingDir {
             run,
             terraform,

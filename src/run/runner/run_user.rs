@@ -30,10 +30,18 @@ pub struct RunUser {
     pub(super) home: String,
 }
 
+/// Why this agent cannot start runs as the user in `run_as`.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("run_as {run_as:?}: {why}")]
+pub struct RunUserError {
+    run_as: String,
+    why: String,
+}
+
 impl RunUser {
-    /// Finds the user in the system. The error is for people.
-    pub fn find(run_as: &RunAs) -> Result<Self, String> {
-        let failed = |why: String| format!("run_as {run_as:?}: {why}", run_as = run_as.to_string());
+    /// Finds the user in the system.
+    pub fn find(run_as: &RunAs) -> Result<Self, RunUserError> {
+        let failed = |why: String| RunUserError { run_as: run_as.to_string(), why };
         if !rustix::process::geteuid().is_root() {
             return Err(failed("only an agent that runs as root can start runs as another user".to_owned()));
         }
@@ -142,7 +150,7 @@ mod tests {
     #[test]
     fn an_unknown_user_is_reported() {
         if !rustix::process::geteuid().is_root() {
-            let why = RunUser::find(&run_as("root", None)).unwrap_err();
+            let why = RunUser::find(&run_as("root", None)).unwrap_err().to_string();
             assert!(why.contains("only an agent that runs as root"), "{why}");
             return;
         }
@@ -151,7 +159,7 @@ mod tests {
             ("root", Some("no-such-group"), "there is no group \"no-such-group\""),
             ("4123123", None, "there is no user with this number"),
         ] {
-            let said = RunUser::find(&run_as(user, group)).unwrap_err();
+            let said = RunUser::find(&run_as(user, group)).unwrap_err().to_string();
             assert!(said.starts_with("run_as ") && said.contains(why), "{said}");
         }
         let number = RunUser::find(&run_as("4123123", Some("7"))).unwrap();

@@ -174,7 +174,7 @@ impl Environment {
         };
         let set = settings.providers.into_iter().flat_map(|it| it.task_env).chain(set).filter(is_needed).collect_map();
         let values = self.fill_in.fill(&RunTexts { task, set, ..RunTexts::default() }).await;
-        let RunValues { filled, leases, .. } = values.map_err(Stopped::Failed)?;
+        let RunValues { filled, leases, .. } = values.map_err(Stopped::failed)?;
         let required_providers = settings.required_providers;
         let (spec, settings) =
             unfilled(spec, &quorate_terraform::Settings { required_providers, ..Default::default() });
@@ -199,7 +199,7 @@ impl Environment {
         }
         let (variables, providers) = (texts.templated_variables(), texts.templated_providers());
         let values = interruption.or(self.fill_in.fill(&texts)).await?;
-        let RunValues { filled, stable, leases } = values.map_err(Stopped::Failed)?;
+        let RunValues { filled, stable, leases } = values.map_err(Stopped::failed)?;
         let stable = stable.map(|stable| Arc::new(RunSecrets::of_stable(&start.spec, &texts, stable)));
         let mut texts = filled.texts;
         texts.quote(&variables);
@@ -235,7 +235,7 @@ impl Environment {
             .fill_in
             .fill(&texts)
             .await
-            .map_err(|why| Stopped::Failed(why.replacen("task \"", "inventory \"", 1)))?;
+            .map_err(|why| Stopped::Failed(why.to_string().replacen("task \"", "inventory \"", 1)))?;
         let RunValues { mut filled, leases, .. } = values;
         filled.secrets.extend(named_secrets(&filled.texts.settings, &filled.texts.set));
         let mask = Mask::of(&filled.secrets).map_err(Stopped::failed)?;
@@ -263,7 +263,7 @@ impl Environment {
 async fn account_of(spec: &TaskSpec) -> Result<Option<RunUser>, Stopped> {
     let Some(run_as) = spec.run.run_as.clone() else { return Ok(None) };
     // The lookup of a user may wait for a directory service, so it runs on a thread that may block.
-    let found = runtime::spawn_blocking(move || RunUser::find(&run_as)).await;
+    let found = runtime::spawn_blocking(move || RunUser::find(&run_as).map_err(|error| error.to_string())).await;
     let found = found.unwrap_or_else(|error| Err(error.to_string()));
     found.map(Some).map_err(|why| Stopped::Failed(format!("task {:?} cannot run: {why}", spec.name)))
 }

@@ -80,7 +80,7 @@ impl Steps<'_> {
         loop {
             match steps.next() {
                 Action::Done(Ok(())) => break,
-                Action::Done(Err(error)) => return Err(Stopped::Failed(error)),
+                Action::Done(Err(error)) => return Err(Stopped::failed(error)),
                 Action::Remember => {
                     if let Err(error) = initialised::remember(run.dir(), &workspace.binary) {
                         debug!(task = task.as_str(), %error, "the next run will initialise again");

@@ -48,24 +48,27 @@ impl TerraformTools {
         self.binary.get().cloned()
     }
 
-    /// Checks that the program of the next run works, and returns its path. The error is for people.
-    pub async fn check(&self, environment: &[(OsString, OsString)], may_download: bool) -> Result<PathBuf, String> {
-        let failed = |error: BinaryError| error.to_string();
+    /// Checks that the program of the next run works, and returns its path.
+    pub async fn check(
+        &self,
+        environment: &[(OsString, OsString)],
+        may_download: bool,
+    ) -> Result<PathBuf, BinaryError> {
         if let Some(known) = self.binary.get() {
             if may_download {
-                binary::restore(known, environment, &self.settings).await.map_err(failed)?;
+                binary::restore(known, environment, &self.settings).await?;
             }
             let settings = quorate_terraform::Settings {
                 path: Some(known.path.clone()),
                 ..quorate_terraform::Settings::default()
             };
-            return binary::find(&settings, "").await.map(|found| found.path).map_err(failed);
+            return binary::find(&settings, "").await.map(|found| found.path);
         }
         if !may_download {
             let path = environment.iter().find(|(name, _)| name == "PATH").map(|(_, path)| path.to_string_lossy());
-            binary::find(&self.settings, &path.unwrap_or_default()).await.map_err(failed)?;
+            binary::find(&self.settings, &path.unwrap_or_default()).await?;
         }
-        self.binary(environment).await.map(|found| found.path).map_err(failed)
+        self.binary(environment).await.map(|found| found.path)
     }
 
     /// The program. The first call finds or installs it, with this environment of the agent.

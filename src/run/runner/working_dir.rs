@@ -275,7 +275,7 @@ impl WorkingDir<'_> {
     pub(super) async fn call_handlers(&self) -> Result<(), Stopped> {
         for handler in &self.handlers {
             self.run.check_authority().await?;
-            self.run.wait_for(handler.run(&self.terraform.called)).await?.map_err(Stopped::Failed)?;
+            self.run.wait_for(handler.run(&self.terraform.called)).await?.map_err(Stopped::failed)?;
         }
         Ok(())
     }

@@ -74,7 +74,7 @@ impl ClusterState {
     }
 
     /// See [`StateHandler::can_be_read`].
-    pub async fn can_be_read(&self, task: &str) -> Result<(), String> {
+    pub(crate) async fn can_be_read(&self, task: &str) -> Result<(), String> {
         self.messages.handler.can_be_read(task).await
     }
 

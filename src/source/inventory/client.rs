@@ -60,7 +60,7 @@ impl Client {
     ) -> Result<Self, Failure> {
         let name = format!("{product} at {}", without_credentials(&connection.address));
         let unusable = |why| Failure::new(format_args!("{name} cannot be asked: {why}"));
-        let server = parse_address(&connection.address).map_err(unusable)?;
+        let server = parse_address(&connection.address).map_err(|error| unusable(error.to_string()))?;
         let headers = connection.header_map().map_err(unusable)?;
         let base = server.clone();
         let (http, base) = blocking(move || Ok(connection.http_client(base))).await?.map_err(unusable)?;
@@ -186,13 +186,24 @@ impl Connection {
     }
 }
 
+/// Why the address of an inventory is invalid.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum AddressError {
+    /// The scheme is missing or unsupported.
+    #[error("the address must begin with https://, http:// or unix://")]
+    Scheme,
+    /// The URL is malformed.
+    #[error("the address is no URL: {0}")]
+    Url(String),
+}
+
 /// The URL for requests to an address. The error does not repeat the address, which may hold a password.
-pub fn parse_address(address: &str) -> Result<Url, String> {
+pub fn parse_address(address: &str) -> Result<Url, AddressError> {
     let address = if socket_of(address).is_some() { "http://localhost" } else { address };
     if !["http://", "https://"].iter().any(|scheme| address.to_ascii_lowercase().starts_with(scheme)) {
-        return Err("the address must begin with https://, http:// or unix://".to_owned());
+        return Err(AddressError::Scheme);
     }
-    Url::parse(address).map_err(|why| format!("the address is no URL: {why}"))
+    Url::parse(address).map_err(|why| AddressError::Url(why.to_string()))
 }
 
 /// The value of `Authorization` for `user:password`.

@@ -126,5 +126,6 @@ impl Case {
             ..TaskSpec::new("edge", Work::Terraform(self.work.clone()))
         };
         fingerprint(&task, &self.work, &self.inputs, &self.binary, &self.settings, &self.state)
+            .map_err(|error| error.to_string())
     }
 }

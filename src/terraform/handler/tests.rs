@@ -83,7 +83,7 @@ async fn the_fake_fails_as_configured() {
     let fails =
         &handlers("fake-sync", &json!({"name": "f", "err": true, "success_first": true}), "http://x").unwrap()[0];
     assert_eq!(fails.run(&called).await, Ok(()));
-    assert_eq!(fails.run(&called).await, Err("error f".to_owned()));
+    assert_eq!(fails.run(&called).await, Err(HandlerFailure("error f".to_owned())));
     assert!(handlers("fake-sync", &json!({"err": true}), "http://x").is_err());
 }
 
@@ -100,4 +100,5 @@ fn handlers(name: &str, args: &Value, url: &str) -> Result<Vec<Handler>, String>
     let (host, port) = host.split_once(':').unwrap_or((host, ""));
     let env = [("PANOS_PROTOCOL", protocol), ("PANOS_HOSTNAME", host), ("PANOS_PORT", port)];
     for_task(&settings, &work, &env.into_iter().map(|(k, v)| (k.to_owned(), v.to_owned())).collect())
+        .map_err(|error| error.to_string())
 }

@@ -48,7 +48,7 @@ fn a_module_that_leaves_its_directory_gets_an_error_with_the_fix() {
     let mut run = run(true);
     let escapes = "Error: Local module path escapes module package\n\nThe given source directory\n";
     step(&mut run, StepKind::Init, Exit::Code(1), "", escapes);
-    let Action::Done(Err(text)) = run.next() else { panic!("not failed") };
+    let Action::Done(Err(StepFailure(text))) = run.next() else { panic!("not failed") };
     assert!(text.contains("source directory\n\nTerraform takes"), "{text}");
     assert!(text.ends_with("module = \"file:///path/to/modules//edge\""), "{text}");
 }
@@ -216,7 +216,7 @@ fn two_different_states_need_an_operator() {
         let mut run = run(true).without_workspaces().with_earlier_state();
         pass(&mut run, StepKind::Init);
         step(&mut run, StepKind::StatePush, Exit::Code(1), "", text);
-        let Action::Done(Err(error)) = run.next() else { panic!("must have failed") };
+        let Action::Done(Err(StepFailure(error))) = run.next() else { panic!("must have failed") };
         assert!(error.contains("docs/terraform-state.md"), "{error}");
     }
 }
@@ -292,7 +292,7 @@ fn a_very_long_error_keeps_its_end() {
     let mut run = run(false);
     let text = "é first line\n".repeat(10_000) + "Error: the reason";
     step(&mut run, StepKind::Apply, Exit::Code(1), "", &text);
-    let Action::Done(Err(error)) = run.next() else { panic!("must fail") };
+    let Action::Done(Err(StepFailure(error))) = run.next() else { panic!("must fail") };
     assert!(error.len() < ERROR_TEXT_MAX + 200 && error.ends_with("Error: the reason"), "{}", error.len());
     assert!(error.contains("bytes before this are left out"));
 }
@@ -323,6 +323,6 @@ fn step(run: &mut Run, kind: StepKind, exit: Exit, stdout: &str, stderr: &str) {
 }
 
 fn failed(run: &mut Run, start: &str) {
-    let Action::Done(Err(error)) = run.next() else { panic!("must have failed") };
+    let Action::Done(Err(StepFailure(error))) = run.next() else { panic!("must have failed") };
     assert!(error.starts_with(start), "{error}");
 }

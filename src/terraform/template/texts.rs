@@ -28,7 +28,7 @@ impl fmt::Display for TextLocation {
 }
 
 /// Looks at one text and may change it. The error says what is wrong with it.
-pub type Visit<'a> = dyn FnMut(&TextLocation, &mut String) -> Result<(), String> + 'a;
+pub type Visit<'a> = dyn FnMut(&TextLocation, &mut String) -> Result<(), super::TemplateError> + 'a;
 
 /// Data with texts in it.
 pub trait Texts: Clone {
@@ -37,7 +37,7 @@ pub trait Texts: Clone {
 }
 
 fn at(place: &TextLocation, text: &mut String, visit: &mut Visit<'_>) -> Result<(), DynamicError> {
-    visit(place, text).map_err(|why| DynamicError::Template(place.clone(), why))
+    visit(place, text).map_err(|why| DynamicError::Template(place.clone(), why.0))
 }
 
 fn inside(place: &TextLocation, value: &mut Value, visit: &mut Visit<'_>) -> Result<(), DynamicError> {

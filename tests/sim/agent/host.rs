@@ -620,7 +620,7 @@ impl World {
                 let then = move |world: &mut Self, values: Values| {
                     if world.hosts[life.host].lacks_key {
                         world.stats.count("leaders without the key");
-                        let unreadable = Err("no key".to_owned());
+                        let unreadable = Err(quorate_core::coordinator::RecoverError("no key".to_owned()));
                         return world.with_coordinator(life, |it, time| it.handle_stored(epoch, unreadable, time));
                     }
                     world.check_restored(life, epoch, &values);

@@ -76,7 +76,7 @@ impl VaultProbe {
 
     /// The error concerns all tasks that use Vault.
     async fn check_secrets(&mut self, needs: &Needs) -> Result<Checked, String> {
-        let client = self.runner.environment.fill_in.vault()?;
+        let client = self.runner.environment.fill_in.vault().map_err(|error| error.to_string())?;
         let secrets = needs.tasks.iter().flat_map(|task| &task.secrets).cloned().collect_set();
         let Ok(answer) = timeout(PERIOD, self.probe.denied(&client, &secrets)).await else {
             return Err(format!("Vault does not answer within {} seconds", PERIOD.as_secs()));
@@ -135,7 +135,7 @@ impl Probe for TerraformProbe {
                 self.downloaded = None;
                 Checked::default()
             }
-            Err(why) => stops_all_users(self.of(), why, needs),
+            Err(why) => stops_all_users(self.of(), why.to_string(), needs),
         }
     }
 }

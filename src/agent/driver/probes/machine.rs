@@ -81,7 +81,7 @@ fn check_tasks(runner: &Runner, working_dir: &Path, needs: &Needs, delegates: bo
         let blocked =
             needs.names(|task| below.contains(&task.spec.name) && machine::directory(&task.spec.working_dir).is_err());
         if !blocked.is_empty() {
-            checked = Checked::stops_runs(why, blocked);
+            checked = Checked::stops_runs(why.to_string(), blocked);
         }
     }
     checked.blocked.as_leader = needs.names(|task| task.unsupplied.is_some());
@@ -93,7 +93,9 @@ fn check_tasks(runner: &Runner, working_dir: &Path, needs: &Needs, delegates: bo
         let result = match &task.unsupplied {
             // An executor gets the secrets of a task from the leader.
             Some(what) if !delegates => Err(format!("its files do not have {what}")),
-            _ => machine::directory(&task.spec.working_dir).and_then(|()| machine.task(&task.spec)),
+            _ => machine::directory(&task.spec.working_dir)
+                .and_then(|()| machine.task(&task.spec))
+                .map_err(|error| error.to_string()),
         };
         lacks.extend(result.err().map(|why| (task.spec.name.clone(), why)));
     }

@@ -76,7 +76,7 @@ fn text(raw: Option<&Spanned<String>>) -> Option<String> {
 fn address(raw: Option<&Spanned<String>>, problems: &mut Problems) -> Option<SecretString> {
     let raw = given(raw)?;
     if let Err(why) = parse_address(&raw.value) {
-        problems.add(Diagnostic::error(why).at(&raw.span, "expected https://HOST:PORT"));
+        problems.add(Diagnostic::error(why.to_string()).at(&raw.span, "expected https://HOST:PORT"));
     }
     Some(raw.value.as_str().into())
 }

@@ -44,9 +44,20 @@ pub(super) struct Identified {
 #[derive(Debug, Default)]
 pub(super) struct Departures(VecDeque<(Query, Instance)>);
 
+/// Why no instance can have this name.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum InstanceNameError {
+    /// The port is missing or out of range.
+    #[error("{0:?} needs a port from 0 to 65535 after its colon")]
+    Port(String),
+    /// The name is empty, apart from a port.
+    #[error("{0:?} names no instance: give an ID, a pod name or ADDRESS[:PORT]")]
+    Empty(String),
+}
+
 impl InstanceName {
-    /// Reads a name. `Err`: why no instance can have it.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    /// Parses an ID, a pod name or an address with an optional port.
+    pub fn parse(text: &str) -> Result<Self, InstanceNameError> {
         let text = text.trim();
         let parse_ip = |host: &str| host.trim_matches(['[', ']']).parse::<IpAddr>().ok();
         let (host, port) = match text.rsplit_once(':') {
@@ -54,14 +65,14 @@ impl InstanceName {
                 Ok(port) => (host, Some(port)),
                 // A script with an unset variable must not hear that its instance is gone.
                 Err(_) if port.is_empty() || parse_ip(host).is_some() && port.bytes().all(|it| it.is_ascii_digit()) => {
-                    return Err(format!("{text:?} needs a port from 0 to 65535 after its colon"));
+                    return Err(InstanceNameError::Port(text.to_owned()));
                 }
                 Err(_) => (text, None),
             },
             _ => (text, None),
         };
         if host.is_empty() {
-            return Err(format!("{text:?} names no instance: give an ID, a pod name or ADDRESS[:PORT]"));
+            return Err(InstanceNameError::Empty(text.to_owned()));
         }
         Ok(Self { text: text.to_owned(), host: host.to_owned(), ip: parse_ip(host), port, pod_instances: None })
     }

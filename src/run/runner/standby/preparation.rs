@@ -76,7 +76,11 @@ impl<'a> Preparation<'a> {
         let (runner, task) = (&self.standby.runner, &self.target.spec.name);
         if runner.terraform.found().is_none() {
             // The probe of Terraform downloads it, at its own rate.
-            runner.terraform.check(&runner.environment.own, false).await.map_err(PrepareError::Unavailable)?;
+            runner
+                .terraform
+                .check(&runner.environment.own, false)
+                .await
+                .map_err(|error| PrepareError::Unavailable(error.to_string()))?;
         }
         let binary = runner.terraform.binary(&runner.environment.own).await?;
         let all = &runner.terraform.revisions.prepared;
