@@ -32,6 +32,12 @@ pub trait Source: Send + Sync {
     /// Watches exactly these queries.
     fn watch(&self, queries: &BTreeSet<Query>, resources: &Arc<dyn Resources>);
 
+    /// Like [`Self::watch`] with `all`, when the only change is that it now includes the `added` queries.
+    fn watch_also(&self, added: &BTreeSet<Query>, all: &BTreeSet<Query>, resources: &Arc<dyn Resources>) {
+        debug_assert!(added.is_subset(all));
+        self.watch(all, resources);
+    }
+
     /// Compares the next answer to this query with these names, in place of any earlier answer.
     fn expect(&self, query: &Query, seen: Seen);
 

@@ -137,7 +137,11 @@ pub(super) fn endpoints<'a>(
     plan
 }
 
-fn is_dump_useful<'a>(scope: &Scope, watched: usize, get: impl Fn(&Endpoint) -> Option<&'a Content>) -> bool {
+pub(super) fn is_dump_useful<'a>(
+    scope: &Scope,
+    watched: usize,
+    get: impl Fn(&Endpoint) -> Option<&'a Content>,
+) -> bool {
     let [catalog, ..] = sentinels(scope);
     watched > DUMP_ABOVE && matches!(get(&catalog), Some(Content::Catalog(all)) if all.len() <= watched * DUMP_SHARE)
 }

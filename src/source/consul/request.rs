@@ -1,5 +1,6 @@
 //! The endpoints of Consul's HTTP API that are watched or read, with their parameters.
 
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -14,10 +15,31 @@ pub(crate) struct Blocking {
 }
 
 /// Datacenter and namespace, both possibly empty.
-#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Default, Eq)]
 pub(crate) struct Scope {
     pub(crate) datacenter: String,
     pub(crate) namespace: String,
+}
+
+/// Every lookup of an endpoint compares many scopes. The derived order calls `memcmp`, which is very slow for the dangling
+/// pointer of an empty string on CPUs with AVX-512.
+impl Ord for Scope {
+    fn cmp(&self, other: &Self) -> Ordering {
+        let by_datacenter = self.datacenter.bytes().cmp(other.datacenter.bytes());
+        by_datacenter.then_with(|| self.namespace.bytes().cmp(other.namespace.bytes()))
+    }
+}
+
+impl PartialOrd for Scope {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for Scope {
+    fn eq(&self, other: &Self) -> bool {
+        self.cmp(other).is_eq()
+    }
 }
 
 /// One address of the API. Queries with equal endpoints share its requests.

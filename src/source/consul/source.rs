@@ -57,6 +57,11 @@ impl Source for Consul {
         self.watcher.set_queries(queries.iter().filter_map(own).collect_set());
     }
 
+    fn watch_also(&self, added: &BTreeSet<Query>, _: &BTreeSet<Query>, resources: &Arc<dyn Resources>) {
+        self.watcher.set_resources(Arc::clone(resources));
+        self.watcher.add_queries(added.iter().filter_map(own).collect());
+    }
+
     fn expect(&self, query: &Query, seen: Seen) {
         self.watcher.expect(own(query).map(|query| (query, seen)).into_iter().collect_map());
     }

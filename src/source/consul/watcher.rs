@@ -97,6 +97,11 @@ impl Watcher {
         drop(self.commands.send(Command::Watch(queries)));
     }
 
+    /// Watches these queries in addition to the others.
+    pub fn add_queries(&self, queries: BTreeSet<ConsulQuery>) {
+        drop(self.commands.send(Command::WatchAlso(queries)));
+    }
+
     /// Reads these queries again, and reports each even if it has not changed.
     pub fn refresh(&self, queries: BTreeSet<ConsulQuery>, asked: Duration) {
         drop(self.commands.send(Command::Refresh(queries, asked)));
@@ -163,6 +168,7 @@ pub async fn kv_get(client: &Client, path: &str) -> Result<Option<String>, Consu
 enum Command {
     Resources(Arc<dyn Resources>),
     Watch(BTreeSet<ConsulQuery>),
+    WatchAlso(BTreeSet<ConsulQuery>),
     Refresh(BTreeSet<ConsulQuery>, Duration),
     Expect(BTreeMap<ConsulQuery, Seen>),
 }
@@ -200,6 +206,7 @@ impl Driver {
                     let now = self.now();
                     match command {
                         Some(Command::Watch(queries)) => self.watches.set_queries(&queries, now),
+                        Some(Command::WatchAlso(queries)) => self.watches.add_queries(&queries, now),
                         Some(Command::Refresh(queries, asked)) => self.watches.refresh(queries, asked, now),
                         Some(Command::Expect(expected)) => self.watches.expect(expected, now),
                         Some(Command::Resources(resources)) => self.resources = Some(resources),

@@ -179,6 +179,23 @@ impl Watches {
         self.queries.expected.retain(|query, _| queries.contains(query));
         self.queries.doubted.retain(|query| queries.contains(query));
         self.queries.faults_moved = true;
+        self.queries.waiting = self.queries.topics.values().filter(|topic| topic.published.is_none()).count();
+        let new = self.compile(queries);
+        self.replan(now);
+        self.begin(&new, now);
+    }
+
+    /// Watches these queries in addition to the others.
+    pub(super) fn add_queries(&mut self, queries: &BTreeSet<ConsulQuery>, now: Duration) {
+        let new = self.compile(queries);
+        if !new.iter().all(|query| self.extend_plan(query, now)) {
+            self.replan(now);
+        }
+        self.begin(&new, now);
+    }
+
+    /// Registers the queries that are not watched yet, and returns the valid ones.
+    fn compile(&mut self, queries: &BTreeSet<ConsulQuery>) -> Vec<ConsulQuery> {
         let mut new = Vec::new();
         for query in
             queries.iter().filter(|query| !self.queries.compiled.contains_key(query)).cloned().collect::<Vec<_>>()
@@ -192,10 +209,14 @@ impl Watches {
                 Err(error) => self.outputs.push_back(Output::Notice(query, Err(error))),
             }
         }
-        self.queries.waiting = self.queries.topics.values().filter(|topic| topic.published.is_none()).count();
-        self.replan(now);
+        self.queries.waiting += new.len();
+        self.queries.faults_moved |= !new.is_empty();
+        new
+    }
+
+    fn begin(&mut self, new: &[ConsulQuery], now: Duration) {
         for query in new {
-            self.evaluate(&query, now);
+            self.evaluate(query, now);
         }
         self.handle_timeout(now);
     }
@@ -302,6 +323,31 @@ impl Watches {
         self.slots.get(endpoint).and_then(|slot| slot.answer.content.as_ref())
     }
 
+    /// Adds a service to those that are already watched together, which leaves all other endpoints as they are.
+    /// Returns `false` if the query needs [`Self::replan`].
+    fn extend_plan(&mut self, query: &ConsulQuery, now: Duration) -> bool {
+        let ConsulQuery::Service(service) = query else { return false };
+        let endpoint = Endpoint::of_service(service);
+        let scope = endpoint.scope();
+        if !self.slots.contains_key(&Endpoint::Checks(scope.clone())) || self.slots.contains_key(&endpoint) {
+            return false;
+        }
+        let has_dump = self.slots.contains_key(&Endpoint::NodeDump(scope.clone()));
+        if !has_dump && plan::is_dump_useful(&scope, self.watched(&scope) + 1, |it| self.content(it)) {
+            return false;
+        }
+        self.queries.readers.insert(endpoint.clone(), vec![query.clone()]);
+        self.add_slot(endpoint, Kind::Read, None, now);
+        true
+    }
+
+    fn add_slot(&mut self, endpoint: Endpoint, kind: Kind, content: Option<Content>, now: Duration) {
+        let due = (endpoint != Endpoint::Leader).then_some(now);
+        let mut slot = Slot::new(kind, content, now);
+        self.schedule.set_due(&endpoint, &mut slot, due);
+        self.slots.insert(endpoint, slot);
+    }
+
     fn replan(&mut self, now: Duration) {
         let plan = plan::endpoints(&self.queries.compiled, self.limit.single_max(), |endpoint| self.content(endpoint));
         let gone: Vec<_> = self.slots.keys().filter(|it| !plan.contains_key(it)).cloned().collect();
@@ -317,10 +363,7 @@ impl Watches {
                 continue;
             }
             let content = self.remove(&endpoint).and_then(|slot| slot.answer.content);
-            let due = (endpoint != Endpoint::Leader).then_some(now);
-            let mut slot = Slot::new(kind, content, now);
-            self.schedule.set_due(&endpoint, &mut slot, due);
-            self.slots.insert(endpoint, slot);
+            self.add_slot(endpoint, kind, content, now);
         }
         let mut readers: BTreeMap<Endpoint, Vec<ConsulQuery>> = BTreeMap::new();
         for (query, compiled) in &self.queries.compiled {

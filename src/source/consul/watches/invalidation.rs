@@ -131,7 +131,7 @@ impl Watches {
         all.keys().filter(|name| !dump.services.contains_key(*name)).cloned().collect()
     }
 
-    fn watched(&self, scope: &Scope) -> usize {
+    pub(super) fn watched(&self, scope: &Scope) -> usize {
         self.slots.keys().filter(|it| matches!(it, Endpoint::Service { scope: own, .. } if own == scope)).count()
     }
 

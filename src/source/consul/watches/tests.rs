@@ -504,3 +504,26 @@ fn equal_queries_share_a_watch_and_those_no_longer_wanted_end() {
     bench.drain();
     assert!(matches!(bench.notices.last(), Some((_, Err(ConsulError::Query(_))))));
 }
+
+#[test]
+fn adding_queries_one_by_one_gives_the_same_plan_as_setting_all() {
+    let [mut added, mut set] = [(); 2].map(|()| Bench::with(3, &[]));
+    let mut all = BTreeSet::new();
+    for number in 0..45 {
+        let query = if number % 20 == 10 { key("k") } else { service(&format!("s{}", number % 42)) };
+        all.insert(query.clone());
+        added.watches.add_queries(&[query].into(), added.now);
+        set.watches.set_queries(&all, set.now);
+        let [added, set] = [&mut added, &mut set].map(|bench| {
+            bench.drain();
+            if number == 5 {
+                bench.reply(&plan::catalog(&service("s0")), Ok((1, names(&["s0"]))));
+            }
+            let Watches { slots, queries, .. } = &bench.watches;
+            let slots: Vec<_> = slots.iter().map(|(endpoint, slot)| (endpoint, slot.kind, slot.due())).collect();
+            (slots, &queries.readers, queries.waiting, &bench.out)
+        });
+        assert_eq!(added, set, "after {number}");
+    }
+    assert!(added.watches.slots.contains_key(&Endpoint::NodeDump(Scope::default())));
+}
