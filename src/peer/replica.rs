@@ -159,7 +159,7 @@ impl Replica {
         loaded.into_iter().map(|(key, _, opened)| Ok((key, opened?))).collect()
     }
 
-    /// Applies `take` to each wanted value, on another thread because it reads files.
+    /// Applies `take` to each wanted value. Files and lists of values are handled on another thread.
     async fn load<T: Send + 'static>(
         &self,
         prefix: &str,
@@ -171,6 +171,7 @@ impl Replica {
         for _ in 0..READ_ATTEMPTS {
             let Some(Reading { mut registers, files }) = self.read(prefix, most).await else { return Vec::new() };
             registers.retain(|(key, _, _, here)| *here && wanted(key));
+            let is_small = matches!(registers[..], [] | [(_, _, Value::Inline(_), _)]);
             let take = take.clone();
             let all = move || {
                 let taken = registers.into_iter().map(|(key, stamp, value, _)| {
@@ -179,7 +180,8 @@ impl Replica {
                 });
                 taken.collect::<io::Result<Vec<_>>>()
             };
-            match runtime::spawn_blocking(all).await {
+            let loaded = if is_small { Ok(all()) } else { runtime::spawn_blocking(all).await };
+            match loaded {
                 Ok(Ok(loaded)) => return loaded,
                 Ok(Err(error)) if error.kind() == io::ErrorKind::NotFound => why = error.to_string(),
                 Ok(Err(error)) => {
