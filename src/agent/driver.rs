@@ -14,6 +14,7 @@ mod services;
 mod sources;
 mod start;
 mod states_read;
+mod task_reader;
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -71,7 +71,7 @@ mod tenure;
 mod turns;
 mod workspaces;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -267,6 +267,11 @@ impl Coordinator {
     /// Those of the queries of [`Output::Watch`] for which no task has made anything.
     pub fn new_queries(&self) -> NewQueries {
         applied::new_queries(&self.state)
+    }
+
+    /// The part of [`Self::new_queries`] that concerns the queries of an [`Output::WatchAlso`].
+    pub fn new_queries_among(&self, queries: &BTreeSet<Query>) -> NewQueries {
+        applied::new_queries_among(queries, &self.state)
     }
 
     /// A complete new answer to a query of [`Output::Watch`].

@@ -14,6 +14,7 @@
 mod adoption;
 mod candidates;
 mod comparison;
+mod index;
 mod migration;
 mod module_copy;
 mod own_files;
@@ -33,13 +34,14 @@ mod variants;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_cluster::collections::{Collect as _, Sort as _};
+use quorate_cluster::collections::Sort as _;
 use serde::{Deserialize, Serialize};
 
 pub use self::adoption::{
     Adoption, AdoptionEffect, Agents, Decision, Files, FilesReport, Ignored, Offers, Reporters, Standing,
 };
 pub use self::comparison::{Differs, FilesComparison};
+use self::index::RosterIndex;
 pub use self::module_copy::{LoadedConfig, ModuleCopies, ModuleCopy, ToRead, UntilReload};
 pub use self::own_files::OwnFiles;
 pub use self::reconciler::Reconciler;
@@ -58,8 +60,8 @@ use crate::revision::{RevisionCause, RevisionOrigin};
 use crate::rules::{Rule, Rules};
 use crate::task::TaskName;
 
-/// The tasks by name. Copies share them.
-pub type TasksByName = BTreeMap<TaskName, Arc<Task>>;
+/// The tasks by name. Copies share their memory, so a change after a snapshot does not copy the other tasks.
+pub type TasksByName = rpds::RedBlackTreeMapSync<TaskName, Arc<Task>>;
 
 /// A task whose record or revisions have changed.
 #[derive(Debug, Clone)]
@@ -131,17 +133,14 @@ impl ReloadDiff {
     }
 }
 
-/// The last change of each task at run time.
-pub type LastChanges = BTreeMap<TaskName, Arc<RuntimeChange>>;
-
 /// All stored tasks with their revisions, and this agent's own files. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub struct Roster {
     own: OwnFiles,
-    tasks: Arc<TasksByName>,
-    last_changes: Arc<LastChanges>,
+    tasks: TasksByName,
+    index: Arc<RosterIndex>,
     /// What the changed tasks were before.
-    changed: TasksByName,
+    changed: BTreeMap<TaskName, Arc<Task>>,
     version: u64,
     rules: Rules,
 }
@@ -149,16 +148,21 @@ pub struct Roster {
 impl Roster {
     /// The roster of an agent that knows no stored task yet.
     pub fn new(own: OwnFiles, rules: Rules) -> Self {
-        Self { own, rules, ..Self::default() }
+        Self { index: RosterIndex::new(&TasksByName::default(), &own).into(), own, rules, ..Self::default() }
     }
 
     /// The roster of this agent with these stored tasks.
     #[must_use]
     pub fn with_tasks(&self, tasks: TasksByName) -> Self {
-        let changes = tasks.iter().filter_map(|(name, it)| Some((name.clone(), it.record.changed.clone()?.into())));
-        let last_changes = Arc::new(changes.collect_map());
-        let version = self.version + 1;
-        Self { tasks: tasks.into(), last_changes, version, ..Self::new(self.own.clone(), self.rules) }
+        let index = RosterIndex::new(&tasks, &self.own).into();
+        Self {
+            own: self.own.clone(),
+            tasks,
+            index,
+            changed: BTreeMap::new(),
+            version: self.version + 1,
+            rules: self.rules,
+        }
     }
 
     /// This agent's files.
@@ -169,17 +173,13 @@ impl Roster {
     /// Replaces the tasks of this agent's configuration. This makes no revision yet.
     pub fn set_files(&mut self, specs: Vec<TaskSpec>) {
         self.own.set_specs(specs);
+        self.index = RosterIndex::new(&self.tasks, &self.own).into();
         self.version += 1;
     }
 
     /// Every name about which something is stored.
-    pub fn stored(&self) -> &Arc<TasksByName> {
+    pub fn stored(&self) -> &TasksByName {
         &self.tasks
-    }
-
-    /// The last change of each task at run time.
-    pub fn last_changes(&self) -> &Arc<LastChanges> {
-        &self.last_changes
     }
 
     /// Grows with every change but the outcome of a revision.
@@ -189,7 +189,12 @@ impl Roster {
 
     /// All tasks as this agent runs them: those of the files in their order, then those of the API by age.
     pub fn tasks(&self) -> Vec<TaskSpec> {
-        let mut names: Vec<_> = self.tasks.iter().collect();
+        self.tasks_where(|_| true)
+    }
+
+    /// Those of [`Self::tasks`] that meet a condition.
+    pub fn tasks_where(&self, condition: fn(&Task) -> bool) -> Vec<TaskSpec> {
+        let mut names: Vec<_> = self.tasks.iter().filter(|(_, task)| condition(task)).collect();
         names.order_by_key(|(name, task)| (task.record.order(), self.own.place(name).unwrap_or(usize::MAX)));
         names.into_iter().filter_map(|(name, _)| self.task(name)).collect()
     }
@@ -232,9 +237,7 @@ impl Roster {
 
     /// Tasks of this agent's files that were deleted at run time.
     pub fn deleted(&self) -> Vec<TaskName> {
-        let is_deleted = |task: &Arc<Task>| task.record.deleted && task.record.offers.counted().definition.is_some();
-        let names = self.own.specs().iter().map(|spec| &spec.name);
-        names.filter(|name| self.tasks.get(*name).is_some_and(is_deleted)).cloned().collect()
+        self.index.deleted.values().cloned().collect()
     }
 
     /// The definition with which this agent runs a revision.
@@ -302,11 +305,6 @@ impl Roster {
         if task == *before {
             return;
         }
-        if task.record.changed != before.record.changed {
-            let changes = Arc::make_mut(&mut self.last_changes);
-            changes.remove(name);
-            changes.extend(task.record.changed.clone().map(|changed| (name.clone(), changed.into())));
-        }
         self.changed.entry(name.clone()).or_insert(before);
         self.set_stored(name, task);
         self.version += 1;
@@ -314,12 +312,15 @@ impl Roster {
 
     /// Replaces a task without queueing a change. A task with nothing to remember is dropped.
     pub(crate) fn set_stored(&mut self, name: &TaskName, task: Task) {
+        let before = self.entry(name);
         if task.is_empty() {
-            Arc::make_mut(&mut self.tasks).remove(name);
-        } else if self.tasks.get(name).is_none_or(|stored| **stored != task) {
-            // This copies the map while a snapshot shares it.
-            Arc::make_mut(&mut self.tasks).insert(name.clone(), task.into());
+            self.tasks.remove_mut(name);
+        } else if task == *before {
+            return;
+        } else {
+            self.tasks.insert_mut(name.clone(), task.into());
         }
+        Arc::make_mut(&mut self.index).update(name, &before, &self.tasks, &self.own);
     }
 
     /// The tasks that the changes create.

@@ -9,8 +9,8 @@ use quorate_core::definition::{SourceId, TaskSpec};
 use quorate_core::records::Pause;
 use quorate_core::records::plans::PlanView;
 use quorate_core::roster::{self, Differs};
-use quorate_core::task::report::TaskReport;
-use quorate_core::task::{RunId, TaskName};
+use quorate_core::task::report::{RunProgress, TaskReport};
+use quorate_core::task::{RunId, TaskList, TaskName};
 use quorate_proto::MemberId;
 
 /// The tasks as the leader sees them (empty on a follower).
@@ -19,17 +19,17 @@ pub struct TasksSnapshot {
     /// This agent leads and knows the tasks; otherwise all of this is empty.
     pub leading: bool,
     /// The tasks in the order of the configuration.
-    pub tasks: Arc<[Arc<TaskReport>]>,
+    pub tasks: TaskList<TaskReport>,
     /// The definitions of these tasks, with the current enabled flag.
-    pub specs: Arc<[Arc<TaskSpec>]>,
+    pub specs: TaskList<TaskSpec>,
     /// Agents whose files define tasks differently from the leader's.
     pub differences: BTreeMap<MemberId, BTreeMap<TaskName, Differs>>,
     /// The state of each source that a task uses.
     pub sources: BTreeMap<SourceId, SourceReport>,
     /// Trial runs: inspections, and the first run of a task that is being created. No task's report has them.
     pub trials: BTreeSet<RunId>,
-    /// The last change of each task at run time.
-    pub changed: Arc<roster::LastChanges>,
+    /// The progress of the current Terraform runs, by task.
+    pub progress: BTreeMap<TaskName, RunProgress>,
     /// Tasks of the leader's files that were deleted at run time.
     pub deleted: Vec<TaskName>,
     /// The pause of the cluster, while there is one.
@@ -37,7 +37,7 @@ pub struct TasksSnapshot {
     /// Plans that wait for a decision or were decided and not applied yet, by task.
     pub plans: BTreeMap<TaskName, Arc<PlanView>>,
     /// The revision of each task that has one.
-    pub revisions: Arc<roster::TasksByName>,
+    pub revisions: roster::TasksByName,
     /// Members that execute runs, sorted by id; empty if only the leader executes runs.
     pub executors: Vec<ExecutorView>,
 }

@@ -17,9 +17,11 @@ fn share(agent: &ApiServer, drained: bool, unplaced: Option<&str>) {
     agent.tasks.send_modify(|tasks| {
         let tasks = Arc::make_mut(tasks);
         tasks.executors = vec![executor("cts-01", 3), executor("cts-02", 0)];
-        let web = Arc::make_mut(&mut Arc::make_mut(&mut tasks.tasks)[0]);
+        let mut reports: Vec<_> = tasks.tasks.iter().cloned().collect();
+        let web = Arc::make_mut(&mut reports[0]);
         web.agent = Some(MemberId::new("cts-01").unwrap());
         web.unplaced = unplaced.map(str::to_owned);
+        tasks.tasks = reports.into_iter().collect();
     });
 }
 

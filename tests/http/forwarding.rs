@@ -57,7 +57,7 @@ fn a_single_agent_that_does_not_lead_answers_reads_from_its_disk_and_refuses_cha
     agent.tasks.send_replace(Arc::default());
     let client = agent.spawn("GET", "/v1/tasks/web", "");
     let Message::LastKnown(reply) = agent.asked() else { panic!("there is nobody else to ask") };
-    let tasks = TasksSnapshot { specs: [Arc::new(spec("web"))].into(), ..TasksSnapshot::default() };
+    let tasks = TasksSnapshot { specs: [Arc::new(spec("web"))].into_iter().collect(), ..TasksSnapshot::default() };
     drop(reply.send(Ok(LastKnown { tasks, since: at("2026-11-23T04:00:00Z") })));
     let answer = client.join().unwrap();
     assert_eq!((answer.status, answer.header("x-quorate-stale")), (200, Some("true")));
@@ -77,7 +77,11 @@ fn reads_without_a_leader_are_answered_from_the_copy_and_say_how_old_it_is() {
             ForwardError::NoLeader { why: "a majority is away".to_owned(), retry_after: Duration::from_secs(1) };
         reply.send(Err(error)).unwrap();
         let Message::LastKnown(reply) = agent.asked() else { panic!("then the copy") };
-        let tasks = TasksSnapshot { tasks: tasks(), specs: [Arc::new(spec("web"))].into(), ..TasksSnapshot::default() };
+        let tasks = TasksSnapshot {
+            tasks: tasks(),
+            specs: [Arc::new(spec("web"))].into_iter().collect(),
+            ..TasksSnapshot::default()
+        };
         drop(reply.send(Ok(LastKnown { tasks, since: at("2026-11-23T04:00:00.250Z") })));
         let answer = client.join().unwrap();
         assert_eq!(answer.status, 200, "{path}");

@@ -180,7 +180,7 @@ fn handle(snapshot: ClusterSnapshot, authorizer: Authorizer) -> (Handle, Ends) {
     let (tasks_sender, tasks) = watch::channel(Arc::new(TasksSnapshot {
         leading,
         tasks: tasks(),
-        specs: [Arc::new(spec("web"))].into(),
+        specs: [Arc::new(spec("web"))].into_iter().collect(),
         ..TasksSnapshot::default()
     }));
     let (health_sender, health) = watch::channel(Health::default());

@@ -12,7 +12,7 @@ use quorate::cluster::settings::LeadershipMode;
 use quorate::cluster::version::{ClusterVersion, NEWEST};
 use quorate::cluster::view::MemberView;
 use quorate::task::report::{ActiveRun, Activity, RunEvent, RunResult, Status, TaskReport};
-use quorate::task::{RunId, Trigger};
+use quorate::task::{RunId, TaskList, Trigger};
 use quorate_proto::identity::AgentRole;
 use quorate_proto::{ClusterId, Epoch, Instance};
 
@@ -90,7 +90,7 @@ pub(super) fn leaderships() -> Vec<PastLeader> {
     vec![first.clone(), PastLeader { leader, epoch: Epoch(7), from, until: None, end: String::new(), ..first }]
 }
 
-pub(super) fn tasks() -> Arc<[Arc<TaskReport>]> {
+pub(super) fn tasks() -> TaskList<TaskReport> {
     let moment: DateTime<Local> = at("2026-11-23T04:00:00Z").into();
     let event = |success: bool, error: Option<&str>| RunEvent {
         end_time: moment + chrono::Duration::milliseconds(1500),
@@ -116,7 +116,6 @@ pub(super) fn tasks() -> Arc<[Arc<TaskReport>]> {
             providers: vec!["local".to_owned()],
             next_run: None,
             next_retry: None,
-            progress: None,
             deleted: false,
             holds: Vec::new(),
             run: (name == "web").then(|| ActiveRun {
@@ -136,7 +135,7 @@ pub(super) fn tasks() -> Arc<[Arc<TaskReport>]> {
             unplaced: None,
         })
     };
-    Arc::new([
+    TaskList::from_iter([
         task("web", true, Status::Successful, vec![event(true, None)], Activity::Running(moment)),
         task("db", true, Status::Errored, vec![event(false, Some("exit status 1"))], Activity::Retrying(moment)),
         task("new", false, Status::Unknown, vec![], Activity::Idle),

@@ -145,7 +145,7 @@ impl EventLoop {
         coordinator.handle_blocks(all.tasks.blocks);
         let mut this = Self {
             coordinator,
-            files: Files::new(all.tasks.reload, peer.replica.clone(), &execution, settings.is_witness),
+            files: Files::new(all.tasks.reload, &peer, &execution, settings.is_witness),
             reports_to: None,
             me: all.id,
             settings,
@@ -492,6 +492,10 @@ impl EventLoop {
             Output::Refresh(queries, asked) => self.sources.refresh(queries, asked),
             Output::Expect(expected) => self.sources.expect(expected),
             Output::Watch(queries) => self.sources.watch(queries, self.coordinator.new_queries()),
+            Output::WatchAlso(queries) => {
+                let new = self.coordinator.new_queries_among(&queries);
+                self.sources.watch_also(queries, new);
+            }
             Output::Answer(id, result) => self.callers.answer(id, result),
             Output::Reply(id, reply) => drop(self.calls.remove(&id).map(|caller| caller.send(reply))),
             Output::Run(start) => {

@@ -10,8 +10,7 @@ use quorate_cluster::Feature;
 use quorate_core::access::Caller;
 use quorate_core::coordinator::{Answer, Coordinator, RecoveredData, Request, own_process};
 use quorate_core::delegation::calls::{Call, Reply};
-use quorate_core::records::tasks::{self, StoredTasks};
-use quorate_core::records::{self, REVISION_CONTENT, Undecodable};
+use quorate_core::records::REVISION_CONTENT;
 use quorate_core::roster::{Differs, FilesComparison, FilesReport, ModuleCopies, ReloadDiff, Roster};
 use quorate_core::task::TaskName;
 use quorate_peer::api_request::ApiRequest;
@@ -23,8 +22,10 @@ use tokio::sync::{Mutex, mpsc, watch};
 use tracing::{debug, error, info, warn};
 
 use super::execution::Execution;
+use super::peer_handle::PeerHandle;
 use super::requests::Answerer;
 use super::revisions::Found;
+use super::task_reader::TaskReader;
 use crate::request::{ChangeError, ReloadReport, ReplyTo};
 use crate::settings::{Reload, Reloaded};
 
@@ -47,6 +48,7 @@ pub(super) struct Files {
     /// A witness has no tasks, so it has nothing to compare.
     is_witness: bool,
     replica: Replica,
+    reader: TaskReader,
     transport: Transport,
     copies: Arc<Copies>,
     survey: watch::Sender<Survey>,
@@ -57,23 +59,18 @@ pub(super) struct Files {
     reporting: Arc<Mutex<()>>,
 }
 
-/// The tasks in this agent's registers.
-pub(super) async fn stored_tasks(replica: &Replica) -> Result<StoredTasks, Unreadable> {
-    let values = replica.values(tasks::REGISTERS).await?;
-    Ok(runtime::spawn_blocking(move || StoredTasks::read(&values, &mut Undecodable::new())).await.unwrap_or_default())
-}
-
 impl Files {
     pub(super) fn new(
         reload: Option<Arc<dyn Reload>>,
-        replica: Replica,
+        peer: &PeerHandle,
         execution: &Execution,
         is_witness: bool,
     ) -> Self {
         Self {
             reload,
             is_witness,
-            replica,
+            replica: peer.replica.clone(),
+            reader: peer.task_reader.clone(),
             transport: execution.transport.clone(),
             copies: execution.revisions.contents.copies.clone(),
             survey: execution.revisions.survey.clone(),
@@ -111,9 +108,7 @@ impl Files {
         let reads = coordinator.reads_modules();
         let packs = !coordinator.runs_own_files();
         async move {
-            let values = this.replica.values(records::OF_COORDINATOR).await?;
-            let decode = runtime::spawn_blocking(move || Box::new(RecoveredData::decode(&values)));
-            let Ok(mut stored) = decode.await else { return Ok(None) };
+            let Some(mut stored) = this.reader.for_failover().await? else { return Ok(None) };
             for (name, task) in &mut stored.tasks.partial {
                 if task.lacks_variables(name, roster.own()) {
                     task.set_content(
@@ -230,7 +225,7 @@ impl Files {
 
     /// Compares this agent's files with those of the leader. Tells the leader, and the caller that asked for a reload.
     async fn compare_as_follower(self, roster: Roster, number: u64, reply: ReloadReply, report: ReloadReport) {
-        let stored = match stored_tasks(&self.replica).await {
+        let stored = match self.reader.tasks().await {
             Ok(stored) => stored,
             Err(why) => {
                 // The leader's tasks are unknown here. The next comparison reports the differences.

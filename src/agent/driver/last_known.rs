@@ -53,13 +53,13 @@ async fn last_known(
     let revisions = roster.stored().clone();
     let since = current.unwrap_or_else(|| newest(&kept).map_or(began, |newest| newest.min(began)));
     let active_runs = active_runs(journal);
-    let (specs, changed) = (roster.expected_tasks(), roster.last_changes().clone());
+    let specs = roster.expected_tasks();
     let reports = Tasks::last_known_reports(specs.clone(), kept, &holds);
     let reports = reports.iter().map(|report| Arc::new(waiting(TaskReport::clone(report), &active_runs))).collect();
     let specs = specs.into_iter().map(Arc::new).collect();
     let pause = PAUSE.get(&values, "").map(Arc::new);
     Ok(LastKnown {
-        tasks: TasksSnapshot { tasks: reports, specs, changed, revisions, pause, ..TasksSnapshot::default() },
+        tasks: TasksSnapshot { tasks: reports, specs, revisions, pause, ..TasksSnapshot::default() },
         since,
     })
 }

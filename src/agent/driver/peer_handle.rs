@@ -31,6 +31,7 @@ use tokio::sync::{mpsc, watch};
 use tracing::{info, warn};
 
 use super::start::{Seeds, StartError, software};
+use super::task_reader::TaskReader;
 use crate::keyring;
 use crate::settings::Settings;
 
@@ -48,6 +49,7 @@ pub(super) struct PeerHandle {
     pub(super) commands: mpsc::Sender<Command>,
     pub(super) store: persist::Store,
     pub(super) replica: Replica,
+    pub(super) task_reader: TaskReader,
     pub(super) views: watch::Receiver<Arc<View>>,
     /// The lease of this agent, for all its parts.
     pub(super) lease: watch::Sender<Option<Lease>>,
@@ -273,8 +275,18 @@ fn start_core(
         runtime::spawn(resolve::run(settings.cluster.join_addresses(), listener, views.clone(), commands.clone()));
     }
     let bound = listener.bound;
-    let peer =
-        PeerHandle { metrics, keys, control, commands, store, replica, views, lease: watch::Sender::new(None), bound };
+    let peer = PeerHandle {
+        metrics,
+        keys,
+        control,
+        commands,
+        store,
+        task_reader: TaskReader::new(replica.clone()),
+        replica,
+        views,
+        lease: watch::Sender::new(None),
+        bound,
+    };
     let queues = PeerChannels {
         notices: notice_queue,
         failed: failed_queue,

@@ -71,7 +71,7 @@ impl Probes {
                 runtime::spawn(standby.run(found.clone()));
             }
             let (sender, needs) = watch::channel(Arc::default());
-            let finder = NeedsFinder { runner: runner.clone(), replica: replica.clone(), executor };
+            let finder = NeedsFinder { runner: runner.clone(), reader: peer.task_reader.clone(), executor };
             runtime::spawn(finder.run(rosters, sender, found.clone()));
             for of in Dependency::SOURCES {
                 let probe = SourceProbe { of, registry: registry.clone(), replica: replica.clone() };

@@ -11,7 +11,6 @@ use quorate_core::coordinator::{Coordinator, Snapshot, Tenure};
 use quorate_core::definition::spec::Executors;
 use quorate_core::roster::Differs;
 use quorate_core::task::TaskName;
-use quorate_core::task::report::TaskReport;
 use quorate_proto::{Epoch, MemberId};
 use quorate_report::health::{Findings, Health};
 use quorate_report::metrics::Metrics;
@@ -84,16 +83,9 @@ impl Published {
         let leading = shown.is_some();
         self.moves = progress.moves();
         let tasks = shown.map(|shown| {
-            let Snapshot { mut tasks, specs, trials, changed, deleted, differs, pause, plans, revisions, executors } =
+            let Snapshot { tasks, specs, trials, deleted, differs, pause, plans, revisions, executors } =
                 Snapshot::clone(shown);
             let progress = progress.all();
-            if !progress.is_empty() {
-                for task in Arc::make_mut(&mut tasks).iter_mut().filter(|task| task.run.is_some()) {
-                    if let Some(progress) = progress.get(&task.name) {
-                        *task = Arc::new(TaskReport { progress: Some(*progress), ..TaskReport::clone(task) });
-                    }
-                }
-            }
             let mut differences = self.differences.clone();
             differences.extend((!differs.is_empty()).then(|| (view.observer.clone(), differs)));
             TasksSnapshot {
@@ -103,7 +95,7 @@ impl Published {
                 differences,
                 sources,
                 trials,
-                changed,
+                progress,
                 deleted,
                 pause,
                 plans,

@@ -4,7 +4,7 @@ mod resources;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use quorate_base::clock;
 use quorate_cluster::collections::Collect as _;
@@ -30,6 +30,8 @@ pub(super) struct Sources {
     exe: PathBuf,
     updates: mpsc::UnboundedSender<Update>,
     watched: BTreeMap<SourceId, BTreeSet<Query>>,
+    /// The watched queries for which no task has created anything. The sources read it too.
+    new: Arc<Mutex<NewQueries>>,
     reports: BTreeMap<SourceId, SourceReport>,
     is_reported: bool,
 }
@@ -49,6 +51,7 @@ impl Sources {
             exe: settings.runs.exe.clone(),
             updates,
             watched: BTreeMap::new(),
+            new: Arc::default(),
             reports: BTreeMap::new(),
             is_reported: false,
         };
@@ -75,8 +78,8 @@ impl Sources {
 
     /// Watches exactly these queries.
     pub(super) fn watch(&mut self, queries: BTreeSet<Query>, new: NewQueries) {
-        let resources: Arc<dyn Resources> =
-            Arc::new(EarlierStates { new, runner: self.runner.clone(), consul: self.registry.consul_client() });
+        self.new = Arc::new(Mutex::new(new));
+        let resources = self.resources();
         let mut watched = by_source(queries);
         for id in self.watched.keys() {
             watched.entry(id.clone()).or_default();
@@ -87,14 +90,46 @@ impl Sources {
             }
         }
         watched.retain(|_, queries| !queries.is_empty());
-        self.reports.retain(|id, _| watched.contains_key(id));
-        for id in watched.keys() {
+        self.watched = watched;
+        self.renew_reports();
+    }
+
+    /// Adds these queries without looking at the others. `new` is about these queries only.
+    pub(super) fn watch_also(&mut self, queries: BTreeSet<Query>, new: NewQueries) {
+        let mut all_new = self.new.lock().unwrap_or_else(PoisonError::into_inner);
+        for query in &queries {
+            all_new.remove(query);
+        }
+        all_new.extend(new);
+        drop(all_new);
+        let resources = self.resources();
+        for (id, added) in by_source(queries) {
+            let all = self.watched.entry(id.clone()).or_default();
+            all.extend(added.iter().cloned());
+            if let Ok(source) = self.registry.get(&id) {
+                source.watch_also(&added, all, &resources);
+            }
+        }
+        self.renew_reports();
+    }
+
+    fn resources(&self) -> Arc<dyn Resources> {
+        Arc::new(EarlierStates {
+            new: self.new.clone(),
+            runner: self.runner.clone(),
+            consul: self.registry.consul_client(),
+        })
+    }
+
+    /// Keeps a report for exactly the watched sources.
+    fn renew_reports(&mut self) {
+        self.reports.retain(|id, _| self.watched.contains_key(id));
+        for id in self.watched.keys() {
             let address = || self.registry.get(id).map(|source| source.health().address).unwrap_or_default();
             self.reports
                 .entry(id.clone())
                 .or_insert_with(|| SourceReport { address: address(), ..SourceReport::default() });
         }
-        self.watched = watched;
         // The faults are reported again, to a task that has just begun to need one of these queries.
         self.is_reported = false;
     }

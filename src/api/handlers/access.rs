@@ -108,7 +108,8 @@ pub(crate) fn visible<'a>(tasks: &'a TasksSnapshot, roles: &ScopedRoles) -> Cow<
             [].into()
         },
         trials: tasks.trials.clone(),
-        // It is read only for the tasks above.
+        // These two are read only for the tasks above.
+        progress: tasks.progress.clone(),
         revisions: tasks.revisions.clone(),
         pause: tasks.pause.clone(),
         executors: tasks.executors.clone(),
@@ -119,9 +120,6 @@ pub(crate) fn visible<'a>(tasks: &'a TasksSnapshot, roles: &ScopedRoles) -> Cow<
             .map(|(t, plan)| (t.clone(), plan.clone()))
             .collect_map(),
         deleted: tasks.deleted.iter().filter(|task| sees(task)).cloned().collect(),
-        changed: Arc::new(
-            tasks.changed.iter().filter(|(task, _)| sees(task)).map(|(t, by)| (t.clone(), by.clone())).collect_map(),
-        ),
     })
 }
 

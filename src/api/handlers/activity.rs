@@ -44,7 +44,8 @@ pub(super) fn schedule_body(name: &str, tasks: &TasksSnapshot) -> Option<Schedul
 
 /// Collects all known data of a task.
 pub(super) fn now_body(task: &TaskReport, tasks: &TasksSnapshot) -> ClusterTaskBody {
-    let (changed, plan) = (tasks.changed.get(task.name.as_str()).map(AsRef::as_ref), tasks.plans.get(&task.name));
+    let stored = tasks.revisions.get(&task.name);
+    let (changed, plan) = (stored.and_then(|it| it.record.changed.as_ref()), tasks.plans.get(&task.name));
     let (mut since, mut until, mut why) = (None, None, None);
     let state = match &task.activity {
         Activity::Idle => "idle",
@@ -68,9 +69,9 @@ pub(super) fn now_body(task: &TaskReport, tasks: &TasksSnapshot) -> ClusterTaskB
             "waiting"
         }
     };
-    let progress = task.progress.filter(|_| state == "running");
+    let progress = tasks.progress.get(&task.name).filter(|_| task.run.is_some() && state == "running");
     let progress = progress.map(|it| ProgressBody { step: it.step.to_owned(), done: it.done, total: it.total });
-    let directory = tasks.revisions.get(&task.name).and_then(|task| task.record.directory.clone());
+    let directory = stored.and_then(|task| task.record.directory.clone());
     ClusterTaskBody {
         name: task.name.to_string(),
         status: task.status.as_str().to_owned(),
@@ -89,14 +90,11 @@ pub(super) fn now_body(task: &TaskReport, tasks: &TasksSnapshot) -> ClusterTaskB
         changed: changed.map(change_body),
         holds: task.holds.iter().map(hold_body).collect(),
         drift: task.drift.as_ref().map(drift_body),
-        candidate: tasks
-            .revisions
-            .get(&task.name)
-            .and_then(|it| Some(it.wanted()?.number).filter(|number| *number != it.record.current)),
-        files_rolled_back: tasks.revisions.get(&task.name).is_some_and(|task| task.files_are_rolled_back()),
-        repository_rolled_back: tasks.revisions.get(&task.name).is_some_and(|task| task.repository_is_rolled_back()),
+        candidate: stored.and_then(|it| Some(it.wanted()?.number).filter(|number| *number != it.record.current)),
+        files_rolled_back: stored.is_some_and(|task| task.files_are_rolled_back()),
+        repository_rolled_back: stored.is_some_and(|task| task.repository_is_rolled_back()),
         directory: directory.map(|it| TaskDirectoryBody { path: it.path, remote: it.remote }),
-        revision: tasks.revisions.get(&task.name).and_then(|task| upgrade::shown(task.current()?)),
+        revision: stored.and_then(|task| upgrade::shown(task.current()?)),
         plan: plan.map(|plan| approve::shown(plan)),
         agent: task.agent.as_ref().map(ToString::to_string),
         unplaced: task.unplaced.clone(),

@@ -272,7 +272,8 @@ mod tests {
     #[test]
     fn a_state_for_an_unknown_task_gets_a_warning() {
         let spec = |name: &str| std::sync::Arc::new(TaskSpec::new(name, Work::Command { argv: Vec::new() }));
-        let tasks = TasksSnapshot { specs: [spec("fw"), spec("web")].into(), ..TasksSnapshot::default() };
+        let tasks =
+            TasksSnapshot { specs: [spec("fw"), spec("web")].into_iter().collect(), ..TasksSnapshot::default() };
         let warning = |method: &str, target: &str| {
             parsed_and(method, target, |_, asked| unknown_task(&asked, &tasks, &ScopedRoles::everything())).unwrap()
         };

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::Output;
 use super::state::State;
-use crate::definition::Query;
+use crate::definition::{Query, TaskSpec};
 use crate::records;
 use crate::records::applied::Remains;
 use crate::roster::Task;
@@ -166,10 +166,21 @@ fn set_inherited(task: &TaskName, baseline: Option<BTreeSet<u64>>, state: &mut S
 
 /// The queries for which no task has made anything.
 pub(super) fn new_queries(state: &State) -> NewQueries {
+    new_queries_of(&mut state.tasks.view().all_specs(), state)
+}
+
+/// The part of [`new_queries`] that concerns these queries. It looks only at the tasks that use them.
+pub(super) fn new_queries_among(queries: &BTreeSet<Query>, state: &State) -> NewQueries {
+    let mut new = new_queries_of(&mut state.tasks.view().specs_using(queries), state);
+    new.retain(|query, _| queries.contains(query));
+    new
+}
+
+fn new_queries_of<'a>(specs: &mut dyn Iterator<Item = &'a TaskSpec>, state: &'a State) -> NewQueries {
     let tasks = state.tasks.view();
     let has_run = |task: &str| tasks.history(task).is_some_and(|history| history.count > 0);
     // A speculative slot has no history, so it says nothing about the queries of an existing task.
-    let specs = tasks.all_specs().filter(|spec| !(is_slot(&spec.name) && state.roster.has(task_of(&spec.name))));
+    let specs = specs.filter(|spec| !(is_slot(&spec.name) && state.roster.has(task_of(&spec.name))));
     seen::new_queries(specs.map(|spec| (spec, seen_by(&spec.name, state), has_run(&spec.name))))
 }
 

@@ -60,7 +60,7 @@ impl<'a> Context<'a> {
             return Err(ChangeError::Exists(spec.name.clone()));
         }
         state.roster.check_free(&spec.name)?;
-        if state.tasks.view().all_specs().count() >= TASKS_MAX {
+        if state.tasks.view().all_specs().len() >= TASKS_MAX {
             return Err(ChangeError::Conflict(format!("there are {TASKS_MAX} tasks, which is the limit: delete some")));
         }
         self.check_providers(spec)
@@ -101,9 +101,10 @@ impl<'a> Context<'a> {
             definitions::store(&task, self.state);
             super::applied::record_history(&task, self.state);
         } else {
+            let queries = spec.queries().into_iter().collect_set();
             self.state.tasks.definitions().add(spec, at);
             wait_for_former_run(&task, self.recovery, self.state);
-            self.state.watch();
+            self.state.emit(Output::WatchAlso(queries));
         }
         super::desired::note_created(&task, self.state);
         self.state.events.note_holds(&task, &[], self.state.tasks.view().holds_of(&task));

@@ -25,6 +25,8 @@ use crate::workspace::Workspace;
 #[derive(Debug, Default)]
 pub(super) struct LeaderState {
     tasks: BTreeMap<TaskName, TaskMemory>,
+    /// The plans that wait for an operator or for their apply.
+    pub(super) plans: BTreeMap<TaskName, Arc<PlanView>>,
     /// Where the states live, also those of removed tasks.
     pub(super) workspaces: BTreeMap<TaskName, Arc<Workspace>>,
     pub(super) definitions: Definitions,
@@ -40,9 +42,7 @@ pub(super) struct LeaderState {
 pub(super) struct TaskMemory {
     /// The key of a record that this agent cannot decode. The task does not run, so nothing overwrites it.
     pub(super) undecodable: Option<String>,
-    /// The plan that waits for a person or for its apply.
-    pub(super) plan: Option<Arc<PlanView>>,
-    /// Its parts, if it is large.
+    /// The parts of its plan, if that is large.
     pub(super) plan_parts: Option<PartSet>,
     pub(super) plan_basis: Option<PlanBasis>,
     /// The deployment whose plan the next apply gets.
@@ -65,7 +65,7 @@ impl LeaderState {
     pub(super) fn read(values: &Values, written: BTreeMap<TaskName, Written>, mut undecodable: Undecodable) -> Self {
         let mut leading = Self::default();
         records::APPROVAL.decode_all(values, &mut undecodable);
-        leading.fill(plans::all(values), |task, plan| task.plan = Some(plan.into()));
+        leading.plans.extend(plans::all(values).into_iter().map(|(task, plan)| (task, plan.into())));
         leading.fill(records::PLAN.decode_all(values, &mut undecodable), |task, plan| task.plan_parts = plan.parts());
         leading.fill(records::PLAN_BASIS.decode_all(values, &mut undecodable), |task, it| task.plan_basis = Some(it));
         leading.fill(records::TERRAFORM_RUNS.decode_all(values, &mut undecodable), |task, it| task.terraform_runs = it);
@@ -119,11 +119,7 @@ impl LeaderState {
     }
 
     pub(super) fn plan(&self, task: &str) -> Option<&Arc<PlanView>> {
-        self.get(task)?.plan.as_ref()
-    }
-
-    pub(super) fn plans(&self) -> BTreeMap<TaskName, Arc<PlanView>> {
-        self.tasks.iter().filter_map(|(task, it)| it.plan.clone().map(|plan| (task.clone(), plan))).collect_map()
+        self.plans.get(task)
     }
 
     pub(super) fn rename(&self, task: &str) -> Option<&Rename> {

@@ -389,6 +389,8 @@ pub enum Output {
     Expect(BTreeMap<Query, Seen>),
     /// Watch exactly these queries.
     Watch(BTreeSet<Query>),
+    /// Also watch these queries of a new task. Some may be watched already.
+    WatchAlso(BTreeSet<Query>),
     /// Read these queries again. After each answer, pass this time to [`super::Coordinator::handle_fresh`].
     Refresh(BTreeSet<Query>, Duration),
     /// The answer to a request.

@@ -184,7 +184,7 @@ pub(super) fn handle_reload(task: &TaskName, state: &mut State) {
 /// Shows the stored plans under a new leader, and deletes those that were made under another `approval` or `policy`.
 /// The leader's files may be outdated, so a plan stays if the next run would apply its changes without a person.
 pub(super) fn take_over(state: &mut State) {
-    for (task, plan) in state.leading.plans() {
+    for (task, plan) in state.leading.plans.clone() {
         state.show_plan(&task);
         // Only the check of a first run lets a plan wait that needs no approval. This agent makes its own check.
         let is_of_first_run = basis(&task, state).is_some_and(|it| it.review.approval == Approval::Never);

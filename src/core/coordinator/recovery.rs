@@ -32,7 +32,7 @@ use crate::delegation::{DelegationRules, InheritedRun};
 use crate::hold::Hold;
 use crate::journal::{self, EndedProcesses, Journal, JournalEntry};
 use crate::records::applied::Remains;
-use crate::records::tasks::StoredTasks;
+use crate::records::tasks::{StoredTasks, TaskDecoder};
 use crate::records::{
     self, CANCELLATION, Cancellation, DRAINED, Owner, RUN_REQUEST, RunRequest, STEPPED_DOWN, SteppedDown, Values,
     history,
@@ -78,8 +78,13 @@ pub struct RecoveredData {
 impl RecoveredData {
     /// Decodes the values of `records::OF_COORDINATOR`. With many tasks this takes long, so it is no input.
     pub fn decode(values: &Values) -> Self {
+        Self::decode_with(&mut TaskDecoder::default(), values)
+    }
+
+    /// Like [`Self::decode`], but reuses the tasks that this decoder has seen before.
+    pub fn decode_with(decoder: &mut TaskDecoder, values: &Values) -> Self {
         let mut undecodable = BTreeMap::new();
-        let tasks = StoredTasks::read(values, &mut undecodable);
+        let tasks = decoder.read(values, &mut undecodable);
         let cancellations = CANCELLATION.decode_all(values, &mut undecodable);
         let holds = records::HOLDS.decode_all(values, &mut undecodable);
         let accepted = records::ACCEPTED.decode_all(values, &mut undecodable);
@@ -187,7 +192,7 @@ impl Recovery {
         super::applied::take_over(stored.remains, &mut histories, state);
         state.abilities.restore(stored.unable);
         state.abilities.restore_resignations(stored.resignations);
-        for (task, stored) in state.roster.stored().iter() {
+        for (task, stored) in state.roster.stored() {
             histories.entry(task.clone()).or_default().due_since = stored.record.due_since();
         }
         after_restore.correct(&mut histories, &journal, state);

@@ -21,7 +21,7 @@ use crate::hold::{Hold, HoldChange, Reason};
 use crate::journal::JournalEntry;
 use crate::records::plans::PlanView;
 use crate::records::{self, Owner};
-use crate::roster::{Adoption, Differs, Leader, OwnFiles, Reconciler, Roster};
+use crate::roster::{Adoption, Leader, OwnFiles, Reconciler, Roster};
 use crate::rules::Rule;
 use crate::task::report::RunEvent;
 use crate::task::{Assigner, ObstacleKind, RunId, RunKind, TaskName, Tasks};
@@ -51,18 +51,7 @@ pub(super) struct State {
     pub(super) recorder: Recorder,
     /// The tasks have changed since the last snapshot.
     pub(super) is_outdated: bool,
-    shown: ShownRoster,
     outputs: VecDeque<Output>,
-}
-
-/// The part of a snapshot that changes only with the roster.
-#[derive(Debug, Default)]
-struct ShownRoster {
-    /// The version of the roster.
-    version: Option<u64>,
-    specs: Arc<[Arc<TaskSpec>]>,
-    differs: BTreeMap<TaskName, Differs>,
-    deleted: Vec<TaskName>,
 }
 
 impl State {
@@ -85,7 +74,6 @@ impl State {
             is_reloaded: false,
             tasks,
             leading: LeaderState::default(),
-            shown: ShownRoster::default(),
             abilities: Abilities::default(),
             successes: Successes::default(),
             events: Events::default(),
@@ -184,36 +172,23 @@ impl State {
 
     /// Has the driver prepare the disabled tasks, which no run would do.
     pub(super) fn prepare_disabled(&mut self) {
-        let disabled: Vec<TaskSpec> = self.roster.tasks().into_iter().filter(|task| !task.enabled).collect();
+        let disabled = self.roster.tasks_where(|task| !task.record.is_enabled());
         if !disabled.is_empty() && self.settings.mode == Mode::Daemon {
             self.emit(Output::PrepareDisabled(disabled));
         }
     }
 
-    /// The tasks as they are now. The part that comes from the roster is built again only after a change of the roster.
+    /// The tasks as they are now. This does no work for tasks that are unchanged since the last snapshot.
     pub(super) fn snapshot(&mut self) -> Arc<Snapshot> {
-        let version = Some(self.roster.version());
-        if self.shown.version != version {
-            self.shown = ShownRoster {
-                version,
-                specs: self.tasks.view().specs().collect(),
-                differs: self.roster.differences(),
-                deleted: self.roster.deleted(),
-            };
-        }
-        let specs = match self.tasks.view().being_removed().next() {
-            None => self.shown.specs.clone(),
-            Some(_) => self.shown.specs.iter().chain(self.tasks.view().being_removed()).cloned().collect(),
-        };
+        let (tasks, specs) = self.tasks.reports_and_specs();
         Arc::new(Snapshot {
-            tasks: self.tasks.reports(),
+            tasks,
             specs,
             trials: self.tasks.view().trials().collect_set(),
-            changed: self.roster.last_changes().clone(),
-            differs: self.shown.differs.clone(),
-            deleted: self.shown.deleted.clone(),
+            differs: self.roster.differences(),
+            deleted: self.roster.deleted(),
             pause: self.leading.pause.current().cloned(),
-            plans: self.leading.plans(),
+            plans: self.leading.plans.clone(),
             revisions: self.roster.stored().clone(),
             executors: self.tasks.view().executors(),
         })
@@ -298,7 +273,7 @@ impl State {
         let plan = Arc::new(plan);
         self.tasks.requests().set_approved(task, plan.is_approved());
         self.events.note(task, Happened::Plan(plan.clone()));
-        self.leading.entry(task).plan = Some(plan);
+        self.leading.plans.insert(task.clone(), plan);
         self.show_plan(task);
         self.is_outdated = true;
     }
@@ -307,7 +282,7 @@ impl State {
     pub(super) fn take_plan(&mut self, task: &TaskName) -> bool {
         self.forget_plan_parts(task);
         self.leading.entry(task).plan_basis = None;
-        let Some(plan) = self.leading.entry(task).plan.take() else { return false };
+        let Some(plan) = self.leading.plans.remove(task) else { return false };
         self.tasks.requests().set_approved(task, false);
         self.events.note(task, Happened::PlanGone(plan));
         self.show_plan(task);

@@ -1,16 +1,19 @@
 //! The registers that define the tasks: one record for each task, and one for each of its revisions and layers.
 
+mod decoder;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use quorate_cluster::collections::{Collect as _, Sort as _};
+use quorate_cluster::collections::Collect as _;
 use quorate_proto::message::Entry;
 
+pub use self::decoder::TaskDecoder;
 use super::legacy;
 pub use super::legacy::tasks::{DefinitionMatch, PartialTask};
 use super::{REPORTERS, REVISION_CONTENT, Register, TASK, TASK_REVISION, Undecodable, Values, joined};
 use crate::revision::Digest;
-use crate::roster::{FilesComparison, Offers, Reporters, Roster, Task, TaskRecord, TaskRevision, TasksByName};
+use crate::roster::{FilesComparison, Reporters, Roster, Task, TaskRecord, TaskRevision, TasksByName};
 use crate::task::TaskName;
 
 /// What [`StoredTasks::read`] needs.
@@ -30,28 +33,7 @@ pub struct StoredTasks {
 impl StoredTasks {
     /// Decodes the values of [`REGISTERS`].
     pub fn read(values: &Values, undecodable: &mut Undecodable) -> Self {
-        let mut revisions = BTreeMap::<&str, Vec<_>>::new();
-        for (key, revision) in TASK_REVISION.each(values) {
-            revisions.entry(key.rsplit_once('/').map_or(key, |(task, _)| task)).or_default().push((key, revision));
-        }
-        let (mut whole, mut partial) = (TasksByName::new(), BTreeMap::new());
-        for (name, record) in TASK.decode_all(values, undecodable) {
-            let mut task = Task { record, revisions: Vec::new() };
-            for (key, revision) in revisions.remove(prefix(&name, &task.record).as_str()).unwrap_or_default() {
-                match revision {
-                    Some(revision) => task.revisions.push(revision.into()),
-                    None => drop(undecodable.insert(name.clone(), TASK_REVISION.register.key(key))),
-                }
-            }
-            task.revisions.order_by_key(|revision| revision.number);
-            if !task.revisions.is_empty() || task.record.deleted && task.record.offers != Offers::default() {
-                whole.insert(name, task.into());
-            } else {
-                partial.insert(name, task.record);
-            }
-        }
-        let partial = PartialTask::read(&partial, values, undecodable);
-        Self { whole, partial, reporters: REPORTERS.get(values, "").unwrap_or_default() }
+        TaskDecoder::default().read(values, undecodable)
     }
 
     /// Whether nothing has arrived from a leader yet, as in the first moments of a cluster.
@@ -62,8 +44,9 @@ impl StoredTasks {
     /// Leaves out the revisions, for an agent whose own files are the revision.
     pub fn forget_revisions(&mut self) {
         let matters = |task: &Task| !task.record.deleted || task.record.offers.counted().definition.is_some();
-        let whole = std::mem::take(&mut self.whole).into_iter().filter(|(_, task)| matters(task));
-        self.partial.extend(whole.map(|(name, task)| (name, PartialTask::new(&task.record))));
+        let whole = std::mem::take(&mut self.whole);
+        let whole = whole.iter().filter(|(_, task)| matters(task));
+        self.partial.extend(whole.map(|(name, task)| (name.clone(), PartialTask::new(&task.record))));
         self.partial.values_mut().for_each(PartialTask::forget_module);
         self.reporters = Reporters::default();
     }
@@ -77,8 +60,11 @@ impl StoredTasks {
 
     /// The roster of an agent with these tasks.
     pub fn roster(&self, of: &Roster) -> Roster {
-        let completed = self.partial.iter().map(|(name, it)| (name.clone(), Arc::new(it.complete(name, of.own()))));
-        of.with_tasks(completed.chain(self.whole.clone()).collect_map())
+        let mut tasks = self.whole.clone();
+        for (name, task) in self.partial.iter().filter(|(name, _)| !self.whole.contains_key(*name)) {
+            tasks.insert_mut(name.clone(), Arc::new(task.complete(name, of.own())));
+        }
+        of.with_tasks(tasks)
     }
 
     /// [`Roster::compare_files`] for a follower's [`Self::roster`]. That has completed the partial tasks with the follower's

@@ -21,7 +21,7 @@ use quorate_proto::Epoch;
 
 pub use self::choice::HeldBack;
 use self::choice::{Choice, Chooser};
-use self::place::{ChainPosition, places};
+use self::place::{ChainPosition, links_itself, places};
 use super::Outputs;
 use super::instances::{IdSet, InstanceId, Instances};
 use super::progress::{self, ChainAttempt, ChainProgress, Effect, ListedInstance, Provenance};
@@ -109,6 +109,11 @@ impl Order {
     /// A task was added, changed or removed.
     pub fn undefine(&mut self) {
         self.is_defined = false;
+    }
+
+    /// Like [`Self::undefine`] for a task that was added or changed, unless there are no chains and it starts none.
+    pub fn note_definition(&mut self, task: &TaskSpec) {
+        self.is_defined &= self.links.is_empty() && !links_itself(task);
     }
 
     /// Whether [`Self::define`] was called since.

@@ -48,7 +48,7 @@ impl Roster {
 
     /// Retries each rejected candidate whose time for that has come.
     pub fn retry_due(&mut self, leader: &Leader) {
-        for (name, task) in self.tasks.clone().iter() {
+        for (name, task) in &self.tasks.clone() {
             let retry_at = task.newest().and_then(|newest| newest.rejection.as_ref()?.retry_at);
             if retry_at.is_some_and(|at| at <= leader.origin.at) {
                 self.retry(name, leader);

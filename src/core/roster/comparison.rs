@@ -70,20 +70,7 @@ impl Roster {
 
     /// Only [`FilesComparison::definitions`], which needs no reading of modules.
     pub fn differences(&self) -> BTreeMap<TaskName, Differs> {
-        let mut differences = BTreeMap::new();
-        let unstored = Task::default();
-        let only_own = self.own.specs().iter().map(|spec| &spec.name).filter(|name| !self.tasks.contains_key(*name));
-        let stored = self.tasks.iter().map(|(name, task)| (name, task.as_ref()));
-        for (name, task) in stored.chain(only_own.map(|name| (name, &unstored))) {
-            let how = match (self.own.digest(name), task.record.offers.counted().definition) {
-                (own, counted) if own == counted => continue,
-                (None, _) => Differs::MissingHere,
-                (_, None) if task.wanted().is_none() => Differs::OnlyHere,
-                _ => Differs::Changed,
-            };
-            differences.insert(name.clone(), how);
-        }
-        differences
+        self.index.differences.clone()
     }
 
     /// Whether the only news for a task since `before` is a directory whose module it does not run, as when a leader catches

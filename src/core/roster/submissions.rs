@@ -191,7 +191,8 @@ impl Roster {
 
     /// Checks that no task has this name, in any case of its letters.
     pub fn check_free(&self, name: &TaskName) -> Result<(), RosterError> {
-        let is_taken = self.tasks.iter().any(|(other, it)| other.eq_ignore_ascii_case(name) && it.wanted().is_some());
+        let lowercase = name.to_ascii_lowercase();
+        let is_taken = self.has(&lowercase) || self.index.has_in_mixed_case(&lowercase);
         if is_taken { Err(RosterError::Exists(name.clone())) } else { Ok(()) }
     }
 
@@ -297,7 +298,7 @@ impl Roster {
     fn note_sent(&self, sent: &TaskSpec, is_new: bool, record: &mut TaskRecord) {
         record.secrets.0.extend(Secrets::split(sent).1.0);
         if is_new {
-            let order = self.tasks.values().filter_map(|it| it.record.order()).max().map_or(0, |newest| newest + 1);
+            let order = self.index.newest_order.map_or(0, |newest| newest + 1);
             record.origin =
                 TaskOrigin::Api { order, spec: sent.clone().into(), shadow: self.own.spec(&sent.name).map(hash) };
             record.enabled = None;

@@ -332,3 +332,13 @@ fn a_schedule_counts_from_the_moment_at_which_the_task_has_it() {
     assert_eq!(since(700, on("30 4 * * *")), Some(700), "the file enabled it then");
     assert_eq!(since(800, command("a", "1")), None);
 }
+
+#[test]
+fn a_name_is_taken_in_any_case_until_its_task_is_deleted() {
+    let mut cluster = Cluster::new(&[]);
+    cluster.send(&command("Web", "1")).unwrap();
+    let free = |roster: &Roster| ["Web", "web", "WEB", "we"].map(|name| roster.check_free(&name.into()).is_ok());
+    assert_eq!(free(&cluster.roster), [false, false, false, true]);
+    cluster.roster.delete(&"Web".into(), String::new(), 0).unwrap();
+    assert_eq!(free(&cluster.roster), [true; 4]);
+}

@@ -257,8 +257,6 @@ pub struct TaskReport {
     pub next_run: Option<DateTime<Local>>,
     /// When it runs again by itself, because its last run has failed.
     pub next_retry: Option<DateTime<Local>>,
-    /// The progress of the current run, if the runner knows it.
-    pub progress: Option<RunProgress>,
     /// The task is deleted. It disappears when its current run has ended.
     pub deleted: bool,
     /// Its holds and marks, oldest first.

@@ -180,6 +180,15 @@ pub(super) enum TaskLifecycle {
 }
 
 impl TaskDefinition {
+    /// The definition with the enabled flag that applies. A removed task keeps the flag of its definition.
+    pub(super) fn shown_spec(&self) -> Arc<TaskSpec> {
+        if self.spec.enabled == self.enabled || self.is_removed() {
+            Arc::clone(&self.spec)
+        } else {
+            Arc::new(TaskSpec { enabled: self.enabled, ..TaskSpec::clone(&self.spec) })
+        }
+    }
+
     /// Whether it shall run when something triggers it.
     pub(super) fn may_run(&self) -> bool {
         self.enabled && self.exists()

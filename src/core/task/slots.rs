@@ -15,13 +15,20 @@ use super::history::History;
 use crate::definition::{Cron, Query, TaskSpec};
 use crate::task::report::{RunEvent, TaskReport};
 use crate::task::slot::{Moment, Run, Slot};
-use crate::task::{NoExecutor, RunId, SavedHistory, TaskError, TaskName};
+use crate::task::{NoExecutor, RunId, SavedHistory, TaskError, TaskList, TaskName};
 
 /// The place of a slot: in the order of the configuration, with removed tasks last.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct SlotId {
     is_removed: bool,
     number: u64,
+}
+
+impl SlotId {
+    /// A number that sorts like the ID.
+    fn position(self) -> u64 {
+        u64::from(self.is_removed) << 63 | self.number
+    }
 }
 
 /// The place of a task among those that could start. Tasks whose newest run was interrupted come first, because that
@@ -52,8 +59,10 @@ pub(super) struct Slots {
     /// A change cannot wait for the next timer.
     needs_pass: bool,
     /// Without provisional tasks.
-    reports: BTreeMap<SlotId, Arc<TaskReport>>,
-    /// The slots whose report may have changed.
+    reports: TaskList<TaskReport>,
+    /// The definitions of the tasks in `reports`.
+    specs: TaskList<TaskSpec>,
+    /// The slots whose report or definition may have changed.
     outdated: BTreeSet<SlotId>,
 }
 
@@ -97,7 +106,8 @@ impl Slots {
         }
         self.touched.remove(&id);
         self.outdated.remove(&id);
-        self.reports.remove(&id);
+        self.reports.remove(id.position());
+        self.specs.remove(id.position());
         slot
     }
 
@@ -132,7 +142,7 @@ impl Slots {
         self.all.keys().copied().collect()
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = &Slot> {
+    pub(super) fn iter(&self) -> impl ExactSizeIterator<Item = &Slot> {
         self.all.values().map(|entry| &entry.slot)
     }
 
@@ -340,15 +350,16 @@ impl Slots {
         }
     }
 
-    /// The reports in order. `report` is called only for slots that may have changed. An equal report stays the same object.
-    pub(super) fn reports(&mut self, report: impl Fn(&Slot) -> TaskReport) -> Arc<[Arc<TaskReport>]> {
+    /// The reports and the definitions in order. `report` is called only for slots that may have changed.
+    pub(super) fn lists(&mut self, report: impl Fn(&Slot) -> TaskReport) -> (TaskList<TaskReport>, TaskList<TaskSpec>) {
         for id in std::mem::take(&mut self.outdated) {
-            let new = Some(&self[id]).filter(|slot| !slot.definition.is_hidden()).map(&report);
-            if let Some(new) = new.filter(|new| self.reports.get(&id).is_none_or(|old| **old != *new)) {
-                self.reports.insert(id, Arc::new(new));
+            let slot = &self.all[&id].slot;
+            if !slot.definition.is_hidden() {
+                self.reports.set(id.position(), Arc::new(report(slot)));
+                self.specs.set(id.position(), slot.definition.shown_spec());
             }
         }
-        self.reports.values().cloned().collect()
+        (self.reports.clone(), self.specs.clone())
     }
 
     fn entry(&mut self, id: SlotId) -> &mut IndexedSlot {

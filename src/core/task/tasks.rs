@@ -26,7 +26,6 @@ mod view;
 mod wait;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_proto::Epoch;
@@ -54,7 +53,9 @@ use super::slot::{Moment, Slot};
 use super::slots::Slots;
 use super::sources::Sources;
 use super::timers::Timers;
-use super::{Assigner, Level, Outcome, RunId, RunKind, SavedHistory, SchedulerSettings, TaskName, TaskOutput};
+use super::{
+    Assigner, Level, Outcome, RunId, RunKind, SavedHistory, SchedulerSettings, TaskList, TaskName, TaskOutput,
+};
 use crate::cluster::ClusterVersion;
 use crate::definition::TaskSpec;
 use crate::hold::Hold;
@@ -370,8 +371,13 @@ impl Tasks {
 
     /// The reports about all tasks, in the order of the configuration. Removed tasks come last, until their process has
     /// ended. For a task without changes, the report is the same object as before.
-    pub fn reports(&mut self) -> Arc<[Arc<TaskReport>]> {
-        self.slots.reports(|slot| slot.report(self.holds.of(slot.name())))
+    pub fn reports(&mut self) -> TaskList<TaskReport> {
+        self.reports_and_specs().0
+    }
+
+    /// [`Self::reports`], and the definitions of the same tasks with the enabled flags that apply.
+    pub(crate) fn reports_and_specs(&mut self) -> (TaskList<TaskReport>, TaskList<TaskSpec>) {
+        self.slots.lists(|slot| slot.report(self.holds.of(slot.name())))
     }
 
     /// The reports about tasks with these stored histories and holds, for an agent that knows no leader.
@@ -379,7 +385,7 @@ impl Tasks {
         specs: Vec<TaskSpec>,
         histories: BTreeMap<TaskName, SavedHistory>,
         holds: &BTreeMap<TaskName, Vec<Hold>>,
-    ) -> Arc<[Arc<TaskReport>]> {
+    ) -> TaskList<TaskReport> {
         // No run starts here, so the seed is never used.
         let mut tasks = Self::new(specs, SchedulerSettings::default(), [0; 32]);
         tasks.take_over().restore(histories, &BTreeSet::new());

@@ -84,7 +84,6 @@ fn report() -> TaskReport {
         providers: Vec::new(),
         next_run: Some(moment),
         next_retry: None,
-        progress: None,
         deleted: false,
         holds: vec![
             Hold::new("web", Reason::UnsavedState, String::new()),
@@ -121,7 +120,7 @@ fn sources() -> (Sources, (watch::Sender<Arc<TasksSnapshot>>, watch::Sender<Heal
     };
     let tasks = TasksSnapshot {
         leading: true,
-        tasks: [Arc::new(report())].into(),
+        tasks: [Arc::new(report())].into_iter().collect(),
         sources: [(quorate_core::definition::SourceId::Consul, SourceReport::default())].into(),
         pause: Some(Arc::new(Pause::new("a".to_owned(), "b".to_owned(), plan.made.to_utc(), Some(plan.made.to_utc())))),
         plans: BTreeMap::from([("web".into(), Arc::new(plan))]),

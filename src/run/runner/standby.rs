@@ -111,7 +111,9 @@ impl Standby {
                 self.remove_leftovers().await;
                 has_leftovers = false;
             }
-            let commands = self.commands();
+            // Without modules or problems the report is empty, and listing thousands of commands is costly.
+            let has_report = !tasks.is_empty() || !findings.borrow().lacks.is_empty();
+            let commands = if has_report { self.commands() } else { Vec::new() };
             findings.send_if_modified(|findings| publish(&tasks, &commands, has_tried_all, findings));
             let period = CHECK_PERIOD.max(CHECK_PERIOD_PER_TASK * u32::try_from(tasks.len()).unwrap_or(u32::MAX));
             let now = Instant::now();
@@ -143,8 +145,9 @@ impl Standby {
 
     /// The tasks without a module that this agent may have to run.
     fn commands(&self) -> Vec<TaskName> {
-        let specs = self.contents.copies.roster().unwrap_or_default().tasks().into_iter();
-        specs.filter(|spec| spec.module().is_none() && self.may_run(spec)).map(|spec| spec.name).collect()
+        let is_command = |task: &roster::Task| task.wanted().is_some_and(|it| it.spec.module().is_none());
+        let specs = self.contents.copies.roster().unwrap_or_default().tasks_where(is_command).into_iter();
+        specs.filter(|spec| self.may_run(spec)).map(|spec| spec.name).collect()
     }
 
     fn may_run(&self, spec: &TaskSpec) -> bool {

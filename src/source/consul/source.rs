@@ -59,7 +59,7 @@ impl Source for Consul {
 
     fn watch_also(&self, added: &BTreeSet<Query>, _: &BTreeSet<Query>, resources: &Arc<dyn Resources>) {
         self.watcher.set_resources(Arc::clone(resources));
-        self.watcher.add_queries(added.iter().filter_map(own).collect());
+        self.watcher.add_queries(added.iter().filter_map(own).collect_set());
     }
 
     fn expect(&self, query: &Query, seen: Seen) {

@@ -522,6 +522,12 @@ impl World {
         }
     }
 
+    fn set_watching(&mut self, life: Life, watches: bool) {
+        if self.process(life).is_some_and(|process| !std::mem::replace(&mut process.watches, watches)) {
+            self.answer_watch(life);
+        }
+    }
+
     /// Gives a leader the present value in Consul.
     pub(super) fn answer_watch(&mut self, life: Life) {
         let delay = self.rng.range(MS, 20 * MS);
@@ -586,7 +592,7 @@ impl World {
             Output::Run(start) | Output::Assign(start, _) => {
                 format!("n{} starts {} {} {:?} {:?}", life.host + 1, start.task, start.run, start.trigger, start.tick)
             }
-            Output::Lease(_) | Output::Publish | Output::Watch(_) => String::new(),
+            Output::Lease(_) | Output::Publish | Output::Watch(_) | Output::WatchAlso(_) => String::new(),
             other => format!("n{} {other:?}", life.host + 1),
         });
     }
@@ -649,12 +655,8 @@ impl World {
             Output::ReadStates(epoch, tasks) => self.read_states(life, epoch, tasks),
             Output::Refresh(_, asked) => self.refresh_instances(life, asked),
             Output::Expect(expected) => self.check_expected(&expected),
-            Output::Watch(queries) => {
-                let watched = std::mem::replace(&mut process.watches, !queries.is_empty());
-                if !watched {
-                    self.answer_watch(life);
-                }
-            }
+            Output::Watch(queries) => self.set_watching(life, !queries.is_empty()),
+            Output::WatchAlso(queries) if !process.watches => self.set_watching(life, !queries.is_empty()),
             Output::Answer(id, result) => {
                 let then = process.answers.remove(&id).expect("a request gets one answer");
                 self.after(100, move |world| then(world, result));

@@ -9,14 +9,13 @@ use quorate_core::definition::spec::Executor;
 use quorate_core::definition::{Query, TaskSpec};
 use quorate_core::roster::Roster;
 use quorate_core::task::TaskName;
-use quorate_peer::replica::Replica;
 use quorate_report::health::{Dependency, Finding, Findings};
 use quorate_run::runner::Runner;
 use quorate_source::vault::Access;
 use quorate_terraform::template::{self, COMPUTED_PATH, Lookup};
 use tokio::sync::watch;
 
-use crate::driver::files::stored_tasks;
+use crate::driver::task_reader::TaskReader;
 
 /// What all enabled tasks need.
 #[derive(Debug, Default)]
@@ -56,7 +55,7 @@ pub(super) struct TaskNeeds {
 /// Keeps the [`Needs`] up to date.
 pub(super) struct NeedsFinder {
     pub(super) runner: Arc<Runner>,
-    pub(super) replica: Replica,
+    pub(super) reader: TaskReader,
     /// This agent as one of the members that execute runs. `None`: the leader executes all.
     pub(super) executor: Option<Executor>,
 }
@@ -68,10 +67,16 @@ impl NeedsFinder {
         needs: watch::Sender<Arc<Needs>>,
         found: watch::Sender<Findings>,
     ) {
+        let mut last = None;
         while rosters.changed().await.is_ok() {
             let Some(mut roster) = rosters.borrow_and_update().clone() else { continue };
-            if let Ok(stored) = stored_tasks(&self.replica).await {
+            let files_version = roster.version();
+            if let Ok(stored) = self.reader.tasks().await {
                 roster = stored.roster(&roster);
+            }
+            // This comparison is cheap, because an unchanged task is the same object.
+            if last.replace((files_version, roster.stored().clone())) == last {
+                continue;
             }
             let enabled = roster.expected_tasks().into_iter().filter(|task| task.enabled);
             let tasks: Vec<_> = enabled.map(|spec| (roster.lacks(&spec.name), spec)).collect();

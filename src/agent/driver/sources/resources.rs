@@ -4,7 +4,7 @@
 //! may always have a state there.
 
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use futures_util::future::BoxFuture;
 use quorate_base::runtime;
@@ -19,7 +19,7 @@ use quorate_terraform::{backend, last_backend};
 use crate::driver::states_read;
 
 pub(super) struct EarlierStates {
-    pub(super) new: NewQueries,
+    pub(super) new: Arc<Mutex<NewQueries>>,
     pub(super) runner: Arc<Runner>,
     pub(super) consul: Option<consul::Client>,
 }
@@ -33,7 +33,8 @@ impl std::fmt::Debug for EarlierStates {
 impl Resources for EarlierStates {
     fn could_be_removed<'a>(&'a self, query: &'a Query) -> BoxFuture<'a, bool> {
         Box::pin(async move {
-            let Some(modules) = self.new.get(query) else { return true };
+            let modules = self.new.lock().unwrap_or_else(PoisonError::into_inner).get(query).cloned();
+            let Some(modules) = &modules else { return true };
             for (task, dir) in modules {
                 if in_directory(dir).await || self.in_cluster(task).await || self.in_backend(task).await {
                     return true;

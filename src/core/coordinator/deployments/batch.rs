@@ -63,7 +63,8 @@ fn reason_to_skip(submission: &Submission, member: BatchMember, state: &State) -
 /// Whether the last run of a task has applied its changes, and no requested run waits.
 fn is_settled(task: &TaskName, state: &State) -> bool {
     let last_run = state.tasks.view().history(task).and_then(|kept| kept.events.front());
-    let has_open_work = state.leading.get(task).is_some_and(|it| !it.requests.is_empty() || it.plan.is_some());
+    let has_open_work =
+        state.leading.get(task).is_some_and(|it| !it.requests.is_empty()) || state.leading.plan(task).is_some();
     last_run.is_some_and(RunEvent::is_success) && !has_open_work
 }
 

@@ -48,8 +48,7 @@ impl ChainPosition {
 /// The places of the tasks that name another, are named, or store their outputs.
 pub(super) fn places(tasks: &[&TaskSpec]) -> BTreeMap<TaskName, ChainPosition> {
     let named: BTreeSet<&TaskName> = tasks.iter().flat_map(|task| task.depends_on()).collect_set();
-    let is_linked =
-        |task: &&TaskSpec| task.run.rollout.outputs || task.depends_on().next().is_some() || named.contains(&task.name);
+    let is_linked = |task: &&TaskSpec| links_itself(task) || named.contains(&task.name);
     let linked = || tasks.iter().copied().filter(is_linked);
     let chains = Chains::new(linked());
     let mut places = BTreeMap::new();
@@ -84,4 +83,9 @@ pub(super) fn places(tasks: &[&TaskSpec]) -> BTreeMap<TaskName, ChainPosition> {
         }
     }
     places
+}
+
+/// Whether a task has a place even if no other task depends on it.
+pub(super) fn links_itself(task: &TaskSpec) -> bool {
+    task.run.rollout.outputs || task.depends_on().next().is_some()
 }

@@ -31,7 +31,6 @@ impl Slot {
             providers,
             next_run: self.schedule.next,
             next_retry: self.schedule.next_retry.map(|next| next.wall),
-            progress: None,
             deleted: self.definition.is_removed(),
             holds: holds.to_vec(),
             run: self.active_run(),

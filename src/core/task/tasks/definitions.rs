@@ -183,7 +183,7 @@ impl DefinitionHandler<'_> {
 
     /// Defines a task, which comes after all others. It keeps what a task of this name had.
     fn define(&mut self, spec: TaskSpec) -> SlotId {
-        self.sources.order.undefine();
+        self.sources.order.note_definition(&spec);
         let cron = self.cron_of(&spec);
         let Some(before) = self.slots.named(&spec.name) else { return self.slots.create(spec, cron) };
         let mut slot = self.slots.remove(before);

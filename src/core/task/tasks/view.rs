@@ -39,18 +39,20 @@ impl<'a> TasksView<'a> {
     /// [`Self::being_removed`] has the removed ones.
     pub(crate) fn specs(self) -> impl Iterator<Item = Arc<TaskSpec>> {
         let present = self.slots.iter().map(|slot| &slot.definition).filter(|definition| definition.exists());
-        present.map(|TaskDefinition { spec, enabled, .. }| {
-            if spec.enabled == *enabled {
-                Arc::clone(spec)
-            } else {
-                Arc::new(TaskSpec { enabled: *enabled, ..TaskSpec::clone(spec) })
-            }
-        })
+        present.map(TaskDefinition::shown_spec)
     }
 
     /// The definitions of all tasks that may run: also provisional ones, and removed ones whose process has not ended.
-    pub(crate) fn all_specs(self) -> impl Iterator<Item = &'a TaskSpec> {
+    pub(crate) fn all_specs(self) -> impl ExactSizeIterator<Item = &'a TaskSpec> {
         self.slots.iter().map(|slot| &*slot.definition.spec)
+    }
+
+    /// Those of [`Self::all_specs`] that use any of these queries.
+    pub(crate) fn specs_using(self, queries: &BTreeSet<Query>) -> impl Iterator<Item = &'a TaskSpec> {
+        let mut users = BTreeSet::new();
+        users.extend(queries.iter().flat_map(|query| self.slots.users(query)));
+        let removed = self.slots.removed().filter(|slot| slot.definition.queries.iter().any(|it| queries.contains(it)));
+        users.into_iter().map(|id| &self.slots[id]).chain(removed).map(|slot| &*slot.definition.spec)
     }
 
     /// One of [`Self::all_specs`].

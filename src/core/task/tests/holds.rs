@@ -71,7 +71,8 @@ fn a_held_task_can_be_inspected_but_not_applied_on_trial() {
 #[test]
 fn a_held_task_is_not_in_sync_although_no_run_is_due() {
     let mut world = World::calm(vec![command("net")]);
-    let reason = |world: &mut World| world.tasks.reports()[0].behind.as_ref().map(|behind| behind.reason.kind);
+    let reason =
+        |world: &mut World| world.tasks.reports().iter().next()?.behind.as_ref().map(|behind| behind.reason.kind);
     world.hold("net", &[unsaved()]);
     assert_eq!(reason(&mut world), Some(ObstacleKind::Held));
     world.hold("net", &[]);

@@ -113,6 +113,13 @@ proptest! {
             expected.retain(|report| all.tasks.view().history(&report.name).is_some() || all.tasks.view().being_removed().any(|it| it.name == report.name));
             let reports: Vec<_> = few.tasks.reports().iter().map(|it| TaskReport::clone(it)).collect();
             prop_assert_eq!(reports, expected);
+            let specs: Vec<_> = few.tasks.reports_and_specs().1.iter().cloned().collect();
+            let view = few.tasks.view();
+            prop_assert_eq!(specs, view.specs().chain(view.being_removed().cloned()).collect::<Vec<_>>());
+            for query in view.all_specs().flat_map(TaskSpec::queries) {
+                let users = view.all_specs().filter(|spec| spec.queries().contains(&query));
+                prop_assert!(users.eq(view.specs_using(&[query.clone()].into())));
+            }
         }
     }
 }

@@ -1,0 +1,46 @@
+//! Reads the stored tasks for the periodic checks and for a failover. They share one decoded copy.
+
+use std::sync::{Arc, Mutex, PoisonError};
+
+use quorate_base::runtime;
+use quorate_core::coordinator::RecoveredData;
+use quorate_core::records::tasks::{self, StoredTasks, TaskDecoder};
+use quorate_core::records::{self, Register, Undecodable, Values};
+use quorate_peer::at_rest::Unreadable;
+use quorate_peer::replica::Replica;
+
+/// Reads the tasks in this agent's registers. Cheap to clone.
+#[derive(Clone)]
+pub(super) struct TaskReader {
+    replica: Replica,
+    decoder: Arc<Mutex<TaskDecoder>>,
+}
+
+impl TaskReader {
+    pub(super) fn new(replica: Replica) -> Self {
+        Self { replica, decoder: Arc::default() }
+    }
+
+    /// The records and revisions of all tasks.
+    pub(super) async fn tasks(&self) -> Result<StoredTasks, Unreadable> {
+        let read = self.read(tasks::REGISTERS, |decoder, values| decoder.read(values, &mut Undecodable::new()));
+        Ok(read.await?.unwrap_or_default())
+    }
+
+    /// Everything that a new leader loads. `None`: the agent is shutting down.
+    pub(super) async fn for_failover(&self) -> Result<Option<Box<RecoveredData>>, Unreadable> {
+        self.read(records::OF_COORDINATOR, |decoder, values| Box::new(RecoveredData::decode_with(decoder, values)))
+            .await
+    }
+
+    async fn read<T: Send + 'static>(
+        &self,
+        kinds: &[Register],
+        decode: fn(&mut TaskDecoder, &Values) -> T,
+    ) -> Result<Option<T>, Unreadable> {
+        let values = self.replica.values(kinds).await?;
+        let decoder = self.decoder.clone();
+        let decode = move || decode(&mut decoder.lock().unwrap_or_else(PoisonError::into_inner), &values);
+        Ok(runtime::spawn_blocking(decode).await.ok())
+    }
+}

@@ -1,0 +1,73 @@
+//! Facts about all tasks that are kept up to date task by task, so that no request or snapshot has to scan the roster.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{Differs, OwnFiles, Task, TasksByName};
+use crate::task::TaskName;
+
+/// Debug builds compare the index of a roster up to this size with a rebuilt one after every change.
+const CHECKED_MAX: usize = 16;
+
+/// Derived from the stored tasks and this agent's config files.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct RosterIndex {
+    /// The tasks that the config files define differently from the files that last took effect.
+    pub(super) differences: BTreeMap<TaskName, Differs>,
+    /// The tasks in the config files that were deleted at run time, by their position in the files.
+    pub(super) deleted: BTreeMap<usize, TaskName>,
+    /// The highest [`super::TaskRecord::order`].
+    pub(super) newest_order: Option<u64>,
+    /// The existing tasks with uppercase letters in their names: the lowercase name, then the real one.
+    mixed_case: BTreeSet<(String, TaskName)>,
+}
+
+impl RosterIndex {
+    pub(super) fn new(tasks: &TasksByName, own: &OwnFiles) -> Self {
+        let mut index = Self::default();
+        for (name, task) in tasks {
+            index.add(name, task, own);
+        }
+        for spec in own.specs().iter().filter(|spec| !tasks.contains_key(&spec.name)) {
+            index.add(&spec.name, &Task::default(), own);
+        }
+        index
+    }
+
+    /// Updates the entries of one task, which has changed from `before` to what `tasks` contains.
+    pub(super) fn update(&mut self, name: &TaskName, before: &Task, tasks: &TasksByName, own: &OwnFiles) {
+        let task = tasks.get(name).cloned().unwrap_or_default();
+        self.differences.remove(name);
+        self.mixed_case.remove(&(name.to_ascii_lowercase(), name.clone()));
+        if let Some(position) = own.place(name) {
+            self.deleted.remove(&position);
+        }
+        if before.record.order() == self.newest_order && task.record.order() < self.newest_order {
+            self.newest_order = tasks.values().filter_map(|it| it.record.order()).max();
+        }
+        self.add(name, &task, own);
+        debug_assert!(tasks.size().max(own.specs().len()) > CHECKED_MAX || *self == Self::new(tasks, own));
+    }
+
+    /// Whether an existing task has this lowercase name with some letters in uppercase.
+    pub(super) fn has_in_mixed_case(&self, lowercase: &str) -> bool {
+        self.mixed_case.range((lowercase.to_owned(), TaskName::default())..).next().is_some_and(|it| it.0 == lowercase)
+    }
+
+    fn add(&mut self, name: &TaskName, task: &Task, own: &OwnFiles) {
+        let in_effect = task.record.offers.counted().definition;
+        let differs = match (own.digest(name), in_effect) {
+            (own, in_effect) if own == in_effect => None,
+            (None, _) => Some(Differs::MissingHere),
+            (_, None) if task.wanted().is_none() => Some(Differs::OnlyHere),
+            _ => Some(Differs::Changed),
+        };
+        self.differences.extend(differs.map(|how| (name.clone(), how)));
+        if task.record.deleted && in_effect.is_some() {
+            self.deleted.extend(own.place(name).map(|position| (position, name.clone())));
+        }
+        self.newest_order = self.newest_order.max(task.record.order());
+        if name.bytes().any(|byte| byte.is_ascii_uppercase()) && task.wanted().is_some() {
+            self.mixed_case.insert((name.to_ascii_lowercase(), name.clone()));
+        }
+    }
+}
