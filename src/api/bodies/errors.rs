@@ -30,12 +30,9 @@ pub struct ErrorBody {
 }
 
 impl ErrorBody {
-    /// Its code. Releases before 0.4 send none; their sentences, which can no longer change, identify the errors
-    /// after which a request is repeated. Release 0.4 reports an interrupted run as `failed`.
+    /// Its code. Releases before 0.4 send none; their sentences, which can no longer change, identify the two errors
+    /// after which a request is repeated.
     pub fn code_or_inferred(&self, status: u16) -> ErrorCode {
-        if matches!(self.code, None | Some(ErrorCode::Failed)) && self.message.starts_with("it was interrupted: ") {
-            return ErrorCode::Interrupted;
-        }
         self.code.unwrap_or_else(|| match status {
             503 if self.message.contains("no agent leads at the moment") => ErrorCode::NoLeader,
             409 if self.message.contains("is active and cannot be updated at this time") => ErrorCode::TaskActive,
@@ -70,7 +67,6 @@ error_codes! {
     TaskExists = "task-exists", "A task with this name exists already.";
     UnknownTask = "unknown-task", "No task has this name.";
     Cancelled = "cancelled", "Somebody has cancelled the run that the request needed.";
-    Interrupted = "interrupted", "The run that the request needed was interrupted, for example by a change of leader. A plan can be requested again.";
     Invalid = "invalid", "The request is wrong.";
     Unauthenticated = "unauthenticated", "The request needs a valid token or certificate.";
     Forbidden = "forbidden", "The caller may not make this request.";
@@ -109,14 +105,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_sentence_counts_only_where_an_older_agent_has_no_code_for_it() {
+    fn the_sentence_counts_only_where_the_agent_sends_no_code() {
         let active = "task 'a' is active and cannot be updated at this time";
         for (error, expected) in [
             (json!({"message": "other words", "code": "task-active"}), ErrorCode::TaskActive),
             (json!({"message": active, "code": "conflict"}), ErrorCode::Conflict),
             (json!({"message": active, "code": "of-a-later-release"}), ErrorCode::Other),
-            (json!({"message": "other words", "code": "interrupted"}), ErrorCode::Interrupted),
-            (json!({"message": "it was interrupted: by 0.4", "code": "failed"}), ErrorCode::Interrupted),
             (json!({"message": active}), ErrorCode::TaskActive),
             (json!({"message": "other words"}), ErrorCode::Conflict),
         ] {

@@ -71,10 +71,8 @@ impl ApiError {
     /// For requests with the parameter `run`. CTS answers 400 if an inspection fails.
     pub(crate) fn of_run(run: RunMode, error: AskError) -> Self {
         match error {
-            AskError::Refused(why @ (ChangeError::Failed(_) | ChangeError::Interrupted(_)))
-                if run == RunMode::Inspect =>
-            {
-                Self::coded(StatusCode::BAD_REQUEST, code_of(&why), why)
+            AskError::Refused(ChangeError::Failed(why)) if run == RunMode::Inspect => {
+                Self::coded(StatusCode::BAD_REQUEST, ErrorCode::Failed, why)
             }
             error => error.into(),
         }
@@ -122,7 +120,6 @@ fn code_of(error: &ChangeError) -> ErrorCode {
         ChangeError::Conflict(_) => ErrorCode::Conflict,
         ChangeError::Cancelled(_) => ErrorCode::Cancelled,
         ChangeError::Failed(_) => ErrorCode::Failed,
-        ChangeError::Interrupted(_) => ErrorCode::Interrupted,
         ChangeError::Lost => ErrorCode::OutcomeUnknown,
     }
 }
@@ -134,7 +131,7 @@ impl From<ChangeError> for ApiError {
             ChangeError::Exists(_) | ChangeError::Invalid(_) => StatusCode::BAD_REQUEST,
             ChangeError::Unknown(_) => StatusCode::NOT_FOUND,
             ChangeError::Active(_) | ChangeError::Conflict(_) | ChangeError::Cancelled(_) => StatusCode::CONFLICT,
-            ChangeError::Failed(_) | ChangeError::Interrupted(_) => StatusCode::INTERNAL_SERVER_ERROR,
+            ChangeError::Failed(_) => StatusCode::INTERNAL_SERVER_ERROR,
             ChangeError::Lost => StatusCode::GATEWAY_TIMEOUT,
         };
         Self::coded(status, code_of(&error), error)

@@ -57,9 +57,9 @@ fn failure(name: &str, error: AskError) -> ApiError {
         AskError::Refused(ChangeError::Active(_) | ChangeError::Conflict(_) | ChangeError::Cancelled(_)) => {
             StatusCode::CONFLICT
         }
-        AskError::Refused(
-            ChangeError::Exists(_) | ChangeError::Invalid(_) | ChangeError::Failed(_) | ChangeError::Interrupted(_),
-        ) => StatusCode::INTERNAL_SERVER_ERROR,
+        AskError::Refused(ChangeError::Exists(_) | ChangeError::Invalid(_) | ChangeError::Failed(_)) => {
+            StatusCode::INTERNAL_SERVER_ERROR
+        }
         _ => return error.into(),
     };
     let error = ApiError::from(error);

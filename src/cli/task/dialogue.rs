@@ -27,6 +27,8 @@ const REPEAT_PAUSE: Duration = Duration::from_millis(250);
 
 /// How often a plan is requested again after its response was lost, or a change of leader interrupted it.
 const PLAN_RETRIES: usize = 2;
+/// How leaders report an interrupted plan. Its error code is that of any failed plan.
+const INTERRUPTED: &str = "error: it was interrupted: ";
 
 /// Part of the error from a 0.4 leader, which does not record task directories.
 const NO_DIRECTORIES: &str = "unknown field `directory`";
@@ -174,7 +176,7 @@ impl Dialogue<'_> {
         loop {
             let endpoint = self.endpoint().with("run", "inspect").flag("speculative", self.flags.inspect);
             let report = self.begin(endpoint, request);
-            let was_interrupted = report.json["error"]["code"] == json!(ErrorCode::Interrupted);
+            let was_interrupted = report.json["error"]["message"].as_str().is_some_and(|it| it.contains(INTERRUPTED));
             if retries == 0 || !(was_interrupted || report.outcome == ChangeOutcome::Unknown) {
                 return report;
             }

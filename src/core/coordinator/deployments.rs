@@ -111,10 +111,9 @@ pub(super) fn finish_step(
     cx: &mut Context<'_>,
 ) -> Result<RequestProgress, ChangeError> {
     let deployment = match (step, plan) {
-        (
-            DeploymentStep::Show { may_defer: true },
-            Err(error @ (ChangeError::Failed(_) | ChangeError::Interrupted(_))),
-        ) if !submission.revision.is_draft() => {
+        (DeploymentStep::Show { may_defer: true }, Err(ChangeError::Failed(error)))
+            if !submission.revision.is_draft() =>
+        {
             let why = format!("its plan fails while the earlier tasks are not deployed: {error}");
             unstored(&submission, DeployOutcome::Deferred(why))
         }

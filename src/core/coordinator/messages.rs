@@ -296,9 +296,6 @@ pub enum ChangeError {
     /// The trial run or another step failed, for this reason.
     #[error("{0}")]
     Failed(String),
-    /// The trial run was interrupted, for example by a change of leader.
-    #[error("it was interrupted: {0}")]
-    Interrupted(String),
     /// The task has a run. Nothing changed; ask again after it.
     #[error("{0}")]
     Active(String),
@@ -333,7 +330,7 @@ impl ChangeError {
         match outcome {
             Outcome::Success | Outcome::Unchanged | Outcome::Planned(_) | Outcome::Drifted(_) => Ok(()),
             Outcome::Failure(why) | Outcome::TimedOut(why) => Err(Self::Failed(why)),
-            Outcome::Interrupted(why) => Err(Self::Interrupted(why)),
+            Outcome::Interrupted(why) => Err(Self::Failed(format!("it was interrupted: {why}"))),
             Outcome::Cancelled(by) => Err(Self::Cancelled(by)),
         }
     }

@@ -144,8 +144,7 @@ impl World {
                 call.answered = Some((self.now, Answer::Done));
             }
             // The task may have been enabled for a run that failed.
-            (_, Err(ChangeError::Lost))
-            | (Op::Enable(_), Err(ChangeError::Failed(_) | ChangeError::Interrupted(_))) => {
+            (_, Err(ChangeError::Lost)) | (Op::Enable(_), Err(ChangeError::Failed(_))) => {
                 self.stats.count("outcomes unknown");
             }
             // `Exists` is also the answer while the last run of a deleted task ends.
