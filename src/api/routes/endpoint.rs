@@ -22,11 +22,13 @@ impl Endpoint {
     }
 
     /// Sets the parameter in the path: the task, run or token.
+    #[must_use]
     pub fn of(self, parameter: &str) -> Self {
         Self { parameter: utf8_percent_encode(parameter, ESCAPED).to_string(), ..self }
     }
 
     /// Adds a parameter to the query.
+    #[must_use]
     pub fn with(mut self, name: &str, value: impl Display) -> Self {
         let separator = if self.query.is_empty() { '?' } else { '&' };
         write!(self.query, "{separator}{name}={}", utf8_percent_encode(&format!("{value}"), ESCAPED))
@@ -35,6 +37,7 @@ impl Endpoint {
     }
 
     /// Adds a parameter if it has a value.
+    #[must_use]
     pub fn with_some(self, name: &str, value: Option<impl Display>) -> Self {
         match value {
             Some(value) => self.with(name, value),
@@ -43,11 +46,13 @@ impl Endpoint {
     }
 
     /// Adds `name=true` if the flag is set.
+    #[must_use]
     pub fn flag(self, name: &str, is_set: bool) -> Self {
         self.with_some(name, is_set.then_some(true))
     }
 
     /// Removes a parameter from the query.
+    #[must_use]
     pub fn without(self, name: &str) -> Self {
         let pairs =
             self.query.split(['?', '&']).filter(|pair| pair.split_once('=').is_some_and(|(key, _)| key != name));
