@@ -259,7 +259,7 @@ impl Roster {
             let own = self.own.spec(&spec.name);
             supplied::place(&mut spec, own, &machine.working_dir);
             revision.keep_sent_program(&mut spec);
-            secrets = own.map(|own| Secrets::split(own).1).unwrap_or_default();
+            secrets = own.map(Secrets::of).unwrap_or_default();
             if !self.rules.keep(Rule::WholeRevision)
                 && let Some(own) = own
             {

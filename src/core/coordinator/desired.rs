@@ -52,7 +52,7 @@ fn last_applied_number(name: &TaskName, state: &State) -> Option<u64> {
 /// Identifies what the next run of a task gets. Paths are left out, because they differ between agents.
 fn revision_key(task: &TaskName, state: &State) -> Option<RevisionKey> {
     let revision = state.roster.revision(task)?;
-    let (_, secrets) = Secrets::split(&state.roster.spec_of(revision));
+    let secrets = Secrets::of(&state.roster.spec_of(revision));
     Some(if runs_own_files(state) {
         // Such an agent numbers its revisions anew at each start, so only their contents can be compared.
         RevisionKey { number: 0, supplied: Digest::of(&(revision.digest(), secrets)).short() }

@@ -77,6 +77,11 @@ impl Secrets {
         (spec, Self(secrets))
     }
 
+    /// The secrets of a definition. Unlike [`Self::split`], this does not copy a definition that has none.
+    pub(crate) fn of(spec: &TaskSpec) -> Self {
+        if may_have_secrets(spec) { Self::split(spec).1 } else { Self::default() }
+    }
+
     /// Puts the values back. Returns the name of one that is missing.
     pub(super) fn fill(&self, spec: &mut TaskSpec) -> Option<String> {
         let mut missing = None;
@@ -88,6 +93,11 @@ impl Secrets {
         }
         missing
     }
+}
+
+/// Whether [`places`] can find anything.
+fn may_have_secrets(spec: &TaskSpec) -> bool {
+    !spec.run.sensitive.is_empty() || spec.run.env.is_some()
 }
 
 /// The name and the value of each secret in a definition.
@@ -161,7 +171,7 @@ pub(super) fn place(spec: &mut TaskSpec, own: Option<&TaskSpec>, working_dir: &P
     };
     spec.working_dir.clone_from(&own.working_dir);
     place_module(spec, own);
-    for (program, own) in programs(spec).into_iter().zip(programs(&mut own.clone())) {
+    for (program, own) in programs(spec).into_iter().zip([program_of(own), own.run.review.policy.first()]) {
         if let Some((program, own)) = program.zip(own).filter(|(program, own)| file_name(program) == file_name(own)) {
             program.clone_from(own);
         }
