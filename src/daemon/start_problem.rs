@@ -21,7 +21,7 @@ impl StartProblem {
         Self { text, exit: Some(Exit::Config), is_met_again: false }
     }
 
-    /// Creates an informational note, which does not prevent startup.
+    /// Creates a warning, which does not prevent startup.
     pub fn note(text: String) -> Self {
         Self { text, exit: None, is_met_again: false }
     }
