@@ -40,6 +40,7 @@ impl DefinitionHandler<'_> {
     pub(crate) fn add(&mut self, spec: TaskSpec, at: Moment) {
         self.catch_up(at);
         self.define(spec);
+        self.forget_executors_of_removed();
     }
 
     /// Like [`Self::replace`] without this task, which may be provisional.
@@ -245,6 +246,10 @@ impl DefinitionHandler<'_> {
     /// Drops the inputs and the executors of tasks that are gone.
     pub(crate) fn forget_removed(&mut self) {
         self.sources.retain(&self.slots.queries());
+        self.forget_executors_of_removed();
+    }
+
+    fn forget_executors_of_removed(&mut self) {
         if let Some(assigner) = &mut self.scheduler.assigner {
             assigner.forget(|task| self.slots.named(task).is_some());
         }
