@@ -53,8 +53,12 @@ pub(super) fn allow_references(at: &AtLeader<'_>, call: &Call<'_>, spec: &TaskSp
         let taken = spec.takes_outputs_of().map(|task| (Role::Operate, task));
         earlier.chain(taken).map(|(role, task)| Need::new(role, Scope::Task(task.to_string()))).collect()
     };
+    let wanted = needs(spec);
+    if wanted.is_empty() {
+        return Ok(());
+    }
     let stored = at.tasks.specs.iter().find(|it| it.name == spec.name).map(|it| needs(it)).unwrap_or_default();
-    for need in needs(spec).iter().filter(|need| !stored.contains(need)) {
+    for need in wanted.iter().filter(|need| !stored.contains(need)) {
         access::allow(&call.caller.identity, at.roles, need)?;
     }
     Ok(())
