@@ -143,8 +143,9 @@ fn every_dependency_is_used() {
         let code: String = dirs.into_iter().map(code_below).collect();
         let ignored = package["metadata"]["cargo-machete"]["ignored"].as_array();
         for name in package["dependencies"].as_array().unwrap().iter().map(|needed| &needed["name"]) {
-            let path = format!("{}::", name.as_str().unwrap().replace('-', "_"));
-            if !code.contains(&path) && !ignored.is_some_and(|ignored| ignored.contains(name)) {
+            let library = name.as_str().unwrap().replace('-', "_");
+            let is_used = code.contains(&format!("{library}::")) || code.contains(&format!("pub use {library} as "));
+            if !is_used && !ignored.is_some_and(|ignored| ignored.contains(name)) {
                 unused.push(format!("{name} in {}", name_of(package)));
             }
         }
