@@ -81,7 +81,7 @@ impl<'a> PlanSource<'a> {
 pub enum Verdict {
     /// It is applied.
     Apply,
-    /// It waits, unless an approval [covers](PlanSource::covers) it.
+    /// The plan waits, unless an approval [covers](PlanSource::covers) it.
     NeedsApproval,
     /// It does something else than the plan that its deployment has shown, so the run ends.
     NotAsShown,

@@ -60,9 +60,9 @@ pub struct Submission {
 
 /// How a stored submission relates to the leader's files.
 pub(super) enum Submitted {
-    /// It was made of these files. `with_definition`: see [`super::AdoptionEffect::Revise`].
+    /// The revision comes from these files. `with_definition`: see [`super::AdoptionEffect::Revise`].
     FromFiles { files: Files, with_definition: bool },
-    /// It is newer than the files, so an edit that no run has noticed yet must not undo it.
+    /// The revision is newer than the files, so an edit that no run has noticed yet must not undo it.
     OverFiles,
     /// It created a task of the API, or only moved pins.
     Independent,
