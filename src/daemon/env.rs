@@ -84,7 +84,7 @@ pub(crate) fn load_hidden() {
     let _set = HIDDEN_VARIABLES.set(parse(&bytes));
 }
 
-/// Re-executes the binary without the secrets in its environment. `named` lists additional secrets from the
+/// Re-executes the binary without the secrets in its environment. `secret_names` lists additional secrets from the
 /// configuration. Returns only if there is nothing to remove or the exec fails.
 pub(crate) fn reexec_without_secrets(named: &BTreeSet<String>) -> io::Result<()> {
     if HIDDEN_VARIABLES.get().is_some() {

@@ -109,7 +109,7 @@ pub fn run(
     quorate_agent::fail_stop::on_panic();
     let guards = logging::start(&settings.reporting.log);
     if let Err(error) = hidden {
-        tracing::warn!(%error, "secrets stay in the environment of this process, where other processes of its user can read them");
+        tracing::warn!(%error, "failed to remove secrets from the environment: same-user processes can read them");
     }
     if let Err(error) = dumps {
         tracing::warn!(%error, "failed to disable core dumps, which would contain the cluster's encryption keys");

@@ -104,7 +104,7 @@ pub fn start_problems(settings: &Settings, env: &BTreeMap<String, String>, uses:
             add(Err(StartProblem::warning(format!("inventory {:?} cannot be polled: {why}", inventory.name))));
         }
     }
-    // Runs on other members use the programs and directories there.
+    // Skip tasks that may run on other members, which have their own programs and directories.
     for task in settings.tasks.iter().filter(|task| task.run.run_on.is_default()) {
         for why in check::task_problems(task, &run_search_path(task, settings, env)) {
             add(Err(cannot_run(task, &why)));
@@ -148,7 +148,7 @@ pub fn secret_argument_warnings(settings: &Settings) -> Vec<StartProblem> {
         has_secret_argument(argv.get(1..)?).then(|| {
             format!(
                 "task {:?}: an argument of `{key}` looks like a secret. Arguments are stored with the task, so all agents \
-                 and snapshots get them: pass a secret with `run_env {{ set }}`, whose values stay on this agent",
+                 and snapshots have them: pass a secret with `run_env {{ set }}`, whose values stay on this agent",
                 task.name
             )
         })

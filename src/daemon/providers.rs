@@ -97,7 +97,7 @@ impl TemplateClients {
         }
     }
 
-    /// Renders the templates in `texts`.
+    /// Renders `templates`.
     async fn render_templates<T: Templated>(
         &self,
         texts: &T,
@@ -154,7 +154,7 @@ pub(super) struct RunTemplateRenderer {
 impl std::fmt::Debug for RunTemplateRenderer {
     /// Omits the environment.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("RunTemplateRenderer").field("asked", &self.clients).finish_non_exhaustive()
+        f.debug_struct("RunTemplateRenderer").field("clients", &self.clients).finish_non_exhaustive()
     }
 }
 

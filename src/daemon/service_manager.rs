@@ -39,7 +39,7 @@ impl ServiceManager {
         match NotifySocket::new(OsStr::new(&name)) {
             Ok(notifier) => Self { notify_socket: Some(Arc::new(notifier)) },
             Err(error) => {
-                tracing::warn!(%error, "the service manager cannot be notified (NOTIFY_SOCKET={name})");
+                tracing::warn!(%error, "cannot notify the service manager (NOTIFY_SOCKET={name})");
                 Self::default()
             }
         }

@@ -364,7 +364,7 @@ impl Guardian {
         self.request_spawn(spawn.into_encoded(lease.epoch(), run_deadline(lease), lease_expiry(lease))).await
     }
 
-    /// Starts a read-only program, which needs no lease, and stops it after `limit`. A guardian that has ever had a
+    /// Starts a read-only program, which needs no lease, and stops it after `timeout`. A guardian that has ever had a
     /// lease rejects this.
     ///
     /// # Errors

@@ -16,7 +16,7 @@ pub struct Limit(Option<u64>);
 /// The limit that this process was started with.
 static ORIGINAL_LIMIT: OnceLock<Limit> = OnceLock::new();
 
-/// Disables core dumps for this process. `of_runs` is the limit for runs, if it differs from this process's current
+/// Disables core dumps for this process. `run_limit` is the limit for runs, if it differs from this process's current
 /// limit.
 ///
 /// # Errors

@@ -42,9 +42,10 @@ const INHERITED_VARIABLES: &[&str] = &[
     "all_proxy",
 ];
 
-/// Returns the variables in `given` that a run inherits: everything except `own` if `all` is set, otherwise the
-/// built-in list plus `names` (`NAME` or `PREFIX*`). A variable in `own` must be listed by its exact name, because a
-/// pattern could match it by accident. The variables that the guardian sets (run ID, task, epoch) are never inherited.
+/// Returns the variables in `agent_env` that a run inherits: everything except `agent_secrets` if `inherit_all` is set,
+/// otherwise the built-in list plus `allowlist` (`NAME` or `PREFIX*`). A variable in `agent_secrets` must be listed by
+/// its exact name, because a pattern could match it by accident. The variables that the guardian sets (run ID, task,
+/// epoch) are never inherited.
 pub fn run_env<S: AsRef<str>>(
     given: impl IntoIterator<Item = (OsString, OsString)>,
     all: bool,
@@ -64,7 +65,7 @@ pub fn run_env<S: AsRef<str>>(
         };
         passes && ![RUN_ID, TASK, EPOCH].contains(&name)
     };
-    // A non-UTF-8 name cannot appear in the configuration, so it is only inherited with `all`.
+    // A non-UTF-8 name cannot appear in the configuration, so it is only inherited with `inherit_all`.
     given.into_iter().filter(|(name, _)| name.to_str().map_or(all, may_pass)).collect()
 }
 

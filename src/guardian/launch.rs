@@ -42,7 +42,7 @@ const VARIABLE_PREFIX: &[u8] = b"RUN:";
 /// The exit code that shells use when a program cannot be executed.
 const FAILED: u8 = 126;
 
-/// Returns the launcher arguments that precede the run's program. `report` is the descriptor for error messages.
+/// Returns the launcher arguments that precede the run's program. `report_fd` is the descriptor for error messages.
 pub(super) fn launcher_args(launch: &Launch, directory: &Path, cgroups: &[PathBuf], report: RawFd) -> Vec<OsString> {
     let mut args: Vec<OsString> = vec!["guardian".into(), LAUNCH.into(), REPORT.into(), report.to_string().into()];
     args.extend([DIRECTORY.into(), directory.into()]);

@@ -79,7 +79,7 @@ pub(super) struct EncodedSpawn {
     pub(super) epoch: Epoch,
     /// When the run must be stopped.
     pub(super) ends: Expiry,
-    /// The latest allowed start time. Earlier than `ends` for a delegated lease.
+    /// The latest allowed start time. Earlier than `expiry` for a delegated lease.
     pub(super) start_by: Expiry,
 }
 
@@ -177,7 +177,7 @@ impl fmt::Debug for StateRelay {
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[bincode(crate = "quorate_proto::bincode_derive")]
 pub(super) enum ToGuardian {
-    /// Start a run. The response is `Started` or `Refused`, once the program has started or failed to start, which can
+    /// Start a run. The response is `Started` or `Rejected`, once the program has started or failed to start, which can
     /// take arbitrarily long.
     Spawn(EncodedSpawn),
     /// The lease of this epoch was extended.
@@ -210,7 +210,7 @@ pub(super) enum FromGuardian {
     Started { run: RunKey, pid: u32, cgroup: Option<String> },
     /// The request was rejected, and the run never started.
     Refused { run: RunKey, why: Refusal },
-    /// A chunk of output. `lost` bytes were dropped before it because the agent was not reading.
+    /// A chunk of output. `dropped_bytes` bytes were dropped before it because the agent was not reading.
     Output { run: RunKey, stream: Stream, bytes: Vec<u8>, lost: u64 },
     /// All of the run's processes have exited.
     Exited { run: RunKey, exit: Exit, by: Cause, swept: u32, out_of_memory: bool, at: Expiry },

@@ -72,7 +72,7 @@ pub(super) fn choose(exe: &Path) -> PathBuf {
     if probe.status().is_ok_and(|status| status.success()) { standalone } else { exe.to_owned() }
 }
 
-/// Whether this binary's source hash equals `number`.
+/// Whether this binary's source hash equals `hash`.
 pub(super) fn has_source_hash(number: Option<&OsStr>) -> bool {
     number.is_some_and(|number| *number == *SOURCE_HASH.to_string())
 }

@@ -178,7 +178,7 @@ impl Server {
         if stopped > 0 || self.notifications.has_release() {
             let end = if self.agent_process.is_dead() { "died" } else { "closed the connection" };
             let told = self.notifications.notified_count();
-            print_stderr(&format!("the agent {end}; runs stopped completely: {stopped}; agents notified: {told}"));
+            print_stderr(&format!("the agent {end}; runs terminated: {stopped}; agents notified: {told}"));
         }
     }
 
@@ -295,8 +295,8 @@ impl Server {
         }
     }
 
-    /// Advances each run's shutdown phase based on a `/proc` scan. `is_proof` is whether the scan cannot have missed a
-    /// process, so that a run without processes has exited. Returns whether to rescan immediately.
+    /// Advances each run's shutdown phase based on a `/proc` scan. `is_scan_complete` is whether the scan cannot have
+    /// missed a process, so that a run without processes has exited. Returns whether to rescan immediately.
     fn advance(&mut self, members: &Members, is_proof: bool, now: Now) -> bool {
         let mut again = false;
         let mut ended = Vec::new();

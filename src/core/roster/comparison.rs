@@ -47,8 +47,8 @@ pub struct FilesComparison {
 }
 
 impl TaskRegistry {
-    /// Compares the loaded configuration and the local modules, as last read from disk, with the stored tasks. `me` is
-    /// this agent's name.
+    /// Compares the loaded configuration and the local modules, as last read from disk, with the stored tasks.
+    /// `agent_name` is this agent's name.
     pub fn compare_files(&self, me: &str) -> FilesComparison {
         let mut report = FilesReport { agent: me.to_owned(), ..FilesReport::default() };
         for name in self.names() {

@@ -32,7 +32,7 @@ impl Reconciler<'_> {
         }
         if revision.digest() != current.digest() {
             self.registry.correct_revision(revision, self.leader);
-            // This leader may have its own arguments.
+            // This leader may have a per-agent override of the command arguments.
             self.handle_event(&spec.name, Event::DefinitionCorrected);
             self.assume_all_have_local_config(&spec.name);
         }

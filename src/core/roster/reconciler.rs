@@ -14,7 +14,7 @@ use super::{
 use crate::definition::TaskSpec;
 use crate::task::TaskName;
 
-/// A leader's access to the operations that concern both the stored revisions and the agents' files.
+/// Reconciles the stored revisions with the agents' files. Used only by the leader.
 #[derive(Debug)]
 pub struct Reconciler<'a> {
     pub(super) registry: &'a mut TaskRegistry,
@@ -174,7 +174,7 @@ impl<'a> Reconciler<'a> {
         self.adoption.handle(event, &AdoptionContext::new(name, self.registry, self.leader))
     }
 
-    /// Gets the decision on the files of `agent`, and carries it out.
+    /// Decides whether the files of `agent` take effect, and applies that decision.
     fn decide_and_apply(&mut self, name: &TaskName, agent: &str) -> Decision {
         let was_settled = self.registry.entry(name).record.offers.is_settled();
         let decision = self.adoption_context(name).decide(agent);

@@ -135,7 +135,7 @@ impl Submission {
 }
 
 impl TaskRegistry {
-    /// Builds the next revision of a task from a definition and its `local` packages. It keeps the pinned versions that
+    /// Builds the next revision of a task from a definition and its local module. It keeps the pinned versions that
     /// still apply.
     pub(super) fn build_revision(
         &self,
@@ -409,7 +409,7 @@ impl TaskRegistry {
     }
 
     /// Drops the revisions that were retained for a removed task's Terraform state, now that the state was deleted or
-    /// moved. If it moved to the task `to`, that task inherits the pinned versions.
+    /// moved. If it moved to the task `moved_to`, that task inherits the pinned versions.
     pub fn record_state_deleted(&mut self, name: &TaskName, to: Option<&TaskName>, leader: &Leader) {
         let task = self.entry(name);
         if self.rules.is_enabled(Rule::PinsFollowState)

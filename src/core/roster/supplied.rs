@@ -162,7 +162,8 @@ pub(super) fn portable_spec(spec: &TaskSpec) -> TaskSpec {
     portable
 }
 
-/// Rewrites a stored definition to use this agent's directories. `own` is the task in this agent's configuration.
+/// Rewrites a stored definition to use this agent's directories. `local_spec` is the task in this agent's
+/// configuration.
 pub(super) fn localize_paths(spec: &mut TaskSpec, own: Option<&TaskSpec>, working_dir: &Path) {
     let Some(own) = own else {
         if spec.working_dir.ends_with(spec.name.as_str()) {
@@ -179,7 +180,7 @@ pub(super) fn localize_paths(spec: &mut TaskSpec, own: Option<&TaskSpec>, workin
     }
 }
 
-/// Rewrites a local module's directory to the one in `own`, the task in this agent's configuration.
+/// Rewrites a local module's directory to the one in `local_spec`, the task in this agent's configuration.
 pub fn localize_module(spec: &mut TaskSpec, own: &TaskSpec) {
     let directories = module_directory(spec).zip(module_directory(own));
     if let (Work::Terraform(work), Some((stored_dir, local_dir))) = (&mut spec.work, directories) {

@@ -123,7 +123,7 @@ impl TaskRevision {
         }
     }
 
-    /// Adds the module: these `local` packages, and each package and pin of `base` whose source is unchanged.
+    /// Adds the module: the packages of `local_module`, and each package and pin of `base` whose source is unchanged.
     #[must_use]
     pub fn with_module(mut self, base: Option<&Self>, local: Option<&PackedModule>) -> Self {
         let Some(definition) = self.providers.definition(&self.spec) else { return self };
@@ -329,7 +329,7 @@ impl TaskRevision {
         package(self) == package(other) && Self::differences(Some(self), Some(other)).is_empty()
     }
 
-    /// Returns the items of `own` that differ from `other`, ignoring pinned versions.
+    /// Returns the items of `this` that differ from `other`, ignoring pinned versions.
     pub(super) fn differences(own: Option<&Self>, other: Option<&Self>) -> Differences {
         let lists_files = [own, other].into_iter().flatten().all(|it| !it.listing.is_empty());
         let [own, other] = [own, other].map(|it| it.map(|it| it.item_hashes(lists_files)).unwrap_or_default());
@@ -339,7 +339,7 @@ impl TaskRevision {
         names.map(|name| (name.clone(), value(name))).collect_map()
     }
 
-    /// Hashes each key, variable and local package under the name that users know. With `lists_files`, each file of the
+    /// Hashes each key, variable and local package under the name that users know. With `per_file`, each file of the
     /// task's own package has its own hash.
     fn item_hashes(&self, lists_files: bool) -> FileHashes {
         let mut items = FileHashes::from([("required_providers".to_owned(), Digest::of(&self.providers))]);

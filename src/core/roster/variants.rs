@@ -87,8 +87,8 @@ pub(super) struct AgentOverrides {
     env_names: Vec<Digest>,
 }
 
-/// Applies per-agent overrides to `spec`. Copies each setting from `own`, the task in this agent's configuration, if
-/// the hashes of both values are in `variants`.
+/// Applies per-agent overrides to `spec`. Copies each setting from `local_spec`, the task in this agent's
+/// configuration, if the hashes of both values are in `overrides`.
 pub fn apply_agent_overrides(spec: &mut TaskSpec, own: &TaskSpec, variants: &[[u8; 16]]) {
     if variants.is_empty() {
         return;

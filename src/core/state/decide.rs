@@ -1,6 +1,6 @@
 //! Evaluates a state request against a task's registers, producing a response and one batch of writes.
 //!
-//! Only the leader calls this code, after recovery and while it has authority. It proposes the batch in its epoch, and
+//! Only the leader calls this code, after recovery and while it holds a lease. It proposes the batch in its epoch, and
 //! responds only once a majority has stored it, because the outcome is undecided until then.
 
 use quorate_proto::message::Entry;
@@ -149,7 +149,7 @@ impl RequestContext<'_> {
         Err(StateResponse::Fenced { leader: leader.clone(), epoch: *epoch, why })
     }
 
-    /// Checks that a run holds the lock. With `any_id`, the request may omit the lock ID.
+    /// Checks that a run holds the lock. With `allow_missing_id`, the request may omit the lock ID.
     fn check_lock(&self, token: Token, id: Option<&str>, any_id: bool) -> Result<(), StateResponse> {
         match &self.index.lock {
             Some(lock) if lock.token.run != token.run => Err(lock_required_error()),
@@ -531,7 +531,7 @@ fn parse_metadata(bytes: &[u8]) -> Result<StateMetadata, StateResponse> {
 
 fn lock_required_error() -> StateResponse {
     StateResponse::Conflict(
-        "a write needs the lock, and this run does not hold it: run Terraform with -lock=true".to_owned(),
+        "this run must hold the state lock to write: run Terraform with -lock=true".to_owned(),
     )
 }
 

@@ -128,8 +128,8 @@ impl Assigner {
     }
 
     /// Resets the assigner for a new leadership term. The first map has the last executor of each task, from the
-    /// journal. `alive` lists the members that are available or may report soon. [`Assigner::handle_members`] adds
-    /// those that have already reported.
+    /// journal. `live_members` lists the members that are available or may report soon. [`Assigner::handle_members`]
+    /// adds those that have already reported.
     pub fn begin(
         &mut self,
         last_executors: BTreeMap<TaskName, MemberId>,
@@ -194,7 +194,7 @@ impl Assigner {
         candidates.into_iter().any(|id| id != member && self.is_eligible(task, id) && !has_refused(id))
     }
 
-    /// Backs off from assigning this task to a member that rejected a run. `why` is shown to users.
+    /// Backs off from assigning this task to a member that rejected a run. `reason` is shown to users.
     pub fn record_rejection(&mut self, task: &str, member: &MemberId, why: String, now: Duration) {
         let key = (task.into(), member.clone());
         let pause = self
@@ -312,8 +312,8 @@ impl Assigner {
         Ok(ids)
     }
 
-    /// Chooses the task's last executor if possible, and otherwise the best candidate with free capacity. `used`
-    /// returns the number of runs that count against a member's capacity.
+    /// Chooses the task's last executor if possible, and otherwise the best candidate with free capacity.
+    /// `used_capacity` returns the number of runs that count against a member's capacity.
     fn choose(
         &self,
         task: &str,

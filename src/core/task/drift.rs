@@ -17,7 +17,7 @@ pub struct DriftState {
     pub checked: DateTime<Local>,
     /// The detected drift, if any.
     pub found: Option<DriftFound>,
-    /// The error, if the check failed. In that case, `found` is from the previous check.
+    /// The error, if the check failed. In that case, `detected` is from the previous check.
     pub error: Option<String>,
 }
 

@@ -37,7 +37,7 @@ pub(super) fn violation(task_state: &TaskState, sources: &Sources) -> Option<Obs
         expected.extend(results.flat_map(|result| &result.hashes).map(|(name, _)| *name));
     }
     let min = min_instances(spec);
-    // An accepted loss flows back to the earlier task, whose success triggers this one again.
+    // An accepted loss propagates to the upstream task, whose success triggers this one again.
     let was_accepted =
         |it: &BTreeSet<u64>| !spec.run.rollout.after.is_empty() && success.instances.as_ref() == Some(it);
     let is_too_few = |it: &BTreeSet<u64>| it.len() < min && !was_accepted(it);
@@ -59,7 +59,8 @@ pub(super) fn violation(task_state: &TaskState, sources: &Sources) -> Option<Obs
     Some(ObstacleKind::Guard.cleared_by(format!("quorate task run {}", task_state.name()), text))
 }
 
-/// Whether the guards reject the additional loss since an operator accepted `left` as the remaining instances.
+/// Whether the guards reject the additional loss since an operator accepted `accepted_instances` as the remaining
+/// instances.
 fn has_lost_more(spec: &TaskSpec, left: &BTreeSet<u64>, sources: &Sources) -> bool {
     let now = sources.instances(spec);
     now.len() < left.len().min(min_instances(spec))

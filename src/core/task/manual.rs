@@ -53,7 +53,7 @@ const FILE_FLAGS: [&str; 16] = [
 ];
 /// The commands whose positional argument is a file or directory.
 const WITH_PATH: [&str; 5] = ["show", "plan", "refresh", "validate", "graph"];
-/// The flags of the `WITH_PATH` commands whose value may be a separate argument.
+/// The flags of the `COMMANDS_WITH_PATH` commands whose value may be a separate argument.
 const VALUE_FLAGS: [&str; 10] = [
     "var",
     "target",

@@ -65,8 +65,8 @@ impl Outbox {
         }
     }
 
-    /// Reports the requests whose run finished. `Recorded` follows, so that responses can wait until the history is
-    /// persisted.
+    /// Reports the requests whose run finished. `HistoryChanged` follows, so that responses can wait until the history
+    /// is persisted.
     pub(super) fn report_completed_requests(&mut self, task_state: &mut TaskState) {
         let has_served = !task_state.requests.completed.is_empty();
         for (ticket, error) in task_state.requests.completed.drain(..) {

@@ -37,7 +37,7 @@ pub enum TaskOutput {
     Behind(TaskName, Behind),
     /// A task that was reported as out of sync is in sync again.
     InSync(TaskName),
-    /// The run for the request with this ticket finished, including all retries. `Recorded` follows immediately.
+    /// The run for the request with this ticket finished, including all retries. `HistoryChanged` follows immediately.
     Served {
         /// The request's ticket.
         ticket: u64,
@@ -116,7 +116,7 @@ pub struct ExecutorOptions {
 pub struct TriggerTimes {
     /// The time of the first trigger.
     pub first: Duration,
-    /// When the buffer period expired, or `first` if there was none.
+    /// When the buffer period expired, or `first_fired_at` if there was none.
     pub buffered: Duration,
 }
 

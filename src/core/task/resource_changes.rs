@@ -164,7 +164,7 @@ pub struct ResourceChanges {
     /// The first changes in sorted order.
     #[serde(default, skip_serializing_if = "is_default")]
     pub named: Vec<ResourceChange>,
-    /// The number of changes omitted from `named`.
+    /// The number of changes omitted from `changes`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub more: u64,
 }

@@ -147,8 +147,8 @@ impl Scheduler {
     /// Returns the next deadline at which a waiting task may get an executor or target, and the reason.
     pub(super) fn poll_timeout(&self, now: Duration) -> Option<(Duration, &'static str)> {
         let executor = self.assigner.as_ref().and_then(|assigner| assigner.poll_timeout(now));
-        let executor = executor.map(|at| (at, "full for too long"));
-        let target = self.targets.poll_timeout().map(|at| (at, "min_interval over"));
+        let executor = executor.map(|at| (at, "executor wait expired"));
+        let target = self.targets.poll_timeout().map(|at| (at, "min_interval elapsed"));
         executor.into_iter().chain(target).min()
     }
 

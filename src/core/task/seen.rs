@@ -88,7 +88,7 @@ impl Seen {
         }
     }
 
-    /// Drops the names that do not fit in `room` bytes, and subtracts the size of the rest from `room`.
+    /// Drops the names that do not fit in `bytes_left`, and subtracts the size of the remaining names from it.
     pub fn truncate_to(&mut self, bytes_left: &mut usize) {
         for names in [&mut self.services, &mut self.nodes, &mut self.keys] {
             names.retain(|name| bytes_left.checked_sub(name.len()).map(|left| *bytes_left = left).is_some());

@@ -149,7 +149,7 @@ pub(super) struct TaskState {
     pub(super) logged_obstacle: Option<Obstacle>,
     /// The sync status from the last scheduling pass, or `None` if the task is in sync.
     pub(super) behind: Option<Behind>,
-    /// When `behind` next changes without any input: at a scheduled time, or after `warn_behind`.
+    /// When `out_of_sync` next changes without any input: at a scheduled time, or after `warn_behind`.
     pub(super) next_pass_at: Option<DateTime<Local>>,
     pub(super) run: Option<Run>,
     pub(super) last_run: LastRun,
@@ -518,16 +518,16 @@ impl TaskState {
 
     /// Returns the deadline and reason of each of the task's timers.
     pub(super) fn deadlines(&self) -> impl Iterator<Item = (Duration, &'static str)> {
-        let hold = self.previous_run_wait.as_ref().map(|hold| (hold.until, "unfinished run over"));
+        let hold = self.previous_run_wait.as_ref().map(|hold| (hold.until, "previous run wait expired"));
         let pending = self.pending.as_ref().and_then(|pending| match pending.buffer_state {
-            BufferState::Buffering { ends, .. } => Some((ends.mono, "buffer period over")),
+            BufferState::Buffering { ends, .. } => Some((ends.mono, "buffer period expired")),
             BufferState::Due(_) => None,
         });
         let run = self.run.as_ref().and_then(|run| match run.phase {
             RunPhase::BackingOff(until) => Some((until.mono, "retry")),
             RunPhase::Started | RunPhase::Due(_) => None,
         });
-        let parked = self.parked_until.map(|until| (until.mono, "parked long enough"));
+        let parked = self.parked_until.map(|until| (until.mono, "parking period expired"));
         let check = self.schedule.next_check.map(|next| (next, "check for drift"));
         let retry = self.schedule.next_retry.map(|next| (next.mono, "run again after a failure"));
         [hold, pending, run, parked, check, retry].into_iter().flatten()

@@ -1,7 +1,7 @@
-//! The state of all tasks, one *slot* each, with indexes that route an input to only the affected tasks.
+//! The state of all tasks, with indexes that route an input to only the affected tasks.
 //!
-//! A mutably borrowed slot is marked as dirty. After each input, a scheduling pass visits the dirty slots and updates
-//! the indexes. Any state that a scheduling pass depends on must mark the affected slots as dirty when it changes.
+//! A mutably borrowed task is marked as dirty. After each input, a scheduling pass visits the dirty tasks and updates
+//! the indexes. Any state that a scheduling pass depends on must mark the affected tasks as dirty when it changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, Index, IndexMut};
@@ -79,7 +79,7 @@ impl TaskStates {
         self.last_number += 1;
         let id = TaskStateId { is_removed: slot.definition.is_removed(), number: self.last_number };
         let before = self.by_name.insert(slot.name().clone(), id);
-        debug_assert!(before.is_none(), "two slots have the name {}", slot.name());
+        debug_assert!(before.is_none(), "two tasks have the name {}", slot.name());
         if !id.is_removed {
             for query in &slot.definition.queries {
                 self.by_query.entry(query.clone()).or_default().insert(id);
@@ -93,7 +93,7 @@ impl TaskStates {
 
     /// Removes a task from the list and all indexes.
     pub(super) fn remove(&mut self, id: TaskStateId) -> TaskState {
-        let IndexedTaskState { task_state: slot, keys } = *self.by_id.remove(&id).expect("the slot exists");
+        let IndexedTaskState { task_state: slot, keys } = *self.by_id.remove(&id).expect("the task state exists");
         self.indexes.remove(id, keys);
         self.by_name.remove(slot.name());
         for query in &slot.definition.queries {
@@ -370,7 +370,7 @@ impl TaskStates {
     }
 
     fn entry(&mut self, id: TaskStateId) -> &mut IndexedTaskState {
-        self.by_id.get_mut(&id).expect("the slot exists")
+        self.by_id.get_mut(&id).expect("the task state exists")
     }
 }
 

@@ -1,13 +1,13 @@
-//! The run slots of speculative plans.
+//! Placeholder task names for speculative plans.
 //!
-//! A speculative plan shows what a deployment would do, and is never applied. It runs alongside its task, in a
-//! provisional slot with a name such as `web@plan-1`. The journal, delegation, targets and the guardian identify a run
-//! by its slot, so their rules also apply to such a plan, and it never counts as the task's one run. It uses the task's
-//! inputs, revision and Terraform state.
+//! A speculative plan shows what a deployment would do, and is never applied. It runs alongside its task, as a
+//! placeholder task with a name such as `web@plan-1`. The journal, delegation, targets and the guardian identify a run
+//! by that name, so their rules also apply to such a plan, and it never counts as the task's one run. It uses the
+//! task's inputs, revision and Terraform state.
 
 use super::TaskName;
 
-/// Separates the task from the slot number. No task name contains it.
+/// Separates the task name from the plan number. No task name contains it.
 const SEPARATOR: &str = "@plan-";
 /// The maximum number of concurrent speculative plans per task.
 const SLOTS_MAX: u8 = 4;

@@ -1,7 +1,8 @@
 //! Runs that the cluster stopped waiting for without seeing them exit, and what follows if one was still alive.
 //!
-//! A leader *writes a run off* when its grace period has passed. On a paused machine the run can outlive that, and undo
-//! a later apply. It is then *stale*, and its task is out of sync until an apply that started afterward succeeds.
+//! A leader assumes that a run has exited once its grace period expires. On a paused machine, the run can outlive that
+//! deadline and undo a later apply. The run is then *stale*, and its task is out of sync until an apply that started
+//! afterward succeeds.
 
 use chrono::{DateTime, Local};
 use quorate_proto::{BootNonce, Epoch, MemberId};
@@ -64,7 +65,7 @@ impl SavedHistory {
 }
 
 impl TaskState {
-    /// Handles the reported exit of a run that was only assumed to have exited. `exited` is `None` if it had no
+    /// Handles the reported exit of a run that was only assumed to have exited. `exited_at` is `None` if it had no
     /// process. Returns whether the run was stale, meaning that it outlived a later apply.
     pub(super) fn handle_late_exit(&mut self, run: RunId, exited: Option<DateTime<Local>>, at: Moment) -> bool {
         let succeeded = self.history.saved().success_after(run).map(|event| event.start_time);

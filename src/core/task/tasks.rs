@@ -1,8 +1,8 @@
 //! The state machine for all tasks: inputs and the time go in, [`TaskOutput`]s come out.
 //!
-//! [`Tasks`] owns the parts, and lends each handler those that it needs. A handler updates task states and requests a
+//! [`Tasks`] owns the components and lends them to the handlers. A handler updates task states and requests a
 //! [`scheduling_pass`], so several inputs are batched into one change. Runs start only during a scheduling pass. Other
-//! modules never see the parts: they read through the [`view`] and write through the handlers.
+//! modules never access the components: they read through the [`view`] and write through the handlers.
 //!
 //! - **When the lease is lost**, pending triggers, timers and retries are dropped, because the next leader starts the
 //!   tasks. Running processes are tracked until they exit, so that regaining the lease does not start a duplicate.
@@ -210,7 +210,7 @@ impl Tasks {
         HistoryHandler { task_states: &mut self.task_states }
     }
 
-    // Inputs that affect several parts.
+    // Inputs that affect several components.
 
     /// Lets this assigner choose a member for each run from now on.
     pub fn delegate_with(&mut self, assigner: Assigner) {
@@ -370,7 +370,7 @@ impl Tasks {
             return None;
         }
         let capacity = self.scheduler.poll_timeout(self.timers.last()?.mono);
-        let order = self.sources.order.poll_timeout().map(|at| (at, "all answers have come"));
+        let order = self.sources.order.poll_timeout().map(|at| (at, "chain ordering timer"));
         [self.timers.poll_timeout(&self.task_states), capacity, order].into_iter().flatten().min()
     }
 

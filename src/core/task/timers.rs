@@ -41,7 +41,7 @@ impl Timers {
         let last = self.last?;
         let tick = task_states.next_tick().map(|next| {
             let wait = (next - last.wall).to_std().unwrap_or_default();
-            let why = if wait > CLOCK_CHECK_INTERVAL { "look at the wall clock" } else { "schedule" };
+            let why = if wait > CLOCK_CHECK_INTERVAL { "check the wall clock" } else { "schedule" };
             (last.mono.saturating_add(wait.min(CLOCK_CHECK_INTERVAL)), why)
         });
         task_states.next_timer().into_iter().chain(tick).min()

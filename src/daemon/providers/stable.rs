@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use quorate_terraform::template::{DynamicError, FetchError, Lookup, Templated, is_template, render};
 use serde_json::Value;
 
-/// Renders templates from `answers`, in which a [`placeholder`] replaces each dynamic secret. A template that fails on
-/// a placeholder, for example because it decodes the value, is left unrendered.
+/// Renders templates from `responses`, in which a [`placeholder`] replaces each dynamic secret. A template that fails
+/// on a placeholder, for example because it decodes the value, is left unrendered.
 pub(super) async fn render_with_placeholders<T: Templated>(
     texts: &T,
     env: &BTreeMap<String, String>,

@@ -16,7 +16,7 @@ pub(super) struct Authority {
 }
 
 impl Authority {
-    /// Extends the lease of `epoch` until `ends`. Never shortens a lease, and ignores older epochs.
+    /// Extends the lease of `epoch` until `expiry`. Never shortens a lease, and ignores older epochs.
     pub(super) fn extend(&mut self, epoch: Epoch, ends: Expiry) {
         self.newest = Some(match self.newest {
             Some((newest, until)) if epoch == newest => (newest, until.max(ends)),

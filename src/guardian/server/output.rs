@@ -25,7 +25,7 @@ pub(super) struct Output {
 }
 
 impl Output {
-    /// Creates a reader for `pipe` that buffers at most `keep` bytes.
+    /// Creates a reader for `pipe` that buffers at most `capacity` bytes.
     pub(super) fn new(stream: Stream, pipe: OwnedFd, keep: u32) -> io::Result<Self> {
         ioctl_fionbio(&pipe, true)?;
         Ok(Self {

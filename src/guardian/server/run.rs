@@ -116,7 +116,7 @@ impl Run {
         self.exit.is_none()
     }
 
-    /// Extends the run under `epoch` until `ends`. Ignores older epochs.
+    /// Extends the run under `epoch` until `expiry`. Ignores older epochs.
     pub(super) fn extend_delegated(&mut self, epoch: Epoch, ends: Expiry) {
         if epoch >= self.epoch {
             self.ends = if epoch == self.epoch { self.ends.max(ends) } else { ends };

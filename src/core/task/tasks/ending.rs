@@ -135,7 +135,7 @@ impl AttemptCompletion<'_> {
     fn finish_for_deleted_task(&mut self, outcome: &Outcome) {
         let tickets = self.task_state.run.take().map(|run| run.request.tickets).unwrap_or_default();
         self.task_state.requests.complete(tickets, outcome.result().1.as_deref());
-        self.log(Level::Info, "run of the deleted task with this name finished".to_owned());
+        self.log(Level::Info, "a run of a deleted task with the same name finished".to_owned());
     }
 
     /// Finishes a run that lost its permission to execute, and triggers the task again. Its requests wait for the new

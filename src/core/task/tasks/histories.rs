@@ -15,7 +15,7 @@ pub(crate) struct HistoryHandler<'a> {
 }
 
 impl HistoryHandler<'_> {
-    /// Keeps the next run from being skipped for having the inputs of the last success. Returns whether the history
+    /// Prevents the next run from being skipped, even if its inputs match the last success. Returns whether the history
     /// changed.
     pub(crate) fn forbid_skip(&mut self, task: &str) -> bool {
         self.task_states.history_mut(task).is_some_and(History::forget_fingerprint)
@@ -52,7 +52,7 @@ impl HistoryHandler<'_> {
         true
     }
 
-    /// Handles the reported exit of a run that was only assumed to have exited. `exited` is `None` if it had no
+    /// Handles the reported exit of a run that was only assumed to have exited. `exited_at` is `None` if it had no
     /// process. Returns whether the run was stale, meaning that it outlived a later apply.
     pub(crate) fn handle_late_exit(
         &mut self,

@@ -29,12 +29,12 @@ impl ObstacleHandler<'_> {
         }
     }
 
-    /// Gives a task an obstacle, replacing an earlier one of the same kind.
+    /// Sets an obstacle on a task, replacing an earlier one of the same kind.
     pub(crate) fn place(&mut self, task: &TaskName, obstacle: Obstacle) {
         self.holds.place(task, obstacle);
     }
 
-    /// Removes an obstacle that [`Self::place`] gave to a task.
+    /// Removes an obstacle that [`Self::place`] set on a task.
     pub(crate) fn lift(&mut self, task: &str, kind: ObstacleKind) {
         self.holds.lift(task, kind);
     }

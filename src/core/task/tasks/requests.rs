@@ -46,7 +46,7 @@ pub(crate) struct RequestHandler<'a> {
 
 impl RequestHandler<'_> {
     /// Runs a task immediately. If a process is running, the task runs once more afterward. Between attempts, the next
-    /// attempt starts now. `by` identifies the caller, for display and for the event.
+    /// attempt starts now. `requested_by` identifies the caller, for display and for the event.
     ///
     /// Returns a ticket, for which [`TaskOutput::Served`](crate::task::TaskOutput::Served) reports the result. The
     /// ticket is dropped if the lease is lost. The run does not start during a leadership transfer, so the caller must
@@ -79,8 +79,8 @@ impl RequestHandler<'_> {
         }
     }
 
-    /// Adds a run request and returns its ticket. Given the hash of the remaining instances, `accepts` returns whether
-    /// the request overrides the guards.
+    /// Adds a run request and returns its ticket. Given the hash of the remaining instances, `accepts_loss` returns
+    /// whether the request overrides the guards.
     fn request(
         &mut self,
         task: &str,
@@ -232,8 +232,8 @@ impl RequestHandler<'_> {
         Some((run, false))
     }
 
-    /// Cancels a task's run. `by` describes who canceled it, for display. The caller stops the process, if there is
-    /// one, and reports its result as usual. This call is idempotent.
+    /// Cancels a task's run. `cancelled_by` describes who canceled it, for display. The caller stops the process, if
+    /// there is one, and reports its result as usual. This call is idempotent.
     pub(crate) fn cancel(&mut self, task: &str, by: &str, at: Moment) -> Result<Cancelling, TaskError> {
         self.scheduler.lease.ok_or(TaskError::NotLeader)?;
         let id = self.task_states.id_by_name(task).ok_or_else(|| TaskError::Unknown(task.into()))?;

@@ -80,7 +80,7 @@ impl FailoverHandler<'_> {
     }
 
     /// Records a run request that a previous leader accepted under this ticket. The run starts under the next lease.
-    /// `by` is the caller's display name.
+    /// `requested_by` is the caller's display name.
     pub(crate) fn restore_run_request(&mut self, task: &str, ticket: u64, by: Option<String>, accepted: Accepted) {
         if let Some(requests) = self.task_states.id_by_name(task).map(|id| &mut self.task_states[id].requests) {
             requests.inherited_request = Some((ticket, by));
@@ -94,9 +94,9 @@ impl FailoverHandler<'_> {
         self.scheduler.targets = targets;
     }
 
-    /// Initializes the assigner for a new leader. The first map has the last executor of each task, and `alive` lists
-    /// the live members. The second map has the members that have already reported as executors; they do not report
-    /// again.
+    /// Initializes the assigner for a new leader. The first map has the last executor of each task, and `live_members`
+    /// lists the live members. The second map has the members that have already reported as executors; they do not
+    /// report again.
     pub(crate) fn begin_delegation(
         &mut self,
         last_executors: BTreeMap<TaskName, MemberId>,
@@ -192,7 +192,7 @@ impl FailoverHandler<'_> {
     pub(crate) fn wait_for_previous_run(&mut self, task: &str, executor: &MemberId, until: Duration, at: Moment) {
         if let Some(id) = self.task_states.id_by_name_if(task, |task_state| task_state.run.is_none()) {
             self.task_states[id].previous_run_wait =
-                Some(RunWait::new(until, format!("waiting for the run of {executor}"), at));
+                Some(RunWait::new(until, format!("waiting for the previous run on {executor}"), at));
         }
         self.task_states.request_pass();
     }

@@ -114,7 +114,7 @@ fn a_clock_that_was_a_day_behind_for_a_while_repeats_no_tick() {
 #[test]
 fn the_wall_clock_is_looked_at_again_before_a_distant_tick() {
     let world = World::idle_leader(vec![on_schedule("a", "0 0 1 1 *")]);
-    assert_eq!(world.tasks.poll_timeout(), Some((world.now.mono + Duration::from_secs(30), "look at the wall clock")));
+    assert_eq!(world.tasks.poll_timeout(), Some((world.now.mono + Duration::from_secs(30), "check the wall clock")));
 }
 
 #[test]

@@ -60,15 +60,15 @@ impl Task {
         })
     }
 
-    /// Whether the task is from before cluster version 7, when each agent ran its own program, whatever its name was.
+    /// Whether the task predates cluster version 7, before which each agent ran its locally configured program.
     fn predates_revisions(&self) -> bool {
         !self.record.deleted && self.record.id == TaskId::default()
     }
 }
 
 impl PendingChanges {
-    /// Records an agent's files and which of its settings are overrides. See [`PendingChanges::record_agent_files`] for the
-    /// arguments.
+    /// Records an agent's files and which of its settings are overrides. See [`PendingChanges::record_agent_files`] for
+    /// the arguments.
     pub(in crate::roster::adoption) fn record_files(
         &mut self,
         task: &Task,
@@ -97,7 +97,7 @@ impl PendingChanges {
         self.clear_overrides_if_all_agree(agent, agents);
     }
 
-    /// If a setting's value in `own` is a new override, returns the value that it overrides.
+    /// If a setting's value in `settings` is a new override, returns the value that it overrides.
     fn overridden_value(
         &self,
         task: &Task,
@@ -161,7 +161,7 @@ impl PendingChanges {
         }
     }
 
-    /// Fills in the setting hashes of the files in effect from `known`, if an earlier release did not store them.
+    /// Fills in the setting hashes of the files in effect from `known_files`, if an earlier release did not store them.
     fn backfill_setting_digests<'a>(&mut self, mut known: impl Iterator<Item = &'a Files>) {
         if self.counted.settings.is_none() {
             self.counted.settings =
