@@ -9,9 +9,9 @@
 //! - Without `required`, a line that no sink accepts is lost. Lost lines are counted and reported in the log.
 //! - With `required`, a line with the stage `asked` is written before the change. If no sink accepts it, the change is
 //!   rejected. A line with the stage `done` and the outcome follows. Lines are written, but not synced to the disk.
-//! - A request also has its line if the client disconnects.
-//! - Each address gets lines for 60 rejections a minute. Others are counted, and the next line for that address has the
-//!   count.
+//! - A request is logged even if the client disconnects.
+//! - At most 60 rejections per minute are logged for each address. The rest are counted, and the next line for that
+//!   address includes the count.
 //! - No line contains a secret: no token, no body, no query value. Text from the client is shortened and escaped.
 
 mod file;
@@ -49,7 +49,7 @@ pub struct Settings {
     pub required: bool,
 }
 
-/// The file of an audit trail.
+/// The audit file and its rotation settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FileSettings {
     /// The absolute path.
@@ -102,18 +102,18 @@ pub struct Trail {
     refusals: Arc<Mutex<RejectionLimiter>>,
 }
 
-/// Gets the result of each line.
+/// A callback that receives the outcome of each write.
 #[derive(Clone)]
 struct WriteListener(Arc<dyn Fn(WriteOutcome) + Send + Sync>);
 
 impl std::fmt::Debug for WriteListener {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Told")
+        f.write_str("WriteListener")
     }
 }
 
 impl Trail {
-    /// Starts the thread that writes. `listener` gets the result of each line; it must not block.
+    /// Starts the writer thread. `on_written` receives the outcome of each write; it must not block.
     pub fn start(
         sinks: Vec<Box<dyn Sink>>,
         required: bool,

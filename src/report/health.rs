@@ -103,7 +103,7 @@ pub enum Finding {
 pub struct Findings {
     /// The dependencies that the tasks need.
     pub all: BTreeMap<Dependency, Finding>,
-    /// The tasks that the last check of each dependency has found blocked.
+    /// The blocked tasks according to each dependency's latest check.
     pub blocked_by: BTreeMap<Dependency, Arc<BlockedTasks>>,
     /// A description of the unmet local requirements, by task.
     pub unmet_requirements: Arc<BTreeMap<TaskName, String>>,
@@ -130,7 +130,7 @@ pub struct StandbyReport {
 }
 
 impl Findings {
-    /// Returns the checks that have a result, each with the reason of its failure.
+    /// Returns the completed checks, each with its failure reason, if any.
     pub fn results(&self) -> impl Iterator<Item = (Dependency, Option<&str>)> {
         self.all.iter().filter_map(|(dependency, finding)| match finding {
             Finding::Pending => None,

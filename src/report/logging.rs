@@ -26,7 +26,7 @@ pub struct LogSettings {
     pub level: LogLevel,
     /// The format of the lines.
     pub format: LogFormat,
-    /// A copy for the syslog of the machine.
+    /// The settings for also logging to the local syslog.
     pub syslog: Option<Syslog>,
 }
 

@@ -101,7 +101,7 @@ impl Metrics {
         }
     }
 
-    /// Sets the values about members, epoch and leadership from a view. `leading`: the lease of this agent is live.
+    /// Updates the membership, epoch and leadership metrics. `is_leader` means that this agent has a valid lease.
     pub fn observe_view(&self, view: &View, is_leader: bool) {
         for state in [MemberState::Alive, MemberState::Suspect, MemberState::Down, MemberState::Left] {
             let count = view.members.iter().filter(|member| member.state == state).count();
@@ -248,7 +248,7 @@ impl Metrics {
         self.runs.seconds.get_or_create(&ByTask { task: task.to_owned() }).observe(took.as_secs_f64());
     }
 
-    /// Reports the time from a change to the success that has applied it.
+    /// Records the time from a change to the end of the successful run that applied it.
     pub fn change_applied(&self, took: Duration) {
         self.runs.time_to_sync.observe(took.as_secs_f64());
     }
@@ -271,7 +271,7 @@ impl MetricsText for Metrics {
         let mut text = String::new();
         match encode(&mut text, &self.registry) {
             Ok(()) => text,
-            // Writing to a string does not fail. If it did, a scraper must not take an incomplete text for the whole.
+            // Writing to a string does not fail. If it did, a scraper must not receive partial output.
             Err(error) => format!("# cannot render the metrics: {error}\n"),
         }
     }

@@ -32,7 +32,7 @@ pub struct TasksSnapshot {
     pub progress: BTreeMap<TaskName, RunProgress>,
     /// Tasks that the leader's configuration files define but that were deleted at runtime.
     pub deleted: Vec<TaskName>,
-    /// The pause of the cluster, while there is one.
+    /// The active cluster pause, if any.
     pub pause: Option<Arc<Pause>>,
     /// Plans that wait for a decision or were decided and not applied yet, by task.
     pub plans: BTreeMap<TaskName, Arc<PlanView>>,

@@ -103,7 +103,7 @@ impl LiveLog {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        // No code panics while it holds the lock halfway through a change.
+        // Poisoning is harmless: nothing panics in the middle of an update while holding the lock.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -86,7 +86,7 @@ impl Admissions {
         self.waiting.remove(&ticket);
     }
 
-    /// Counts a connection of an address. Returns false if there are too many connections or too many addresses.
+    /// Counts a connection from an address. Returns false if there are too many connections or too many addresses.
     fn check_rate(&mut self, addr: IpAddr, now: Duration) -> bool {
         let is_over = |since: Duration| now.saturating_sub(since) >= SECOND;
         if self.rate_windows.len() >= COUNTED_MAX && !self.rate_windows.contains_key(&addr) {

@@ -11,12 +11,12 @@ use crate::syslog::{Socket, Syslog};
 
 /// Facility without a `syslog` block: `AUTHPRIV`, for messages that not all users may read.
 const FACILITY: u8 = 10;
-/// Name of the program in messages, without a `syslog` block.
+/// The program name in messages when there is no `syslog` block.
 const NAME: &str = "quorate-audit";
 /// Severity `notice` (RFC 3164, section 4.1.1).
 const NOTICE: u32 = 5;
 
-/// Opens the sinks and starts to write.
+/// Opens the sinks and starts the writer thread.
 pub fn start(settings: &Settings, syslog: Option<&Syslog>, metrics: Arc<dyn MetricsText>) -> io::Result<Trail> {
     let mut sinks: Vec<Box<dyn Sink>> = Vec::new();
     if let Some(file) = &settings.file {

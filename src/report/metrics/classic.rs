@@ -5,13 +5,13 @@
 /// The `Content-Type` of the older format.
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// Converts the text. OpenMetrics describes a counter without the suffix of its samples, the older format with it.
+/// Converts the text. A counter's `HELP` and `TYPE` lines have the `_total` suffix only in the older format.
 pub(super) fn text(openmetrics: &str) -> String {
     let mut out = String::with_capacity(openmetrics.len());
     let mut help = None;
     for line in openmetrics.lines() {
         if let Some(rest) = line.strip_prefix("# HELP ") {
-            // The help comes before the type, and the type decides about the name.
+            // `HELP` precedes `TYPE`, but the metric name depends on the type.
             help = rest.split_once(' ');
         } else if let Some((name, kind)) = line.strip_prefix("# TYPE ").and_then(|rest| rest.split_once(' ')) {
             let suffix = if kind == "counter" { "_total" } else { "" };

@@ -180,7 +180,7 @@ impl StoreMetrics {
     pub(super) fn register(registry: &mut Registry) -> Self {
         let metrics = Self {
             keys: Family::default(),
-            // From a write that only reaches the page cache to a disk in trouble.
+            // Buckets range from a write that only reaches the page cache to one on a degraded disk.
             commit_seconds: Histogram::new([0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1.0]),
         };
         registry.register(

@@ -108,7 +108,7 @@ impl Collector for Scrape {
     }
 }
 
-/// Adds the values that only the leader has.
+/// Encodes the metrics that only the leader exports.
 fn encode_leader(to: &mut DescriptorEncoder<'_>, snapshot: &TasksSnapshot) -> Result<(), Error> {
     let tasks = &snapshot.tasks;
     let of = |value: fn(&TaskReport) -> Option<i64>| {
@@ -174,7 +174,7 @@ fn encode_leader(to: &mut DescriptorEncoder<'_>, snapshot: &TasksSnapshot) -> Re
     encode_sources(to, snapshot)
 }
 
-/// Adds the values about the sources of the tasks.
+/// Encodes the task source metrics.
 fn encode_sources(to: &mut DescriptorEncoder<'_>, snapshot: &TasksSnapshot) -> Result<(), Error> {
     let counts = |report: &crate::tasks_snapshot::SourceReport| {
         let failing = report.faults.iter().map(|fault| fault.queries.len()).sum();
@@ -194,7 +194,7 @@ fn encode_sources(to: &mut DescriptorEncoder<'_>, snapshot: &TasksSnapshot) -> R
     labeled_gauge(to, "consul_queries", help, counts(consul).map(|(state, count)| ([state], count)))
 }
 
-/// Adds the values about the pause of the cluster.
+/// Encodes the cluster pause metrics.
 fn encode_pause(to: &mut DescriptorEncoder<'_>, pause: &Pause) -> Result<(), Error> {
     let (by, reason) = (plain_text::line(&pause.by), plain_text::line(&pause.reason));
     let info = [([("by", &*by), ("reason", &*reason)], 1)];

@@ -52,7 +52,7 @@ pub trait MetricsText: std::fmt::Debug + Send + Sync {
     /// Counts a rejection that has no line of its own in the audit trail.
     fn audit_counted(&self) {}
 
-    /// Changes the number of open connections to the API by `more`.
+    /// Adjusts the number of open API connections.
     fn http_connections(&self, more: i64) {
         let _ = more;
     }

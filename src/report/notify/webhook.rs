@@ -13,11 +13,11 @@ use reqwest::StatusCode;
 
 use super::{DeliveryError, Format, Notification};
 
-/// Header with the signature: `sha256=` and, in hex, HMAC-SHA256 of the time of [`TIME`], a dot, and the body.
+/// The signature header: `sha256=`, followed by the hex-encoded HMAC-SHA256 of `<timestamp header>.<body>`.
 pub const SIGNATURE: &str = "X-Quorate-Signature";
 /// Header with the delivery time in Unix seconds, so that receivers can reject stale requests.
 const TIME: &str = "X-Quorate-Timestamp";
-/// Header with the ID of the notification: the same when it is sent again.
+/// Header with the notification ID, which is stable across retries.
 const ID: &str = "X-Quorate-Notice";
 /// Maximum characters of a response included in an error.
 const RESPONSE_MAX: usize = 200;

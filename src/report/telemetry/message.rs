@@ -8,7 +8,7 @@ use super::otlp::{
 };
 use super::span::{Field, SpanRecord};
 
-/// Bits of a span's flags: sampled, and it is known whether the parent is of another process.
+/// The span flags: sampled, and `CONTEXT_HAS_IS_REMOTE` (it is known whether the parent span is remote).
 const FLAGS: u32 = 0x101;
 
 /// Returns the body of a request with these spans.

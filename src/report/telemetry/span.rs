@@ -30,7 +30,7 @@ impl SpanId {
         hasher.update(&trace.0).update(&number.to_le_bytes()).update(name.as_bytes());
         let mut id = [0; 8];
         id.copy_from_slice(&hasher.finalize().as_bytes()[..8]);
-        // Zero means that there is none.
+        // An all-zero span ID is invalid.
         if id == [0; 8] { Self([1; 8]) } else { Self(id) }
     }
 }

@@ -65,7 +65,7 @@ impl std::fmt::Debug for DelegatedLeases {
 }
 
 pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // No code panics while it holds one of these halfway through a change.
+    // Poisoning is harmless: nothing panics in the middle of an update while holding these locks.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

@@ -1,4 +1,4 @@
-//! Stores where the state of a run lives, and its version (docs/protocol.md, W1).
+//! Records the location and version of a run's Terraform state (docs/protocol.md, W1).
 
 use std::sync::PoisonError;
 

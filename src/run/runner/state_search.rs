@@ -266,8 +266,8 @@ impl<'a> StateSearch<'a> {
             SearchHoldReason::SharedWith(other) => shared_url_message(&run.start.task, other),
             SearchHoldReason::Missing => finds("no state"),
             SearchHoldReason::Outdated => finds("a different or older state"),
-            SearchHoldReason::OutOfReach => self.location_mismatch_message("and has no access to the former"),
-            SearchHoldReason::InNeither => self.location_mismatch_message("and finds the state in neither"),
+            SearchHoldReason::OutOfReach => self.location_mismatch_message("and has no access to the first location"),
+            SearchHoldReason::InNeither => self.location_mismatch_message("and found the state in neither location"),
             SearchHoldReason::TwoStates => self.location_mismatch_message("which has another state with resources"),
         };
         let (text, claim) = match reason {
@@ -288,7 +288,7 @@ impl<'a> StateSearch<'a> {
             }
             // The backend may respond to the next attempt, so the task only gets a warning.
             Failure::Unreadable(SearchLocation::Recorded) => {
-                let why = self.location_mismatch_message("and cannot read the former");
+                let why = self.location_mismatch_message("and cannot read the first location");
                 self.place_hold(&not_found_message(&start.task, &why), false).await;
                 Stopped::Failed(format!("{}\n\n{why}", error(SearchLocation::Recorded)))
             }
@@ -362,9 +362,9 @@ fn read_error(
         SearchLocation::Own | SearchLocation::Cluster | SearchLocation::Recorded => {
             "without that state everything may be created again"
         }
-        SearchLocation::Consul => "CTS may have left one there, and without it everything would be created again",
+        SearchLocation::Consul => "CTS may have left a state there, and without it everything would be created again",
         SearchLocation::FormerPath => {
-            "an earlier release may have left one there, and without it everything would be created again"
+            "an earlier release may have left a state there, and without it everything would be created again"
         }
         SearchLocation::Directory => &format!(
             "the last run used it, and without that state everything may be created again. Only if the configured backend \

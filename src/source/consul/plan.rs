@@ -20,7 +20,7 @@ use super::request::{Endpoint, Scope};
 
 /// Up to this many services are cheaper to read than the node dump.
 const DUMP_ABOVE: usize = 32;
-/// The node dump has all services. It is used if at least one in this many is watched.
+/// The node dump lists all services, so it is used only up to this ratio of catalog services to watched services.
 const DUMP_SHARE: usize = 4;
 
 /// How an endpoint is queried.

@@ -87,7 +87,7 @@ impl Registrar {
         Ok(true)
     }
 
-    /// The first line of the output of this agent's check, if Consul has run the check and it has failed.
+    /// Returns the first output line of this agent's health check, if Consul ran the check and it failed.
     pub async fn failing_check(&self) -> Result<Option<String>, ConsulError> {
         let response = self.get(&["v1", "agent", "health", "service", "id", &self.id]).await?;
         // The response status reflects the service's health, so a 503 has a body too.

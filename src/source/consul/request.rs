@@ -67,7 +67,7 @@ impl Endpoint {
     /// The endpoint that sorts first.
     pub(crate) const FIRST: Self = Self::LOCAL_LEADER;
 
-    /// Instances of one service. Only passing ones are requested, unless the filter has a condition on the state.
+    /// Instances of one service. Only passing ones are requested, unless the filter uses `Checks.Status`.
     pub(crate) fn for_service(query: &ServiceQuery) -> Self {
         let scope = Scope { datacenter: query.datacenter.clone(), namespace: query.namespace.clone() };
         let passing = !query.filter.contains("Checks.Status");

@@ -7,7 +7,7 @@ use rustix::process::{Resource, getrlimit};
 
 use super::error::ConsulError;
 
-/// The descriptors left for the store, peers, runs and the API, or three quarters of all if that is less.
+/// File descriptors reserved for the store, peers, runs and the API. Capped at three quarters of the limit.
 const RESERVE: u64 = 128;
 
 /// Counts the open requests of all watches.
