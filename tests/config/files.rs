@@ -125,7 +125,7 @@ agent    cts-01, API on http://127.0.0.1:8558
 cluster  edge, gossip on 127.0.0.1:8559 (not encrypted)
          advertises 127.0.0.1:8559
          bootstraps with 3 agents, joins 127.0.0.1:8559, 127.0.0.1:8569, 127.0.0.1:8579
-         leadership quorum: survives the loss of 1 of the initial voters
+         leader election requires a quorum: survives the loss of 1 of the initial voters
          tasks, events and Terraform state are on the disk of each agent, in plain text (see at_rest)
          profile lan: a failure is detected after about 1.05s, lease 840ms, settle 10s
 tasks    render-haproxy  members change      /opt/render --out x

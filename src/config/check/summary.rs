@@ -283,18 +283,24 @@ impl ClusterSummary {
             format!("bootstraps with {} agents", self.expect)
         };
         let join = if self.join.is_empty() { "no seeds".to_owned() } else { self.join.join(", ") };
-        writeln!(out, "         {founders}, joins {join}")?;
-        if !self.contacts.is_empty() {
-            writeln!(out, "         only joins a running cluster, also through {}", self.contacts.join(", "))?;
+        if self.contacts.is_empty() {
+            writeln!(out, "         {founders}, joins {join}")?;
+        } else {
+            let addresses = [self.join.as_slice(), self.contacts.as_slice()].concat().join(", ");
+            writeln!(out, "         joins an existing cluster through {addresses}")?;
+            if self.leadership == "quorum" {
+                writeln!(out, "         `contacts` is set: bootstraps a new cluster only with -paused, for a restore")?;
+            }
         }
         let survives = match self.leadership {
             "quorum" if self.witness.is_some() => "survives the loss of either 1 agent or Consul".to_owned(),
             "quorum" => format!("survives the loss of {} of the initial voters", (self.expect.max(1) - 1) / 2),
             _ => "two leaders are possible during a network partition".to_owned(),
         };
-        writeln!(out, "         leadership {}: {survives}", self.leadership)?;
+        let election = if self.leadership == "quorum" { "requires a quorum" } else { "requires no quorum" };
+        writeln!(out, "         leader election {election}: {survives}")?;
         if let Some(path) = &self.witness {
-            writeln!(out, "         witness in Consul: {path}")?;
+            writeln!(out, "         Consul witness key: {path}")?;
         }
         let kept = if self.leadership == "quorum" { "tasks, events and Terraform state" } else { "tasks and events" };
         let how = if self.state_encrypted { "encrypted (at_rest)" } else { "in plain text (see at_rest)" };

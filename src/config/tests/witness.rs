@@ -21,7 +21,7 @@ fn two_agents_may_have_a_witness_in_consul() {
     assert_eq!(good(&named).metadata.warnings, Vec::new(), "two agents with a witness need no advice");
     let rendered = Check::new(&over(&named, &Overrides::default())).render(false, 100);
     assert!(
-        rendered.contains("witness in Consul: a/b") && rendered.contains("the loss of either 1 agent or Consul"),
+        rendered.contains("Consul witness key: a/b") && rendered.contains("the loss of either 1 agent or Consul"),
         "{rendered}"
     );
 }
