@@ -1,4 +1,4 @@
-//! The right to act as a leader: an epoch and the end of the window in which its holder may act.
+//! The leader lease: an epoch, and the deadline until which its holder may act.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use quorate_proto::Epoch;
 
 use super::Now;
 
-/// ρ: how far a clock's rate may be off (docs/protocol.md, "Lease argument").
+/// The maximum clock drift rate, ρ (docs/protocol.md, "Lease argument").
 pub(super) const RATE_BOUND: f64 = 0.01;
 
 /// The right to act under an epoch until a deadline. A majority grants the lease, and a delegated run gets a part of
@@ -16,7 +16,7 @@ pub struct Lease {
     epoch: Epoch,
     /// When the round that a majority acknowledged was sent.
     counted_from: Now,
-    /// The duration L, measured from `counted_from` on the faster of the two clocks (R13, R14).
+    /// The duration L, measured from `started_at` on the faster of the two clocks (R13, R14).
     length: Duration,
     /// How long a started run may outlive the lease, so that the next leader can take it over. Zero for the leader's
     /// own lease.
@@ -28,10 +28,10 @@ impl Lease {
         Self { epoch, counted_from, length, adoption_window: Duration::ZERO }
     }
 
-    /// Creates the lease that a leader delegates to an executor whose request was sent at `asked`. `left` is the
-    /// leader's remaining lease time when it responded, and `keep` is how much longer started runs may continue. The
-    /// lease is measured from the request and shortened for clock rates, so that it expires before the leader's
-    /// (docs/protocol.md, "Lease argument", with the leader as the grantor).
+    /// Creates the lease that a leader delegates to an executor whose request was sent at `requested_at`. `remaining`
+    /// is the leader's remaining lease time when it responded, and `adoption_window` is how much longer started runs
+    /// may continue. The lease is measured from the request and shortened for clock rates, so that it expires before
+    /// the leader's (docs/protocol.md, "Lease argument", with the leader as the grantor).
     pub fn delegated(epoch: Epoch, asked: Now, left: Duration, keep: Duration) -> Self {
         let shorter = |duration: Duration| duration.mul_f64((1.0 - RATE_BOUND) / (1.0 + RATE_BOUND));
         Self { epoch, counted_from: asked, length: shorter(left), adoption_window: shorter(keep) }

@@ -96,7 +96,7 @@ pub struct Cluster {
     membership: Membership,
     leadership: Leadership,
     autopilot: Autopilot,
-    /// The addresses of the seeds, as they resolved.
+    /// The resolved addresses of each seed.
     seeds: BTreeMap<String, Vec<SocketAddr>>,
     peers: BTreeMap<MemberId, Peer>,
     /// The membership revision from which `peers` was built.
@@ -251,7 +251,7 @@ impl Cluster {
         self.process_outputs(now);
     }
 
-    /// Handles a failed blob request. `gone` means that the peer does not have the blob.
+    /// Handles a failed blob request. `not_found` means that the peer does not have the blob.
     pub fn handle_blob_failed(&mut self, hash: BlobHash, from: SocketAddr, gone: bool, now: Now) {
         self.leadership.handle_blob_failed(hash, from, gone, now);
         self.process_outputs(now);
@@ -425,7 +425,7 @@ impl Cluster {
         self.leadership.past_leaders()
     }
 
-    /// The durable state, for checkers.
+    /// Returns the durable state, for the simulator's invariant checks.
     pub fn durable(&self) -> &Durable {
         self.leadership.durable()
     }
@@ -469,7 +469,7 @@ impl Cluster {
         self.membership.health_score()
     }
 
-    /// Counters of the gossip machine.
+    /// Returns the gossip counters.
     pub fn gossip_stats(&self) -> &membership::Stats {
         self.membership.stats()
     }

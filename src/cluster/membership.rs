@@ -107,7 +107,7 @@ pub use self::scale::PACKET_MAX;
 pub use self::stats::Stats;
 pub use self::table::MEMBERS_MAX;
 
-/// The membership machine.
+/// The membership state machine.
 pub struct Membership {
     swim: Swim,
     settings: MembershipSettings,
@@ -125,7 +125,7 @@ pub struct Membership {
     arrivals: ArrivalLog,
 }
 
-/// The settings that this machine uses.
+/// The settings that this state machine uses.
 struct MembershipSettings {
     timing: GossipTiming,
     rules: Rules,
@@ -297,7 +297,7 @@ impl Membership {
         self.table.iter()
     }
 
-    /// A number that rises whenever [`Self::members`] changes.
+    /// Returns a counter that increases whenever [`Self::members`] changes.
     pub fn revision(&self) -> u64 {
         self.table.revision()
     }

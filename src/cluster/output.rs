@@ -28,14 +28,14 @@ pub struct Success {
     pub ticket: Option<u64>,
 }
 
-/// An action that the driver must do, in order.
+/// An action that the driver must perform, in order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Output {
     /// Encrypt and send. A message too large for a datagram uses the control connection to the same address.
     Transmit {
         /// The peer's gossip address.
         to: SocketAddr,
-        /// Plain bytes, first byte the kind (see `quorate_proto::seal`).
+        /// The unencrypted message, whose first byte is its kind (see `quorate_proto::seal`).
         plain: Vec<u8>,
     },
     /// Write all changes in one transaction, fsync, then call `handle_persisted(ticket)`. The core emits nothing that
@@ -81,7 +81,7 @@ pub enum Event {
     MemberUp {
         /// The member's ID.
         id: MemberId,
-        /// True when it is a newer process than the one known before.
+        /// Whether the member has restarted since it was last seen.
         restarted: bool,
     },
     /// A member does not respond to probes.
@@ -125,7 +125,7 @@ pub enum Event {
         /// How often this has happened to this process.
         bump: u32,
     },
-    /// This agent did not run for a while: a pause of the process or the machine.
+    /// This agent stalled, because its process or machine was paused.
     Late {
         /// The duration of the pause.
         by: Duration,
@@ -175,7 +175,7 @@ pub enum Event {
         /// Why the claim was abandoned.
         why: String,
     },
-    /// Agent `by` released an epoch, so all its runs under that epoch have exited. Emitted only on the leader.
+    /// An agent released an epoch, so all its runs under that epoch have exited. Emitted only on the leader.
     Released {
         /// The released epoch.
         epoch: Epoch,
@@ -220,9 +220,9 @@ pub enum Event {
         /// and again once they have finished.
         after_runs: bool,
     },
-    /// The Consul witness lists only this agent, which now decides without the other voter.
+    /// The Consul witness lists only this agent, which now forms a quorum without the other voter.
     DecidesAlone,
-    /// The other voter has all data, and both decide together again.
+    /// The other voter has all data, so a quorum requires both voters again.
     DecidesWith {
         /// The other voter.
         other: MemberId,
@@ -231,13 +231,13 @@ pub enum Event {
     Committed(WriteId),
     /// A write will not be acknowledged in this leadership term, and its outcome is unknown.
     Unknown(WriteId),
-    /// A message had an impossible number. It was ignored.
+    /// A message was ignored because it contained an implausible number.
     ImplausibleNumber {
         /// The sender.
         from: MemberId,
         /// The kind of number, as a counter label.
         number: &'static str,
-        /// A description with advice for the operator. `None`: this was reported a short time ago.
+        /// A description with advice for the operator, or `None` if the problem was reported recently.
         text: Option<String>,
     },
     /// A majority has garbage-collected tombstones (R22). Emitted only on the leader.

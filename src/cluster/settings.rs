@@ -50,11 +50,11 @@ pub struct GossipTiming {
     pub suspect_to_down: Duration,
     /// How often an update is repeated (G10), before scaling with the cluster's size.
     pub transmissions: u8,
-    /// Period of pushing pending updates.
+    /// How often pending updates are gossiped.
     pub gossip_period: Duration,
-    /// Period of informing suspects (G11).
+    /// How often suspects are notified (G11).
     pub buddy_period: Duration,
-    /// Period of announcing to seeds and known members that are missing (G4).
+    /// How often missing seeds and members are retried (G4).
     pub reseed_period: Duration,
 }
 
@@ -130,7 +130,7 @@ pub struct Settings {
     pub name: String,
     /// `expect`: how many agents bootstrap the cluster.
     pub expect: u16,
-    /// `join`, as configured (`host:port`), sorted, without repeats.
+    /// `join`, as configured (`host:port`), sorted, without duplicates.
     pub seeds: Vec<String>,
     /// `contacts`: further members of a running cluster to join through. None of them is a seed.
     pub contacts: Vec<String>,

@@ -29,7 +29,7 @@ pub enum Request {
     Read,
     /// A check-and-set.
     Swap {
-        /// The index of the earlier read; 0: the key did not exist.
+        /// The index of the earlier read, or 0 if the key did not exist.
         index: u64,
         /// The new record.
         record: Record,
@@ -41,7 +41,7 @@ pub enum Request {
 pub enum WitnessResponse {
     /// The result of a read.
     Read {
-        /// The index of the last change; 0: the key does not exist.
+        /// The index of the last change, or 0 if the key does not exist.
         index: u64,
         /// The contents.
         found: WitnessContents,
@@ -59,6 +59,6 @@ pub enum WitnessContents {
     Nothing,
     /// A record.
     Record(Record),
-    /// Something else, with a description of the problem.
+    /// A value that is not a valid record, with a description of the problem.
     Unreadable(String),
 }

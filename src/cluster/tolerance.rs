@@ -94,7 +94,7 @@ pub(super) fn stranded_learner_advice(members: &[MemberView], needed: usize) -> 
         .then(|| format!("{} {STRANDED_LEARNER_ADVICE}", learners.join(", ")))
 }
 
-/// The end of the sentence about learners without a majority.
+/// The advice for learners that have no quorum to promote them. It follows their IDs in the message.
 pub const STRANDED_LEARNER_ADVICE: &str = "will never get a vote unless a majority of the voters returns with its data. If that \
     data is permanently lost, recover with `quorate snapshot save -stale` and `snapshot restore`: see \
     docs/recovery.md";

@@ -33,7 +33,7 @@ pub struct MemberView {
     pub api_addr: SocketAddr,
     /// The member's display address (`instance { address }`). May be empty.
     pub address: String,
-    /// Software version. All zero: unknown.
+    /// The software version, or all zeros if unknown.
     pub software: (u16, u16, u16),
     /// The highest cluster version that the member supports, if known.
     pub version: Option<u8>,
@@ -157,7 +157,7 @@ pub struct View {
     pub formed: bool,
     /// Whether an initial voter requested that the cluster start paused.
     pub bootstrapped_paused: bool,
-    /// The first epoch after the last restore of a snapshot. 0: there was none.
+    /// The first epoch after the last snapshot restore, or 0 if there was none.
     pub restored: Epoch,
     /// Whether there are learners but no quorum to promote them. `reason` explains how to recover.
     pub has_stranded_learners: bool,

@@ -161,8 +161,8 @@ impl Check {
 /// The location shown for a finding that has no file.
 const NO_LOCATION: &str = "(not configured)";
 
-/// Writes one paragraph per finding: location, message and help. A finding without a location shows `unplaced` or, if
-/// that is empty, its severity.
+/// Writes one paragraph per finding: location, message and help. A finding without a location shows `no_location` or,
+/// if that is empty, its severity.
 fn write_findings(out: &mut String, title: &str, no_location: &str, findings: Vec<&Finding>, width: usize) {
     if findings.is_empty() {
         return;

@@ -36,7 +36,7 @@ pub enum Severity {
 }
 
 impl Severity {
-    /// The severity as a word.
+    /// Returns the lowercase name of the severity.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Error => "error",
@@ -133,7 +133,7 @@ impl Diagnostic {
         (self.severity, self.labels.first().map(|(span, _)| (span.file.name.as_str(), span.range.start)))
     }
 
-    /// Renders the diagnostic with its source underlined, at most `width` columns wide. `colour` enables ANSI colors.
+    /// Renders the diagnostic with its source underlined, at most `width` columns wide. `color` enables ANSI colors.
     pub fn render(&self, color: bool, width: usize) -> String {
         let theme = if color { GraphicalTheme::unicode() } else { GraphicalTheme::unicode_nocolor() };
         let handler = GraphicalReportHandler::new_themed(theme).with_links(false).with_width(width);
@@ -265,7 +265,7 @@ impl miette::Diagnostic for MietteDiagnostic {
 #[derive(Debug, Default)]
 pub(super) struct Problems {
     diagnostics: Vec<Diagnostic>,
-    /// Indexes into `found`, keyed by the offset of the first span.
+    /// Indexes into `diagnostics`, keyed by the offset of the first span.
     by_offset: BTreeMap<Option<usize>, Vec<usize>>,
     errors: usize,
     /// Warnings and notes beyond the limit.
@@ -283,7 +283,7 @@ impl Problems {
             return;
         }
         diagnostic.sanitize();
-        // Two rules may report the same mistake with the same message.
+        // Two rules may report the same error with the same message.
         let closest = self.by_offset.entry(diagnostic.labels.first().map(|(span, _)| span.range.start)).or_default();
         if !closest.iter().any(|index| self.diagnostics[*index] == diagnostic) {
             closest.push(self.diagnostics.len());

@@ -34,7 +34,7 @@ const DEPTH_MAX: usize = 64;
 
 /// Parses a whole file. Stops at the first syntax error, because later errors would be misleading.
 ///
-/// Input that CTS accepts has the same meaning as in CTS. Only other input is parsed [`ParseMode::Leniently`].
+/// Input that CTS accepts has the same meaning as in CTS. Only other input is parsed with [`ParseMode::Leniently`].
 pub(super) fn parse(file: &Arc<SourceFile>) -> Result<Object, Diagnostic> {
     // CTS accepts JSON regardless of the file name.
     if file.text.trim_start_matches('\u{feff}').trim_start().starts_with('{') {

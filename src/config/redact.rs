@@ -107,7 +107,7 @@ impl<'a> RedactedText<'a> {
     }
 }
 
-/// What is known about a value.
+/// Whether a value is safe to show.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Privacy {
     Public,
@@ -128,7 +128,7 @@ impl Scope {
     /// The scope after a bracket that has no key.
     const STRAY: Self = Self { value: Privacy::Secret, block: Privacy::Unknown };
 
-    /// Returns the scope of `key`. `around` is the privacy of the enclosing block.
+    /// Returns the scope of `key`. `enclosing` is the privacy of the enclosing block.
     fn for_key(key: &str, enclosing: Privacy) -> Self {
         if enclosing == Privacy::Secret {
             return Self { value: enclosing, block: enclosing };

@@ -41,7 +41,7 @@ pub struct Settings {
     pub metadata: Metadata,
     /// The API listener, access control and audit trail.
     pub api: ApiSettings,
-    /// The directory for votes and replicated data; absolute.
+    /// The absolute path of the directory for votes and replicated data.
     pub data_dir: PathBuf,
     /// Where runs execute, and with which limits.
     pub runs: RunSettings,
@@ -213,9 +213,9 @@ pub struct AtRest {
 }
 
 impl AtRest {
-    /// Creates the settings. `file` has the keys from the key file (the first encrypts, all decrypt), or is `None` to
-    /// use the gossip encryption keys. If `seals` is `false`, new data is not encrypted and the keys only decrypt old
-    /// data.
+    /// Creates the settings. `file_keys` has the keys from the key file (the first encrypts, all decrypt), or is `None`
+    /// to use the gossip encryption keys. If `encrypts` is `false`, new data is not encrypted and the keys only decrypt
+    /// old data.
     pub fn new(file: Option<Vec<[u8; 32]>>, seals: bool) -> Self {
         Self { file, encrypts: seals }
     }

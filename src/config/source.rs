@@ -23,7 +23,7 @@ pub(super) fn collect(paths: &[PathBuf], cwd: &Path, problems: &mut Problems) ->
     collect_where(paths, cwd, |_| true, problems)
 }
 
-/// Like [`collect`], but silently skips the directory entries that are not wanted.
+/// Like [`collect`], but silently skips the directory entries that the predicate rejects.
 pub(super) fn collect_where(
     paths: &[PathBuf],
     cwd: &Path,

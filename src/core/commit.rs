@@ -104,7 +104,7 @@ impl<W, R> CommitQueue<W, R> {
     }
 
     /// Queues a write to `keys` that is valid only in `epoch`. Supply the values with [`Self::handle_prepared`]. A key
-    /// in `only` is written only if its latest version still matches the one specified.
+    /// in `expected_versions` is written only if its latest version still matches the one specified.
     pub fn write(
         &mut self,
         epoch: Epoch,

@@ -152,7 +152,7 @@ impl Coordinator {
 
     // Cluster inputs.
 
-    /// Starts a leadership term. `released` lists the previous leaders whose runs have all exited, and `leaderships`
+    /// Starts a leadership term. `released` lists the previous leaders whose runs have all exited, and `past_leaders`
     /// records when each previous term was superseded.
     pub fn handle_lease(&mut self, lease: Lease, released: Released, leaderships: PastLeaders, time: Time) {
         self.state.time = time;
@@ -412,7 +412,7 @@ impl Coordinator {
         self.runs.end(run, end, state);
     }
 
-    /// Handles an [`Output::Assign`] that the member rejected or did not respond to. `why` is human-readable.
+    /// Handles an [`Output::Assign`] that the member rejected or did not respond to. `reason` is human-readable.
     pub fn handle_not_assigned(&mut self, run: RunId, attempt: u32, why: String, time: Time) {
         self.state.time = time;
         self.delegator.handle_not_assigned(run, attempt, why, &mut self.runs, &mut self.state);
@@ -438,7 +438,7 @@ impl Coordinator {
         Some(revisions::required_reads(&self.task_of(from, run)?, run, takes_edits, &self.state))
     }
 
-    /// Assigns a revision to a run. `copy` is what the leader read from its local module directory. If the run gets no
+    /// Assigns a revision to a run. `module_scan` is the leader's scan of its module directory. If the run gets no
     /// revision, `Err` contains the reply to send.
     pub fn assign_revision(
         &mut self,
@@ -552,7 +552,7 @@ impl Coordinator {
         all.into_iter().chain(more).flatten().chain(state.term.callers.poll_timeout()).min()
     }
 
-    /// Returns the next output. `load` reports the driver's outstanding work after it has processed all earlier
+    /// Returns the next output. `pending_work` reports the driver's outstanding work after it has processed all earlier
     /// outputs.
     pub fn poll_output(&mut self, load: impl FnOnce() -> PendingWork) -> Option<Output> {
         if !self.state.has_outputs() {

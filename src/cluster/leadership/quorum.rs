@@ -25,8 +25,8 @@ impl Quorum {
         Self { sets: vec![old.0.clone(), new.0.clone()], need: None }
     }
 
-    /// Creates a quorum of any `need` voters. Used by `alive` mode (one voter), and by the simulator to break the
-    /// majority rule.
+    /// Creates a quorum of any `required_votes` voters. Used by `alive` mode (one voter), and by the simulator to break
+    /// the majority rule.
     pub(crate) fn at_least(voters: &Voters, need: usize) -> Self {
         Self { sets: vec![voters.0.clone()], need: Some(need) }
     }

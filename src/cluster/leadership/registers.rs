@@ -31,16 +31,16 @@ pub const INELIGIBLE_PREFIX: &str = "unable/";
 /// prefix.
 pub const VERSION_KEY: &str = "access/cluster-version";
 
-/// The register of a voter swap that is half done. The prefix keeps earlier releases from encrypting it.
+/// The register that records a voter swap in progress. The prefix keeps earlier releases from encrypting it.
 pub const SWAP_KEY: &str = "access/voter-swap";
 /// The register that lists the most recently removed voters.
 pub const FORMER_VOTERS_KEY: &str = "access/former-voters";
 
 /// The maximum number of keys, including tombstones. That many use about 10 MB of memory.
 const KEYS_MAX: usize = 100_000;
-/// See [`transfer_time`]. This is about 0.5 MiB a second, a small part of what an idle machine manages.
+/// See [`transfer_time`]. This is about 0.5 MiB a second, far below the throughput of an idle machine.
 const TRANSFER_PER_64_KIB: Duration = Duration::from_millis(120);
-/// See [`comparison_time`]. An idle core needs a small part of this.
+/// See [`comparison_time`]. An idle core needs a fraction of this time.
 const COMPARISON_PER_1000_KEYS: Duration = Duration::from_millis(20);
 
 /// The value of [`TIEBREAKER_KEY`].
@@ -108,7 +108,7 @@ pub(crate) fn with_received_buckets(mut have: Vec<[u8; 12]>, received: &Register
     have
 }
 
-/// Appends a pagination cursor to the bucket hashes, so that the response starts at bucket `first`.
+/// Appends a pagination cursor to the bucket hashes, so that the response starts at bucket `first_bucket`.
 pub(crate) fn with_cursor(mut index: Vec<[u8; 12]>, first: u8) -> Vec<[u8; 12]> {
     index.extend((first > 0).then_some([first; 12]));
     index
@@ -130,8 +130,8 @@ fn hash_buckets(registers: &Registers, buckets: impl Iterator<Item = usize>) -> 
     hashers.iter().map(|hasher| hasher.as_deref().map_or(empty, truncated_hash)).collect()
 }
 
-/// Returns the registers of the buckets that differ from `have`, in bucket order from its cursor: as many whole buckets
-/// as fit into `bytes_max`, and at least one. Also returns whether no further bucket differs.
+/// Returns the registers of the buckets that differ from `peer_hashes`, in bucket order from its cursor: as many whole
+/// buckets as fit into `bytes_max`, and at least one. Also returns whether no further bucket differs.
 pub(crate) fn differing_registers(registers: &Registers, have: &[[u8; 12]], bytes_max: usize) -> (Vec<Register>, bool) {
     let first = have.get(BUCKETS).map_or(0, |cursor| usize::from(cursor[0]));
     let of_keys: Vec<usize> = registers.keys().map(|key| bucket(key)).collect();

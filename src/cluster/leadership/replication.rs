@@ -234,7 +234,7 @@ impl Replication {
         }
     }
 
-    /// Handles a failed blob request. `gone` means that the member at `from` does not have the blob.
+    /// Handles a failed blob request. `not_found` means that the member at `from` does not have the blob.
     pub(crate) fn handle_blob_failed(
         &mut self,
         node: &mut Node,

@@ -18,7 +18,7 @@ use super::registers;
 use super::registers::{Registers, TIEBREAKER_KEY, VERSION_KEY};
 use crate::collections::Collect as _;
 
-/// The register of a restore that is decided and not complete.
+/// The register of a restore that is committed but not yet complete.
 pub const PENDING_KEY: &str = "restore";
 
 /// The register of the last complete restore.

@@ -20,7 +20,7 @@ pub enum Rule {
     OwnPromiseFirst,
     /// An epoch is claimed only if a majority would grant it (R5).
     PreClaimFirst,
-    /// A claim that was given up is never acted on (docs/protocol.md, "Giving up a claim").
+    /// An abandoned claim is never acted on (docs/protocol.md, "Giving up a claim").
     GivenUpIsOver,
     /// A new leader merges the registers of the granting quorum (R8).
     MergeOverQuorum,
@@ -97,7 +97,7 @@ const BATCH_BYTES: usize = 256 * 1024;
 /// Learners that the leader serves itself: enough for all relays and for a whole new set of voters.
 const NEAR_LEARNERS: usize = 8;
 
-/// The rules in force.
+/// The set of enforced rules.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct Rules {
     /// One bit for each rule.
@@ -169,7 +169,7 @@ impl Rules {
         TOMBSTONE_GC_THRESHOLD
     }
 
-    /// How many bytes of registers go into one batch; a register that is larger goes alone.
+    /// Returns the maximum batch size in bytes. A larger register gets its own batch.
     #[cfg_attr(not(feature = "testing"), expect(clippy::unused_self, reason = "the rules of the simulator differ"))]
     pub(crate) fn batch_bytes(self) -> usize {
         #[cfg(feature = "testing")]

@@ -28,8 +28,8 @@ pub(crate) fn announced(configured: u8, registers: &Registers) -> u8 {
     configured.max(registers::version(registers).unwrap_or(OLDEST)).min(NEWEST)
 }
 
-/// Returns the stored version (`alive` mode stores none). `raising` is the version that remains in effect until an
-/// increase is committed.
+/// Returns the stored version (`alive` mode stores none). `version_before_increase` is the version that remains in
+/// effect until an increase is committed.
 pub(crate) fn stored(node: &Node, raising: Option<u8>) -> u8 {
     if is_stored(node) { raising.unwrap_or_else(|| on_disk(node)) } else { lowest_member_version(node) }
 }
@@ -71,8 +71,8 @@ fn voter_version(node: &Node, voter: &Voter) -> Option<u8> {
     member_version(node, &voter.id).filter(|_| !is_another)
 }
 
-/// Returns the highest version that these voters and all live members support (V1). `unknown` is assumed for an unknown
-/// voter.
+/// Returns the highest version that these voters and all live members support (V1). `fallback` is assumed for an
+/// unknown voter.
 fn highest_common_version(node: &Node, voters: &[Voter], unknown: u8) -> u8 {
     let voters = voters.iter().map(|voter| voter_version(node, voter).unwrap_or(unknown));
     let live = node.peers.iter().filter(|(_, peer)| is_live(peer.state));
@@ -114,7 +114,7 @@ pub(crate) fn first_claim_at(node: &Node, leaderless_since: Option<Duration>) ->
 pub(crate) fn raise_during_recovery(node: &Node, merged: &mut Registers) {
     let Some((_, voters, _)) = registers::voters(merged, node.rules) else { return };
     let stored = registers::version(merged);
-    // A cluster of version 5 must not lose its features because a voter is away during the upgrade.
+    // A cluster of version 5 must not lose its features because a voter is offline during the upgrade.
     let was_5 = || merged.keys().any(|key| key.starts_with(MARK_OF_VERSION_5));
     let common = highest_common_version(node, &voters.0, stored.unwrap_or_else(|| if was_5() { 5 } else { OLDEST }));
     if is_stored(node) && stored < Some(common) {

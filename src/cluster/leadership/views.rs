@@ -1,4 +1,4 @@
-//! Read access to the machine: views and the current lease.
+//! Read-only accessors for the leadership state, including the current lease.
 
 use std::borrow::Cow;
 use std::net::SocketAddr;
@@ -69,12 +69,12 @@ impl Leadership {
         lower_ids::explain(&self.node, &self.election, now)
     }
 
-    /// Whether this leader lets a new agent become ready, or what that agent waits for.
+    /// Checks whether a new agent may report ready. The error describes what it is waiting for.
     pub(crate) fn check_readiness(&self, agent: &Voter, now: Now) -> Result<(), String> {
         readiness::check(&self.node, &self.election, agent, now)
     }
 
-    /// Whether the voter set has one voter too many, because a swap is half done.
+    /// Whether the voter set has one voter too many, because a swap is in progress.
     pub fn is_swapping_voters(&self) -> bool {
         swap::pending(&self.node).is_some()
     }

@@ -69,7 +69,7 @@ pub(crate) fn surplus_witness<'a>(node: &Node, old: &'a Voters, target: usize) -
     (target >= 3 && witnesses.count() + 1 > target / 2).then_some(last)
 }
 
-/// Selects the next voter: agents first, and witnesses only while there are not too many. `going` is the voter being
+/// Selects the next voter: agents first, and witnesses only while there are not too many. `outgoing` is the voter being
 /// replaced.
 pub(crate) fn next_voter(
     node: &Node,

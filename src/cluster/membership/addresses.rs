@@ -72,7 +72,7 @@ impl Membership {
         if is_better { advertised } else { from }
     }
 
-    /// Alarms about datagrams that pass in one direction only.
+    /// Returns alarms about one-way UDP connectivity.
     pub fn address_alarms(&self, now: Now) -> Vec<String> {
         let advice = "check `advertise`, and that UDP is open in both directions";
         if self.arrivals.arrivals(self.silence_timeout() * 2, now.mono) == Arrivals::Elsewhere {

@@ -1,4 +1,4 @@
-//! Notes where datagrams come from, and whether any reach the address that this agent advertises.
+//! Records where datagrams come from, and whether any reach the address that this agent advertises.
 //!
 //! An Announce may be sent to the address of a seed. Every other datagram is sent to the advertised address of its
 //! receiver, and so proves that this address works.
@@ -12,12 +12,12 @@ use quorate_proto::{Identity, Instance, MemberId};
 use super::own_address::Arrivals;
 use super::table::MEMBERS_MAX;
 
-/// The maximum gap between datagrams of one series. Agents retry missing members more often than this.
+/// The maximum gap between datagrams of one streak. Agents retry missing members more often than this.
 const GAP_MAX: Duration = Duration::from_secs(15);
 /// The time within which a down member that is sending rejoins, provided that it receives the responses.
 const COMEBACK_MAX: Duration = Duration::from_secs(8);
 
-/// The times of the first and the last of some datagrams.
+/// The first and last arrival times of an uninterrupted sequence of datagrams.
 #[derive(Debug, Clone, Copy, Default)]
 struct Series(Option<(Duration, Duration)>);
 
@@ -27,7 +27,7 @@ impl Series {
         self.0 = Some((first, now));
     }
 
-    /// Whether the series has lasted at least `length` and is ongoing.
+    /// Whether the streak has lasted at least `length` and is ongoing.
     fn lasts(self, length: Duration, now: Duration) -> bool {
         self.0.is_some_and(|(first, last)| last >= first + length && now < last + GAP_MAX)
     }
@@ -47,9 +47,9 @@ pub(super) struct Sender {
 #[derive(Debug, Default)]
 pub(super) struct ArrivalLog {
     senders: BTreeMap<MemberId, Sender>,
-    /// The last datagram to the advertised address.
+    /// When a datagram last arrived at the advertised address.
     last_reached_at: Option<Duration>,
-    /// The Announces received since `reached`.
+    /// The Announces received since `last_reached_at`.
     announces: Series,
 }
 
@@ -90,7 +90,7 @@ impl ArrivalLog {
         (self.last_reached_at, self.announces) = (None, Series::default());
     }
 
-    /// Classifies the traffic to the advertised address. `patience` is the longest tolerated silence.
+    /// Classifies the traffic to the advertised address. `timeout` is the longest tolerated silence.
     pub(super) fn arrivals(&self, patience: Duration, now: Duration) -> Arrivals {
         match self.last_reached_at {
             Some(at) if now < at + patience => Arrivals::Recent,

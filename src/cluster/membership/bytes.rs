@@ -33,7 +33,7 @@ pub(super) enum BytesError {
     /// The input is truncated.
     #[error("the packet is truncated")]
     Short,
-    /// A byte or field has a value that this version does not know, or not in this place.
+    /// A byte or field has a value that is unknown to this version, or invalid at this position.
     #[error("invalid field {0}")]
     Field(&'static str),
     /// The packet is full. Expected while packing.

@@ -11,7 +11,7 @@ use foca::{BroadcastHandler, Incarnation, Message, Notification, Runtime, Timer}
 use super::peer::Peer;
 use super::short_probes::ShortProbes;
 
-/// Events of foca itself. The states of members are read from its table instead.
+/// Events about the local foca instance. Member states are read from foca's table instead.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum FocaEvent {
     /// There is a member to probe; timers run.

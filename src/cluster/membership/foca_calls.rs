@@ -1,5 +1,5 @@
-//! The work around every call into foca: it measures lateness before, and handles effects and changed members
-//! afterwards.
+//! Wraps every call into foca: measures timer delay before the call, and handles effects and membership changes
+//! after it.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -64,7 +64,7 @@ impl Membership {
         self.sync_member_table(now);
         self.stats.backlog = self.swim.foca.updates_backlog();
         if self.stats.backlog > 0 {
-            // Updates that come together share the first packets.
+            // Wait briefly, so that a burst of updates is batched into the same packets.
             self.timers.wake_gossip(self.settings.timing.gossip_period / 10, now);
         }
         self.stats.health = self.health.score();

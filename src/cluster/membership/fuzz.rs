@@ -16,7 +16,7 @@ use crate::settings::Profile;
 /// Feeds bytes to the decoder and to one of two members, then lets the timers run. Never panics.
 ///
 /// The bytes are used twice: whole, as one datagram, and as a list of datagrams, each preceded by its length in one
-/// byte. An accepted packet must encode to the same bytes. Returns whether the whole was a packet.
+/// byte. An accepted packet must encode to the same bytes. Returns whether the whole input was a valid packet.
 pub fn fuzz_datagram(bytes: &[u8]) -> bool {
     let (Some(mut one), Some(mut other)) = (agent(1), agent(2)) else { return false };
     let mut now = Now::default();

@@ -1,10 +1,10 @@
 //! Detects that this agent itself is slow (Lifeguard, arXiv 1707.00788, "local health").
 //!
 //! The score is between 0 and 8. The probe timers are multiplied by the score plus one. The score falls with every
-//! successful probe. It rises up to 8 when this agent certainly ran late. It rises only up to 2 when this agent had to
-//! refute a suspicion, or when two of its probes failed in a row, because that may be the fault of the network. In a
-//! small cluster that loses a third of its packets the score would otherwise stay high, and deaths would be noticed
-//! seconds later without fewer mistakes.
+//! successful probe. It rises up to 8 when this agent is known to have stalled. It rises only up to 2 when this agent
+//! had to refute a suspicion, or when two of its probes failed in a row, because that may be the fault of the network.
+//! In a small cluster that loses a third of its packets the score would otherwise stay high, which would delay failure
+//! detection by seconds without reducing false positives.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ impl Health {
         self.score
     }
 
-    /// Scales the probe timer duration `after` by the current score.
+    /// Scales the probe timer duration `timeout` by the current score.
     pub(super) fn scale_timeout(&self, after: Duration) -> Duration {
         after * (u32::from(self.score) + 1)
     }
@@ -54,7 +54,7 @@ impl Health {
         self.increment_score(INDIRECT_SCORE_MAX);
     }
 
-    /// Records that this agent was stalled for `by`.
+    /// Records that this agent was stalled for `delay`.
     pub(super) fn handle_lateness(&mut self, by: Duration) {
         self.increment_score(SCORE_MAX);
         self.probing = false;

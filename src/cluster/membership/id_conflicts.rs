@@ -21,7 +21,7 @@ const ALARM_INTERVAL: Duration = Duration::from_secs(10);
 /// The maximum number of watched IDs, which bounds memory use.
 const WATCHED_MAX: usize = 64;
 
-/// One process, as its identity shows it.
+/// Identifies a process by its data directory and generation.
 type Process = (Instance, Generation);
 
 #[derive(Debug)]
@@ -46,8 +46,8 @@ impl IdConflicts {
         Self { started, ..Self::default() }
     }
 
-    /// Handles a packet from `heard`. `known` is the stored identity with that ID before the packet is applied, and
-    /// `stays` is set if the packet cannot replace it.
+    /// Handles a packet from `sender`. `stored` is the stored identity with that ID before the packet is applied, and
+    /// `keep_stored` is set if the packet cannot replace it.
     pub(super) fn handle_packet(
         &mut self,
         heard: &Identity,

@@ -64,8 +64,8 @@ impl IdentityRenewals {
         if backoff { self.renewal_backoff.next(now) } else { now }
     }
 
-    /// Returns the generation to adopt, if the backoff allows it. `theirs` is the generation that peers remember for
-    /// this agent.
+    /// Returns the generation to adopt, if the backoff allows it. `remembered` is the generation that peers remember
+    /// for this agent.
     pub(super) fn adopt(&mut self, theirs: Generation, now: Duration) -> Option<Generation> {
         if self.pending_generation.is_some() || self.generation_backoff.is_waiting(now) || theirs.0 >= GENERATION_MAX {
             return None;

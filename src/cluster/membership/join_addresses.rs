@@ -15,7 +15,7 @@ const SEEDS_MAX: usize = 64;
 /// The maximum number of remembered members.
 const ADDRESS_BOOK_MAX: usize = 1_024;
 
-/// The addresses that are known besides those of the members.
+/// The seed and address book addresses used to join or rejoin the cluster.
 #[derive(Debug, Default)]
 pub(super) struct JoinAddresses {
     seeds: BTreeSet<SocketAddr>,

@@ -1,5 +1,5 @@
-//! Periodic work of the driver: join, look for missing members, come back after a suspicion, leave, inform suspects,
-//! check that probing continues.
+//! Periodic membership jobs: join, retry missing members, rejoin after being declared down, leave, notify suspects,
+//! and check that probing continues.
 //!
 //! foca does each of these things once. In a network that loses packets, they must be repeated until they succeed, and
 //! this module does that.
@@ -30,7 +30,7 @@ const fn ms(n: u64) -> Duration {
 /// How often departed members are pruned.
 pub(super) const PRUNE_INTERVAL: Duration = Duration::from_mins(1);
 
-/// The first announces of a lone member follow each other quickly: the seeds may be starting at the same moment.
+/// The initial backoff between join attempts. It is short because the seeds may be starting at the same time.
 const REJOIN_FIRST: Duration = ms(100);
 const REJOIN_SLOW: (Duration, Duration) = (ms(500), ms(1_000));
 /// Remembered members tried in each round, besides all seeds.

@@ -1,4 +1,4 @@
-//! The outputs of membership: events, and things to do.
+//! The outputs of membership: events, and actions for the driver.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -12,7 +12,7 @@ pub enum Event {
     Up {
         /// The member's ID.
         id: MemberId,
-        /// True when it is another process than the one known before.
+        /// Whether the member's process has changed since it was last seen.
         restarted: bool,
     },
     /// A member does not respond to probes.
@@ -61,7 +61,7 @@ pub enum Event {
         /// The new rejoin counter.
         bump: u32,
     },
-    /// This agent did not run for a while: a pause of the process or the machine.
+    /// This agent stalled, because its process or machine was paused.
     Late {
         /// The duration of the pause.
         by: Duration,
@@ -70,7 +70,7 @@ pub enum Event {
     Rebuilt,
 }
 
-/// An action that the caller must do, in order.
+/// An action that the caller must perform, in order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Output {
     /// Encrypt and send as one datagram.
@@ -84,6 +84,6 @@ pub enum Output {
     Event(Event),
     /// Make this generation durable, then call [`super::Membership::handle_generation`] with it (G8).
     AdoptGeneration(Generation),
-    /// The leave was sent often enough. Nothing follows.
+    /// All leave rounds were sent. This is the last output.
     Left,
 }

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// What the machine knows about the addresses of this agent.
+/// This agent's bind address and the addresses that it could advertise.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Routes {
     /// Where the agent listens.
@@ -36,7 +36,7 @@ impl Routes {
     }
 }
 
-/// Whether a socket that is bound to `bound` can exchange datagrams with `peer`. `[::]` has both families.
+/// Whether a socket that is bound to `bind_addr` can exchange datagrams with `peer`. `[::]` has both families.
 pub fn has_family(bound: SocketAddr, peer: SocketAddr) -> bool {
     bound.is_ipv4() == peer.is_ipv4() || bound.is_ipv6() && bound.ip().is_unspecified()
 }
@@ -67,7 +67,7 @@ impl OwnAddress {
         Self { routes: Routes::fixed(addr), knows_seeds: false, chosen_at: now }
     }
 
-    /// Returns the address to switch to, if any. Each address is tried for `patience`.
+    /// Returns the address to switch to, if any. Each address is tried for `timeout`.
     pub(super) fn choose(
         &mut self,
         current: SocketAddr,

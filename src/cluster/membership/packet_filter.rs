@@ -19,7 +19,7 @@ pub(super) struct Parsed {
     tail: usize,
 }
 
-/// One member record and where it is.
+/// One member record and its byte range in the datagram.
 #[derive(Debug)]
 pub(super) struct Record {
     pub(super) member: foca::Member<Peer>,

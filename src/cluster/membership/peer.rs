@@ -1,4 +1,4 @@
-//! A member as foca needs it: one entry per ID, fast to compare, and usable for seeds known only by address.
+//! The member identity for foca: one entry per ID, fast to compare, and usable for seeds known only by address.
 //!
 //! foca has one entry per [`foca::Identity::addr`]. Ours is a hash of the member ID, so an agent that returns at
 //! another address replaces its old entry, and peers see an address change instead of two members. Of two identities

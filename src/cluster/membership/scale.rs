@@ -1,4 +1,4 @@
-//! The configuration of foca, computed from the timing profile and the number of members (rule G10).
+//! The foca configuration, computed from the timing profile and the number of members (rule G10).
 
 use std::num::{NonZeroU8, NonZeroUsize};
 use std::time::Duration;
@@ -9,7 +9,7 @@ use super::rules::{Rule, Rules};
 use crate::settings::GossipTiming;
 
 /// The largest SWIM packet that is sent or accepted, the same on every agent. A datagram has at most 1,200 bytes, which
-/// pass every network. 36 are for the envelope, one is the kind, three are reserved.
+/// fits any network's MTU. The envelope takes 36 bytes and the kind takes one. Three are reserved.
 pub const PACKET_MAX: usize = 1_200 - 36 - 1 - 3;
 
 const PACKET: NonZeroUsize = match NonZeroUsize::new(PACKET_MAX) {

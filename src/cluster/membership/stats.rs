@@ -1,4 +1,4 @@
-//! Counters of membership (rule G13). Suspicions warn early; when a member is down it is too late for a warning.
+//! Membership counters (rule G13). Suspicions are an early warning, before a member is declared down.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,7 +18,7 @@ pub struct Stats {
     pub suspicions: u64,
     /// Suspicions of others about this agent that it refuted.
     pub refutations: u64,
-    /// Suspicions that were refuted before their time was up, and whose timer was dropped for it (G6).
+    /// Suspicions that were refuted before they timed out, so that their timer was dropped (G6).
     pub stale_timers: u64,
     /// How many times this agent renewed its identity, because peers considered it down.
     pub renewals: u64,

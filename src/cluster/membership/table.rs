@@ -36,7 +36,7 @@ pub(super) struct Table {
     entries: BTreeMap<MemberId, Entry>,
     /// The table of foca at the last comparison, in its order.
     compared: Vec<foca::Member<Peer>>,
-    /// Rises with every change of an entry.
+    /// Increases whenever an entry changes.
     revision: u64,
 }
 

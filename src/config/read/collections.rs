@@ -6,7 +6,7 @@ use super::{Read, Spanned, mismatch, spanned, warn_converted};
 use crate::diagnostic::Problems;
 use crate::tree::{Entry, Kind, Value};
 
-/// A list; a single value is a list of one. Later files replace it.
+/// Reads a list, treating a single value as a one-item list. Later files replace the whole list.
 impl<T: Read> Read for Vec<Spanned<T>> {
     const TAKES_LISTS: bool = true;
 

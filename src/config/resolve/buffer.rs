@@ -8,7 +8,7 @@ use crate::diagnostic::{Diagnostic, Problems};
 use crate::raw::RawBuffer;
 use crate::read::Spanned;
 
-/// CTS's buffer period.
+/// The default buffer period, as in CTS.
 const BUFFER: Buffer = Buffer { min: Duration::from_secs(5), max: Duration::from_secs(20) };
 
 /// Resolves the top-level `buffer_period`. If only `min` is set, `max` is four times `min`, as CTS documents. (CTS

@@ -50,7 +50,7 @@ fn check_combination(entries: &[&Entry], problems: &mut Problems) {
     if let Some(position) = entries.iter().position(|entry| entry.key == "schedule")
         && let Some(other) = entries.get(usize::from(position == 0))
     {
-        // This is the message of CTS.
+        // This message matches CTS.
         let message = format!("expected only one item in hcl condition but got {}", entries.len());
         let diagnostic = Diagnostic::error(message)
             .at(&other.key_span, "another condition")

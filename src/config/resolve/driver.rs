@@ -16,7 +16,7 @@ use crate::read::{Labelled, Read, Spanned, nearest};
 use crate::span::Span;
 use crate::tree::{Entry, Kind};
 
-/// The backends of CTS, and Terraform's standard backend `http`.
+/// The backends that CTS supports, and Terraform's standard backend `http`.
 const BACKENDS: [&str; 10] = ["azurerm", "consul", "cos", "gcs", "http", "kubernetes", "local", "manta", "pg", "s3"];
 /// The oldest supported Terraform version. Unlike CTS, Quorate has no upper bound.
 const VERSION_MIN: (u32, u32, u32) = (0, 13, 0);

@@ -1,4 +1,4 @@
-//! `condition "schedule"`, and `timezone` there and at the top level.
+//! `condition "schedule"`, and the per-schedule and top-level `timezone`.
 
 use std::ops::Range;
 

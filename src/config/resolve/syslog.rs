@@ -6,7 +6,7 @@ use crate::diagnostic::{Diagnostic, Problems};
 use crate::raw::RawSyslog;
 use crate::read::Spanned;
 
-/// Names and numbers of RFC 3164, section 4.1.1, as syslog(3) names them.
+/// The facility codes of RFC 3164, section 4.1.1, with their syslog(3) names.
 const FACILITIES: [(&str, u8); 20] = [
     ("KERN", 0),
     ("USER", 1),
@@ -29,9 +29,9 @@ const FACILITIES: [(&str, u8); 20] = [
     ("LOCAL6", 22),
     ("LOCAL7", 23),
 ];
-/// `LOCAL0`
+/// The default facility, `LOCAL0`.
 const FACILITY: u8 = 16;
-/// The default, as in CTS.
+/// The default syslog tag, as in CTS.
 const NAME: &str = "consul-terraform-sync";
 /// Longest name that receivers accept (RFC 3164, section 4.1.3).
 const NAME_MAX: usize = 32;

@@ -125,7 +125,7 @@ fn module(module: &Spanned<String>, config_context: &ConfigContext<'_>, problems
         let warning = Diagnostic::warning(message).at(&module.span, "not a directory on this agent");
         problems.add(warning.help("paths are relative to the directory in which the agent is started"));
     }
-    // Generated files must stay the same for a configuration, so the slashes cannot get Terraform's meaning here.
+    // Treating `//` as Terraform's subdirectory separator would change the generated files of existing configurations.
     if let Some((package, inner)) = text.split_once("//").filter(|(a, b)| !a.is_empty() && !b.is_empty()) {
         let warning = Diagnostic::warning("two slashes in a local module path are treated as one");
         let source = format!("file://{}//{inner}", config_context.path(package).display());

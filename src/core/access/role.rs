@@ -175,7 +175,7 @@ impl ScopedRoles {
         self.anonymous.iter().chain(&self.own)
     }
 
-    /// Whether these permissions satisfy `need`.
+    /// Whether these permissions satisfy `required`.
     pub fn allow(&self, need: &RequiredPermission) -> bool {
         if need.requires_identity {
             self.own.iter().any(|scoped_role| scoped_role.covers(need))

@@ -30,7 +30,7 @@ pub fn for_command<'a>(
     hasher
 }
 
-/// Returns the fingerprint of a module run. `module` is the hash of the module files, and `given` holds the name and
+/// Returns the fingerprint of a module run. `module` is the hash of the module files, and `inputs` holds the name and
 /// content of every other Terraform input.
 pub fn for_module(module: &[u8; 32], given: &[(&str, String)]) -> Fingerprint {
     let mut hasher = Hasher::new();

@@ -49,8 +49,8 @@ pub enum PlanSource<'a> {
 }
 
 impl<'a> PlanSource<'a> {
-    /// Chooses among the plans that match the attempt. `lacks_state` means that the cluster is the state backend but
-    /// has no state for the task yet.
+    /// Chooses among the plans that match the attempt. `is_state_missing` means that the cluster is the state backend
+    /// but has no state for the task yet.
     pub fn select(
         approved: Option<&'a PlanRecord>,
         saved: Option<&'a SavedPlan>,
@@ -89,8 +89,8 @@ pub enum Verdict {
 }
 
 impl Verdict {
-    /// Evaluates a plan from its text and the number of resources it destroys. `is_doubtful` means that the revision's
-    /// first plan in this location has changes that its inputs do not explain.
+    /// Evaluates a plan from its text and the number of resources it destroys. `has_unexplained_changes` means that the
+    /// revision's first plan in this location has changes that its inputs do not explain.
     pub fn evaluate(
         start: &Start,
         deploying: Option<DeploymentRunKind>,

@@ -57,9 +57,9 @@ enum Rank {
     /// The voter has not reported its eligibility.
     #[default]
     Unknown,
-    /// No voter can do more.
+    /// No other voter can run more tasks.
     Best,
-    /// Another voter can do more, or this one would probably fail again as the leader.
+    /// Another voter can run more tasks, or this one would probably fail again as the leader.
     Worse,
 }
 
@@ -68,7 +68,7 @@ enum Rank {
 struct Voter {
     eligibility: Eligibility,
     rank: Rank,
-    /// When `ability` or `rank` last changed.
+    /// When `eligibility` or `rank` last changed.
     since: Duration,
 }
 
@@ -127,8 +127,8 @@ impl EligibilityTracker {
         !is_ineligible(me) && others.peek().is_some() && others.all(is_ineligible)
     }
 
-    /// Ranks the voters by their reports. A voter without a report is treated as [`Eligibility::Unknown`]. `exists`
-    /// checks whether the cluster has a task, because agents also report tasks that are only in their own
+    /// Ranks the voters by their reports. A voter without a report is treated as [`Eligibility::Unknown`].
+    /// `task_exists` checks whether the cluster has a task, because agents also report tasks that are only in their own
     /// configuration.
     pub(super) fn record_reports(
         &mut self,

@@ -1,4 +1,4 @@
-//! The outputs of the machine in order, and its alarms.
+//! The state machine's output queue and active alarms.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::SocketAddr;
@@ -57,7 +57,7 @@ pub enum Output {
 /// How long an alarm about another agent is shown after its last cause. Clocks are compared once a minute.
 const ALARM_TTL: Duration = Duration::from_mins(2);
 
-/// The machine's outputs and alarms, and the numbers of its messages and writes.
+/// The state machine's outputs and alarms, and its round and write ID counters.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Outputs {
     /// The pending outputs, in the order in which the driver consumes them.

@@ -10,7 +10,7 @@ use crate::leadership::admission::stale_copies::Directories;
 
 /// The maximum number of tracked members. Membership also bounds this number.
 const MEMBERS_MAX: usize = 1_024;
-/// The shortest time between two reports about impossible numbers of one member.
+/// The minimum interval between reports that a member sent an implausible number.
 const REPORT_INTERVAL: Duration = Duration::from_mins(1);
 
 /// The known process of each other member.
@@ -21,7 +21,7 @@ pub(crate) struct Processes {
     pub(crate) latest_boot: BTreeMap<MemberId, BootNonce>,
     /// Other instances that use a voter's ID.
     pub(crate) other_instances: BTreeMap<MemberId, OtherInstance>,
-    /// When impossible numbers of each member were last reported.
+    /// When each member was last reported for sending an implausible number.
     pub(crate) implausible_reported_at: BTreeMap<MemberId, Duration>,
 }
 
@@ -53,7 +53,8 @@ impl Processes {
         self.latest_boot.get(&process.id).is_none_or(|boot| *boot == process.boot)
     }
 
-    /// Records a message from the real voter. If another instance has used its ID for at least `echo`, both are alive.
+    /// Records a message from the real voter. If another instance has used its ID for at least `overlap_window`, both
+    /// are alive.
     pub(crate) fn record_voter(&mut self, id: &MemberId, echo: Duration, now: Duration) {
         if let Some(other_instance) = self.other_instances.get_mut(id)
             && now >= other_instance.since + echo
@@ -74,7 +75,7 @@ impl Processes {
         false
     }
 
-    /// Records an impossible number from this member. Returns whether to report it now.
+    /// Records an implausible number from this member. Returns whether to report it now.
     pub(crate) fn record_implausible_number(&mut self, from: &MemberId, now: Duration) -> bool {
         let recently_reported = self.implausible_reported_at.get(from).is_some_and(|at| now < *at + REPORT_INTERVAL);
         if !recently_reported

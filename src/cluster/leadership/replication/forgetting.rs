@@ -86,8 +86,8 @@ enum Stage {
 }
 
 impl TombstoneCollector {
-    /// Advances to the next write, and returns a batch that the caller must write immediately. For `raising`, see
-    /// [`version::stored`].
+    /// Advances to the next write, and returns a batch that the caller must write immediately. For
+    /// `version_before_increase`, see [`version::stored`].
     pub(crate) fn next_batch(&mut self, node: &mut Node, writes: &Writes, raising: Option<u8>) -> Option<Vec<Put>> {
         if self.0.is_none() {
             self.0 = Progress::begin(node, writes, raising);
@@ -150,7 +150,7 @@ impl Progress {
     }
 }
 
-/// Returns the next batch of live registers after key `after` with versions up to the watermark, and the batch's last
+/// Returns the next batch of live registers after `after_key` with versions up to the watermark, and the batch's last
 /// key.
 fn next_to_rewrite(node: &Node, after: &str, upto: WriteVersion) -> (Vec<Put>, String) {
     let (mut entries, mut bytes) = (Vec::new(), 0);

@@ -28,8 +28,8 @@ use crate::leadership::registers::RECOVERED_KEY;
 /// A header starts with an epoch that never has a leader, so that no release mistakes it for a marker.
 const NO_MARK: Epoch = Epoch(0);
 
-/// Returns the entry that identifies a batch as one part of this epoch's recovery. It is appended to each part. `last`
-/// is the number of the final part.
+/// Returns the entry that identifies a batch as one part of this epoch's recovery. It is appended to each part.
+/// `last_seq` is the number of the final part.
 pub(crate) fn header(epoch: Epoch, last: Seq) -> Put {
     Put { key: RECOVERED_KEY.to_owned(), value: codec::encode(&(NO_MARK, epoch, last)).ok().map(Value::Inline) }
 }

@@ -58,7 +58,7 @@ pub(crate) fn ranked_learners(node: &Node) -> Vec<(&MemberId, &Peer)> {
 }
 
 /// Appoints the relays for a round, and returns the learners that they serve. Without a relay, the leader serves all
-/// learners. `decides` tests whether a member is part of a quorum, and `is_current` whether it is responsive and has
+/// learners. `is_voter` tests whether a member is part of a quorum, and `is_current` whether it is responsive and has
 /// the data.
 pub(crate) fn appoint(
     node: &mut Node,

@@ -37,7 +37,7 @@ struct Pending {
     next_send: Duration,
 }
 
-/// The write-back of the merged registers (R8). The leader acts when it is done.
+/// The write-back of the merged registers (R8). The leader becomes active once it completes.
 #[derive(Debug, Clone, Hash)]
 struct Recovery {
     /// The last batch of the recovery. The leader becomes active once it is committed.

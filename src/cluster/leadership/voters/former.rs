@@ -15,7 +15,7 @@ pub(crate) fn ids(node: &Node) -> Vec<MemberId> {
     stored.and_then(|bytes| codec::decode_frame(bytes).ok()).unwrap_or_default()
 }
 
-/// Returns the write that records the voter missing from `new`, if any. It belongs in the batch that changes the
+/// Returns the write that records the voter missing from `new_voters`, if any. It belongs in the batch that changes the
 /// voters.
 pub(crate) fn put(node: &Node, new: &Voters) -> Option<Put> {
     let removed = node.voters().iter().find(|voter| !new.0.contains(voter))?.id.clone();

@@ -107,7 +107,7 @@ struct Acceptances {
     at: Option<Duration>,
 }
 
-/// The configured seeds, and where they are.
+/// The configured seeds and their resolved addresses.
 #[derive(Debug, Clone, Hash)]
 struct Seeds {
     names: Vec<String>,

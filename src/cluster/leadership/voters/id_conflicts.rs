@@ -72,8 +72,8 @@ pub(crate) fn handle_own_id(
     }
 }
 
-/// Handles a member's report of which data directory votes under this ID. `known` is the version of that member's voter
-/// set.
+/// Handles a member's report of which data directory votes under this ID. `voters_version` is the version of that
+/// member's voter set.
 pub(crate) fn handle_notification(
     node: &mut Node,
     election: &mut Election,

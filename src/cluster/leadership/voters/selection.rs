@@ -55,7 +55,7 @@ pub(super) enum Health {
     Healthy,
 }
 
-/// The choice of the next voter set, from what the leader knows.
+/// The leader state from which the next voter set is selected.
 pub(crate) struct Selection<'a> {
     pub(crate) node: &'a Node,
     pub(crate) changes: &'a VoterChanges,
@@ -197,7 +197,7 @@ impl Selection<'_> {
             let incoming = witness::next_voter(self.node, old, entitled, Some(voter), old.0.len())?;
             Some((since, Swap { incoming, outgoing: voter.id.clone() }))
         });
-        // A set that is one too large needs no replacement for its dead voter.
+        // A set with one voter too many needs no replacement for its dead voter.
         let is_oversized = old.0.len().is_multiple_of(2) && old.0.len() > self.node.voting.max_voters;
         let (_, swap) = swaps.min_by_key(|(since, _)| *since)?;
         Some(if is_oversized { Step::Remove(swap.outgoing) } else { Step::BeginSwap(swap) })

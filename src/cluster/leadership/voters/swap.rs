@@ -9,7 +9,7 @@ use quorate_proto::{MemberId, codec};
 use crate::leadership::node::Node;
 use crate::leadership::registers::SWAP_KEY;
 
-/// One voter takes the place of another.
+/// The replacement of one voter by another.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 #[bincode(crate = "quorate_proto::bincode_derive")]
 pub(crate) struct Swap {
@@ -24,7 +24,7 @@ pub(crate) fn pending(node: &Node) -> Option<Swap> {
     node.acceptor.voters().is_some_and(|(_, current)| *current == voters).then_some(swap)
 }
 
-/// Returns the write, batched with the `new` voters, that starts a swap or finishes the stored one.
+/// Returns the write, batched with `new_voters`, that starts a swap or finishes the stored one.
 pub(super) fn put(node: &Node, begun: Option<Swap>, new: Voters) -> Option<Put> {
     let value = begun.and_then(|swap| codec::encode(&(swap, new)).ok()).map(Value::Inline);
     (value.is_some() || stored(node).is_some()).then(|| Put { key: SWAP_KEY.to_owned(), value })
