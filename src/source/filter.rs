@@ -1,7 +1,7 @@
 //! Consul's filter expressions, evaluated on an inventory's instances.
 //!
 //! An expression that Consul accepts selects the same instances here (`tests/consul/filters.rs`). Consul uses
-//! `go-bexpr` 0.1.2, so that version decides wherever later ones differ. All mistakes are found when a filter is
+//! `go-bexpr` 0.1.2, so that version decides wherever later ones differ. All errors are found when a filter is
 //! compiled: evaluation cannot fail.
 
 mod comparison;
@@ -28,7 +28,7 @@ pub struct FilterError {
     pub position: usize,
     /// What is wrong.
     pub problem: String,
-    /// How to fix the mistake.
+    /// How to fix the error.
     pub advice: String,
 }
 

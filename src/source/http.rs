@@ -81,8 +81,7 @@ impl Http {
     }
 }
 
-/// Creates a client for a server, and replaces the server's `base` with the URL to use in requests. `port` is the
-/// default port.
+/// Creates a client for a server, and replaces the server's `base` with the URL to use in requests.
 pub(super) async fn client(
     tls: &Tls,
     transport: &Transport,

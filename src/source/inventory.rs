@@ -56,7 +56,7 @@ pub fn lister(settings: &Settings, host: Arc<dyn Host>) -> Arc<dyn Lister> {
     }
 }
 
-/// Returns the name in `known` that is most similar to `name`.
+/// Returns the candidate that is most similar to `name`.
 pub fn nearest<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let name = name.to_lowercase();
     known.min_by_key(|other| strsim::osa_distance(&name, &other.to_lowercase()))

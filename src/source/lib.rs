@@ -34,7 +34,7 @@ pub trait Source: Send + Sync {
     /// Watches exactly these queries.
     fn watch(&self, queries: &BTreeSet<Query>, resources: &Arc<dyn Resources>);
 
-    /// Like [`Self::watch`] with `all`, when the only change is that it now includes the `added` queries.
+    /// Like [`Self::watch`] with `all_queries`, when the only change is that it now includes `added_queries`.
     fn watch_also(&self, added: &BTreeSet<Query>, all: &BTreeSet<Query>, resources: &Arc<dyn Resources>) {
         debug_assert!(added.is_subset(all));
         self.watch(all, resources);
@@ -51,7 +51,7 @@ pub trait Source: Send + Sync {
     fn health(&self) -> Health;
 
     /// Checks whether this agent could watch these queries. Called every few seconds, so a source caches expensive
-    /// checks. `seen` loads the names from the last runs' inputs.
+    /// checks. `baselines` loads the names from the last runs' inputs.
     fn probe<'a>(
         &'a self,
         queries: &'a BTreeSet<Query>,

@@ -3,7 +3,7 @@
 //! Errors are classified by their text, because they also come from inventory programs and other agents. The Consul,
 //! Nomad and Vault clients must therefore keep the phrases that are matched here.
 
-/// How the HTTP client reports a connection that the server accepted and then closed, depending on the moment.
+/// How the HTTP client reports a connection that the server accepted and then closed, depending on timing.
 const CLOSED_BY_SERVER: &[&str] = &[
     "connection reset",
     "connection closed",

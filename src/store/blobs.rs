@@ -54,8 +54,8 @@ pub struct StagedBlob {
 }
 
 impl Blobs {
-    /// Opens or creates the directory. Retains the intact blobs listed in `named` (hash and length), removes all other
-    /// blobs, and returns the retained hashes.
+    /// Opens or creates the directory. Retains the intact blobs listed in `referenced` (hash and length), removes all
+    /// other blobs, and returns the retained hashes.
     pub(super) fn open(data_dir: &Path, named: &BTreeSet<(BlobHash, u32)>) -> io::Result<(Self, BTreeSet<BlobHash>)> {
         let directory = data_dir.join(DIRECTORY);
         if !directory.is_dir() {
@@ -146,7 +146,7 @@ impl Blobs {
         Ok(contents)
     }
 
-    /// Returns up to `most` leading bytes of a blob, without verifying the hash.
+    /// Returns up to `max_bytes` leading bytes of a blob, without verifying the hash.
     pub fn read_prefix(&self, hash: BlobHash, most: usize) -> io::Result<Vec<u8>> {
         let (file, _) = self.file(hash)?;
         let mut start = Vec::with_capacity(most);

@@ -102,8 +102,8 @@ pub fn last_run(dir: &Path) -> Option<Token> {
 }
 
 /// Renames `errored.tfstate` to `errored-<run>.tfstate` after a run, and stores `note` next to it until
-/// [`ErroredState::mark_reported`] is called. Returns `Ok(false)` if there is no such file. A file that is not `complete` is not
-/// renamed, because Terraform may still be writing it. Blocks on disk I/O.
+/// [`ErroredState::mark_reported`] is called. Returns `Ok(false)` if there is no such file. A file that fails
+/// `is_complete` is not renamed, because Terraform may still be writing it. Blocks on disk I/O.
 pub fn collect_errored(dir: &Path, run: &str, note: &str, complete: impl Fn(&[u8]) -> bool) -> io::Result<bool> {
     let Some(directory) = existing(dir)? else { return Ok(false) };
     // Check the open file, because the run's user can replace the file at any time.

@@ -174,8 +174,8 @@ pub async fn restore(
     find_or_install_in(environment, &same).await.map(drop)
 }
 
-/// Like [`find`], but downloads a missing binary, as CTS does, into `path` or else the current directory. `releases` is
-/// the download URL ([`RELEASES`] or a mirror).
+/// Like [`find`], but downloads a missing binary, as CTS does, into `path` or else the current directory.
+/// `releases_url` is the download URL ([`RELEASES`] or a mirror).
 pub async fn find_or_install(settings: &Settings, path_env: &str, releases: &str) -> Result<Binary, BinaryError> {
     match find(settings, path_env).await {
         Err(missing @ BinaryError::NotFound(_)) => {

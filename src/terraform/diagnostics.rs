@@ -1,4 +1,4 @@
-//! Parses the output of `validate -json` and explains common mistakes.
+//! Parses the output of `validate -json` and explains common errors.
 //!
 //! Every module receives `services` and possibly other inputs. If the module does not declare the variable, Terraform's
 //! error points to a generated file that is unfamiliar to the operator, so the error is rewritten, as in CTS.
@@ -15,7 +15,7 @@ pub(super) enum Validation {
     },
     /// The files are not valid.
     Invalid {
-        /// An explanation of the recognized mistakes, if any.
+        /// An explanation of the recognized errors, if any.
         plain_message: Option<String>,
         /// All diagnostics as text.
         text: String,

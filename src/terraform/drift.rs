@@ -55,7 +55,7 @@ pub fn find(printed: &str, inputs: PlanInputs) -> Result<Option<Drift>, serde_js
     Ok(Some(Drift { text, resources }))
 }
 
-/// Whether a change updates the state's bookkeeping alone, such as which values are sensitive.
+/// Whether a change updates only state metadata, such as which values are sensitive.
 fn keeps_values(change: &PlannedChange) -> bool {
     change.has("update") && change.before.is_object() && change.before == change.after
 }
@@ -71,7 +71,7 @@ fn undone_by(outside: &PlannedChange, planned: &PlannedChange) -> Option<Action>
     (is_undone && (planned.has("update") || planned.has("create"))).then_some(Action::Changed)
 }
 
-/// Whether some part of the real value differs both from the stored and from the planned one.
+/// Whether some part of the actual value differs both from the stored and from the planned one.
 fn is_overwritten(stored: &Value, real: &Value, planned: &Value) -> bool {
     match (real, planned) {
         (Value::Object(has), Value::Object(wants)) => {

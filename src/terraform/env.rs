@@ -42,9 +42,10 @@ pub fn is_withheld(name: &str) -> bool {
 /// Returns the environment for a task's steps, sorted by name. `base` is the agent's environment, and `dir` is the task
 /// directory.
 ///
-/// `state` holds the backend variables ([`super::backend::SelectedBackend::env`]). They override the agent's environment,
-/// because they point to the Consul in the agent's configuration. A provider's `task_env` overrides everything else, as
-/// in CTS. If two providers set the same variable, the later one in the task's list takes precedence.
+/// `backend_env` holds the backend variables ([`super::backend::SelectedBackend::env`]). They override the agent's
+/// environment, because they point to the Consul in the agent's configuration. A provider's `task_env` overrides
+/// everything else, as in CTS. If two providers set the same variable, the later one in the task's list takes
+/// precedence.
 pub fn env_for(
     settings: &Settings,
     work: &TerraformWork,

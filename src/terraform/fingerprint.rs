@@ -88,7 +88,7 @@ pub fn hash_module(work: &TerraformWork) -> Result<[u8; 32], FingerprintError> {
 }
 
 /// Computes the fingerprint that the first release stored for the same run. That release wrote all provider values to a
-/// file, so `state` must not include [`workspace::env_values`].
+/// file, so `backend` must not include [`workspace::env_values`].
 pub fn legacy_fingerprint(
     task: &TaskSpec,
     work: &TerraformWork,
@@ -162,7 +162,7 @@ impl ModuleHasher {
         }
     }
 
-    /// Hashes `root/inside` in file name order. Modules called from there are appended to `more`.
+    /// Hashes `root/relative_dir` in file name order. Modules called from there are appended to `pending_dirs`.
     fn directory(
         &mut self,
         root: &Path,
@@ -211,7 +211,7 @@ impl ModuleHasher {
     }
 }
 
-/// Appends the modules that a file calls by relative path to `more`.
+/// Appends the modules that a file calls by relative path to `pending_dirs`.
 fn calls(dir: &Path, text: &str, more: &mut Vec<PathBuf>) -> Result<(), String> {
     let Some(call) = CALL.as_ref() else { return Err("no pattern".to_owned()) };
     more.extend(call.captures_iter(text).filter_map(|found| Some(dir.join(found.get(1)?.as_str()))));

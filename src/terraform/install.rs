@@ -82,7 +82,7 @@ pub enum InstallError {
 }
 
 /// Installs `version`, or the latest release, into a directory (created if needed), and returns the binary's path.
-/// `pinned` lists the allowed archive checksums. If it is empty, the checksum must be signed by HashiCorp.
+/// `pinned_checksums` lists the allowed archive checksums. If it is empty, the checksum must be signed by HashiCorp.
 pub async fn install(
     base: &str,
     version: Option<&str>,

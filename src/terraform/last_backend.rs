@@ -143,8 +143,8 @@ pub fn override_backend(dir: &Path, backend: &Backend, run: &str) -> Result<(), 
 }
 
 /// Makes the next `init` start as in a new directory. Local state files, which `init` would copy, are moved aside under
-/// a name based on `run`, unless the new backend is also `local`. Until [`finish_migration`] is called, [`roll_back_migration`] undoes all of
-/// this.
+/// a name based on `run`, unless the new backend is also `local`. Until [`finish_migration`] is called,
+/// [`roll_back_migration`] undoes all of this.
 pub fn reset(dir: &Path, backend: &Backend, run: &str) -> Result<(), DirectoryError> {
     let directory = Directory::open(dir)?;
     directory.remove(OVERRIDE_FILE)?;
@@ -169,7 +169,8 @@ fn clear(directory: &Directory, kind: &str, run: &str) -> Result<(), DirectoryEr
     Ok(())
 }
 
-/// Completes a migration, once the new backend has the state or there was none, so that [`roll_back_migration`] will not undo it.
+/// Completes a migration, once the new backend has the state or there was none, so that [`roll_back_migration`] will
+/// not undo it.
 pub fn finish_migration(dir: &Path) -> Result<(), DirectoryError> {
     let directory = Directory::open(dir)?;
     if let Ok(inside) = directory.subdir(DATA_DIR) {
@@ -243,8 +244,8 @@ pub fn use_state_copy(dir: &Path, content: &[u8], run: &str) -> Result<(), Direc
     use_local(dir, "path", PREVIOUS_STATE_FILE, run)
 }
 
-/// Like [`use_state_copy`], with the copy in a selected workspace of this name, so that `terraform.workspace` keeps its value.
-/// Only for a throwaway directory: [`roll_back_migration`] does not remove the copy.
+/// Like [`use_state_copy`], with the copy in a selected workspace of this name, so that `terraform.workspace` keeps its
+/// value. Only for a throwaway directory: [`roll_back_migration`] does not remove the copy.
 pub fn use_workspace_copy(dir: &Path, workspace: &str, content: &[u8], run: &str) -> Result<(), DirectoryError> {
     if workspace == "default" {
         return use_state_copy(dir, content, run);

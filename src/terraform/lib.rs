@@ -9,8 +9,8 @@
 //! 2. Write the task's files into its directory with [`workspace::write`].
 //! 3. Check whether `init` can be skipped with [`initialised::is_initialized`].
 //! 4. Call [`Run::new`]. While [`Run::next`] returns [`Action::Exec`], start that step in the task directory with the
-//!    environment from [`env::env_for`], and pass its exit to [`Run::handle_exit`]. On [`Action::MarkInitialized`], call
-//!    [`initialised::mark_initialized`].
+//!    environment from [`env::env_for`], and pass its exit to [`Run::handle_exit`]. On [`Action::MarkInitialized`],
+//!    call [`initialised::mark_initialized`].
 //! 5. [`Action::Done`] holds the result of the run.
 //!
 //! # Interrupting Terraform

@@ -99,7 +99,7 @@ pub fn resolve(backend: &Backend, dir: &Path, env: &[(String, String)]) -> Acces
     Access { location, address: address.short().to_string(), url }
 }
 
-/// Returns a backend for this location, with the address and credentials of `known`, or `None` if the types differ.
+/// Returns a backend for this location, with the address and credentials of `template`, or `None` if the types differ.
 pub fn backend_at(location: &Location, known: &Backend) -> Option<Backend> {
     let Location::Backend { kind, key } = location else { return None };
     (*kind == known.kind && !last_backend::is_same(known, &backend_http::backend())).then(|| {

@@ -1,6 +1,6 @@
 //! Compares the variables that a task passes to its module with those that a local module declares.
 //!
-//! Terraform reports the same mistakes, but only during a run. If a module file cannot be read or parsed, this check
+//! Terraform reports the same errors, but only during a run. If a module file cannot be read or parsed, this check
 //! reports nothing, and `module_syntax` or Terraform reports the cause.
 
 use std::collections::BTreeMap;

@@ -115,7 +115,7 @@ pub enum WorkspaceError {
     /// The data's type does not match its query. Nothing was changed.
     #[error("the data for {0} has the wrong type")]
     WrongData(&'static str),
-    /// A value nested so deeply that it is surely a mistake. Nothing was changed.
+    /// A value exceeds the nesting limit. Nothing was changed.
     #[error("{what} {name:?} is nested deeper than {} levels", super::hcl::DEPTH_MAX)]
     Depth {
         /// The kind of item that has the value.
@@ -126,7 +126,7 @@ pub enum WorkspaceError {
 }
 
 /// Writes a task's files, creating its directory (0750) if needed. Files have mode 0640 and are replaced atomically.
-/// `state` is the result of [`super::backend::choose`]. Blocks on disk I/O.
+/// `selected_backend` is the result of [`super::backend::choose`]. Blocks on disk I/O.
 pub fn write(
     dir: &Path,
     task: &TaskSpec,

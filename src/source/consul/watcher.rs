@@ -202,7 +202,7 @@ impl Driver {
     async fn run(mut self, mut asked: mpsc::UnboundedReceiver<Command>) {
         loop {
             let due = self.watches.poll_timeout();
-            // An hour stands for never.
+            // With no timer pending, sleep for an hour.
             let due = self.started_at + due.unwrap_or_else(|| self.now() + Duration::from_hours(1));
             tokio::select! {
                 command = asked.recv() => {

@@ -1,6 +1,9 @@
 //! Decides which requests to send to Consul and when, and which responses to trust. Pure: time and randomness are
 //! arguments.
 //!
+//! A *watch* is a blocking query, and a *read* is a one-off request. The *sentinels* of a scope are its catalog, health
+//! check and node watches, which detect changes to services that have no watch of their own.
+//!
 //! # No change is missed
 //!
 //! Each watch request carries the index of the last response, so a change between requests is returned immediately.
@@ -74,7 +77,7 @@ const WATCH_BACKOFF_MAX: Duration = Duration::from_secs(4);
 /// An instruction for the driver.
 #[derive(Debug)]
 pub(super) enum Output {
-    /// Send a request, and return the response with the ticket. A response with the index `known` need not be parsed.
+    /// Send a request, and return the response with the ticket. A response with an already known index is not parsed.
     Request { ticket: u64, endpoint: Endpoint, blocking: Option<Blocking>, known: Option<u64> },
     /// Check whether the token may read the entries missing from a response, and return the result with the ticket.
     Verify { ticket: u64, inquiry: PermissionCheck },
@@ -84,7 +87,7 @@ pub(super) enum Output {
     Cancel(u64),
     /// A new result, or an error.
     Notification(ConsulQuery, Result<Arc<Data>, ConsulError>),
-    /// The last result is no older than the refresh requested at `asked`.
+    /// The last result is no older than the refresh request.
     Fresh { query: ConsulQuery, data: Arc<Data>, asked: Duration },
 }
 
@@ -602,7 +605,7 @@ impl Watches {
         }
     }
 
-    /// Publishes a query's result. `current` is when the data was known to be current.
+    /// Publishes a query's result. `current_at` is when the data was known to be current.
     fn publish(&mut self, query: &ConsulQuery, data: Arc<Data>, current: Duration) {
         self.discard_withheld(query);
         if let Some(query_state) = self.queries.states.get_mut(query) {
@@ -619,7 +622,7 @@ impl Watches {
         self.outputs.push_back(Output::Notification(query.clone(), Ok(data)));
     }
 
-    /// Returns `time` plus a jitter of up to `1 / part` of it.
+    /// Returns `time` plus a jitter of up to `1 / divisor` of it.
     fn jitter(&mut self, time: Duration, part: u32) -> Duration {
         time + (time / part).mul_f64(self.random.random::<f64>())
     }

@@ -75,7 +75,7 @@ impl Field {
     }
 }
 
-/// Suggests the selector that `unknown` is a misspelling of, or else lists all selectors.
+/// Suggests a correction for a misspelled selector, or else lists all selectors.
 fn suggestion(unknown: &str) -> String {
     let names = FIELDS.map(|(name, _)| name);
     let unknown = unknown.to_lowercase();

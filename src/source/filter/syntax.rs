@@ -310,7 +310,7 @@ impl<'a> Parser<'a> {
         self.text[at + 1..].find(quote).map(|length| at + 1 + length + 1)
     }
 
-    /// Parses words with white space on both sides. `next` describes what must follow them.
+    /// Parses keywords with whitespace on both sides. `expected_next` describes what must follow them.
     fn infix(&mut self, at: usize, words: &str, next: &'static str) -> Option<usize> {
         let end = self.words(at, words)?;
         let start = self.skip_whitespace(end);
@@ -320,7 +320,7 @@ impl<'a> Parser<'a> {
         (start > end).then_some(start)
     }
 
-    /// Parses words with white space before each.
+    /// Parses keywords with whitespace before each.
     fn words(&self, at: usize, words: &str) -> Option<usize> {
         words.split(' ').try_fold(at, |at, word| {
             self.symbol(self.skip_whitespace(at), word).filter(|_| self.skip_whitespace(at) > at)

@@ -1,6 +1,6 @@
 //! Lists and watches the services of one Kubernetes namespace.
 //!
-//! A poll lists the objects, and its watch follows them from that resource version. However a watch stops, the next
+//! A poll lists the objects, and its watch follows them from that resource version. Whenever a watch stops, the next
 //! poll relists and replaces all objects, so no deletion is missed after `410 Gone`, a restore or a stalled connection.
 
 mod access;
@@ -92,7 +92,8 @@ impl Kubernetes {
         let mut changes = SelectAll::new();
         let deadline = retry_deadline(self.timeout);
         let lists_nodes = self.settings.node_address.is_some();
-        // The selector chooses services. Their slices inherit their labels, so listing pods needs no access to services.
+        // The selector chooses services. Their slices inherit their labels, so listing pods needs no access to
+        // services.
         let selector = self.settings.label_selector.as_deref();
         let slices = slices(client, &namespace, selector.filter(|_| !lists_nodes).or(Some(SERVICE_LABEL)));
         changes.push(slices.list(&mut objects.slices, deadline).await?.map_ok(Change::Slice).boxed());

@@ -26,7 +26,7 @@ const RETRY_MAX: Duration = Duration::from_secs(30);
 const RECONNECT_FACTOR: u32 = 10;
 const RECONNECT_MIN: Duration = Duration::from_secs(1);
 const RECONNECT_MAX: Duration = Duration::from_secs(5);
-/// The backoff after a failed watch. Doubles while watches fail within `WATCH_STABLE`.
+/// The backoff after a failed watch. Doubles while watches fail within `WATCH_STABLE_AFTER`.
 const REWATCH: Duration = Duration::from_millis(250);
 const WATCH_STABLE: Duration = Duration::from_secs(5);
 /// A follower polls once for this many polls of the leader, within these bounds, and never more often than the leader.
@@ -338,7 +338,7 @@ impl Polls {
 }
 
 impl PolledQuery {
-    /// Returns the result if it is new and accepted. `settled` is when a later poll may confirm a loss first seen in
+    /// Returns the result if it is new and accepted. `confirm_at` is when a later poll may confirm a loss first seen in
     /// this one.
     fn accept(&mut self, found: &[&Instance], started: Duration, settled: Duration) -> Option<Arc<Data>> {
         let earlier = self.loss.take();

@@ -34,7 +34,7 @@ impl Lister for Program {
                 Ok(answer) => return Ok(PollResult { list: answer, watch: None }),
                 Err(failure) => failure,
             };
-            // Health reports leave the program's own output out.
+            // Health reports omit the program's output.
             if let Some(limit) = Limit::from_error(&failure.quote) {
                 return Err(failure.with_advice(limit.symptom()));
             }

@@ -168,7 +168,7 @@ impl Client {
         http::check(&settings.tls, &server_address(settings)?).map_err(settings_error)
     }
 
-    /// Waits up to `limit` for the token file to exist.
+    /// Waits up to `timeout` for the token file to exist.
     pub async fn wait_for_token_file(&self, limit: Duration) {
         let wait = async {
             while matches!(self.configured_token().await, Err(VaultError::NoTokenFile(_)))

@@ -41,7 +41,7 @@ impl Probe {
             if !self.endpoints.contains_key(path) {
                 let mount = client.mount(&token, path).await?;
                 let endpoint = kv_v2_path(&mount, path).unwrap_or_else(|| path.to_owned());
-                // Vault hides a mount from a token that may do nothing there, and the endpoint may then be wrong.
+                // Vault hides a mount from a token with no capabilities on it, and the endpoint may then be wrong.
                 if mount.is_null()
                     && let Some((_, why)) = denials(client, &[(endpoint.clone(), *access)]).await?.pop()
                 {

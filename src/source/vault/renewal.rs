@@ -91,7 +91,7 @@ struct Lifetime {
 
 async fn look_up(client: &Client) -> Result<Lifetime, VaultError> {
     let token = client.token().await?;
-    // Vault Proxy adds its own token, and takes care of it.
+    // Vault Proxy adds its own token, and renews it.
     if token.is_empty() {
         return Ok(Lifetime::default());
     }

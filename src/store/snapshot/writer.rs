@@ -103,7 +103,7 @@ impl std::fmt::Debug for Writer {
 }
 
 impl Writer {
-    /// Creates a snapshot writer for these key-value entries. `files` holds their large values. A missing value is an
+    /// Creates a snapshot writer for these key-value entries. `blobs` holds their large values. A missing value is an
     /// error only on the leader.
     pub fn new(origin: Origin, mut registers: Registers, files: &Blobs) -> io::Result<Self> {
         // A replica may contain a partially applied restore.
@@ -149,7 +149,7 @@ impl Writer {
         self.size
     }
 
-    /// Returns the next chunk of up to `most` bytes. An empty chunk marks the end.
+    /// Returns the next chunk of up to `max_bytes` bytes. An empty chunk marks the end.
     pub fn next_chunk(&mut self, most: usize) -> io::Result<Vec<u8>> {
         let mut chunk = Vec::new();
         while chunk.len() < most {

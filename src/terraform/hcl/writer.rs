@@ -49,7 +49,7 @@ fn body_lines(body: &Body, indent: usize, lines: &mut Vec<Line>) {
     }
 }
 
-/// Writes `lead = value` followed by `end`, on one line unless the value is multiline.
+/// Writes `name = value` followed by `terminator`, on one line unless the value is multiline.
 fn assignment_lines(lead: &str, value: &Expr, end: &str, indent: usize, lines: &mut Vec<Line>) {
     let mut parts = value_lines(value);
     let first = parts.remove(0);

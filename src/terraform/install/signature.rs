@@ -1,6 +1,6 @@
 //! Verifies HashiCorp's signature of a file.
 //!
-//! `aws-lc-rs` does the cryptography. This module only extracts the integers from the OpenPGP packets (RFC 9580,
+//! `aws-lc-rs` implements the cryptography. This module only extracts the integers from the OpenPGP packets (RFC 9580,
 //! sections 4.2, 5.2.3 and 5.5.2), and only in the format that HashiCorp uses: version 4, RSA, SHA-2. Everything else
 //! is rejected.
 //!

@@ -223,8 +223,8 @@ impl Files {
     }
 
     /// Whether an archive has the same files, ignoring those that this agent does not track. The agent that created the
-    /// archive may have included files that runs generate. These are recognized by their changes in `copy`, the
-    /// unpacked archive that runs have used.
+    /// archive may have included files that runs generate. These are recognized by their changes in `unpacked_copy`,
+    /// the unpacked archive that runs have used.
     pub(super) fn matches_archive(&self, pack: &ModuleArchive, copy: Option<&Self>, modes: Modes) -> bool {
         let written = copy.map(|copy| copy.changed_since(pack)).unwrap_or_default();
         let files = self.all.iter().filter(|file| file.entry.kind != Kind::Directory);

@@ -356,7 +356,7 @@ impl Installation<'_> {
     }
 
     /// Whether a module that is used directly from its source directory has changed since [`Self::local_code_digests`]
-    /// returned `before`.
+    /// returned `previous_digests`.
     pub fn is_overwritten(&self, before: &BTreeMap<String, Digest>, guarded: Guarded) -> Result<bool, InstallError> {
         let linked = self.placement()?.linked_directories();
         let mut in_place = before.iter().filter(|(path, _)| linked.contains(path));

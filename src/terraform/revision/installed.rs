@@ -172,7 +172,7 @@ impl InstalledModules {
         }
     }
 
-    /// Moves a downloaded package from `from`, which may be this directory, to a backup that [`Self::restore`] can
+    /// Moves a downloaded package from `source`, which may be this directory, to a backup that [`Self::restore`] can
     /// restore.
     pub(super) fn back_up(&self, from: &Self, key: &str, package: &Package) -> io::Result<()> {
         if from.has_copy(key, package) {

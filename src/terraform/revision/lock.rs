@@ -43,7 +43,7 @@ pub(super) fn versions(text: &str) -> BTreeMap<String, String> {
     lines(text).filter_map(version).collect_map()
 }
 
-/// Translates an address in the other CLI's default registry to the default registry of `to`.
+/// Translates an address in the other CLI's default registry to the default registry of `target`.
 fn translated(address: &str, to: Kind) -> Option<String> {
     let (terraform, tofu) = ("registry.terraform.io/", "registry.opentofu.org/");
     let (from, to) = if to == Kind::OpenTofu { (terraform, tofu) } else { (tofu, terraform) };
@@ -56,7 +56,7 @@ pub(super) fn pinned<'a>(pins: &'a BTreeMap<String, String>, address: &str) -> O
     pins.get(address).or_else(|| pins.get(&twin?))
 }
 
-/// Whether a lock file with the `locked` versions pins this CLI to the `wanted` versions.
+/// Whether a lock file with the `locked` versions pins this CLI to the `required` versions.
 pub(super) fn pins(locked: &BTreeMap<String, String>, wanted: &BTreeMap<String, String>, program: Kind) -> bool {
     locked == wanted && wanted.keys().all(|address| translated(address, program).is_none())
 }
@@ -72,7 +72,7 @@ pub(super) fn for_program(text: &str, program: Kind) -> String {
     std::iter::once(text.to_owned()).chain(twins).collect()
 }
 
-/// Unlocks the providers whose locked version violates the constraints, according to `said`, the output of a failed
+/// Unlocks the providers whose locked version violates the constraints, according to the output of a failed
 /// `init`. The next `init` selects new versions for only those providers. Returns their addresses.
 pub fn unlock_outdated(dir: &Path, said: &str) -> io::Result<Vec<String>> {
     let said = said.split_whitespace().collect::<Vec<_>>().join(" ");

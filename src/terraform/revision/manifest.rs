@@ -56,7 +56,7 @@ impl Manifest {
         self.modules.iter().filter(|module| is_key(&module.key) && !module.is_relative())
     }
 
-    /// Retains a module only if `has` accepts its package and those of all its callers.
+    /// Retains a module only if `has_package` accepts its package and those of all its callers.
     pub(super) fn retain(&mut self, has: impl Fn(&str) -> bool) {
         let gone: Vec<String> = self.packages().filter(|it| !has(&it.key)).map(|it| format!("{}.", it.key)).collect();
         self.modules.retain(|module| !gone.iter().any(|gone| format!("{}.", module.key).starts_with(gone)));

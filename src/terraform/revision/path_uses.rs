@@ -221,7 +221,7 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    /// Records the output redirections in `after`, the rest of a command that changed to `dir`.
+    /// Records the output redirections in `text_after`, the rest of a command that changed to `dir`.
     fn record_redirections(&mut self, dir: &str, after: &str) {
         let end = if let [.., Open::Heredoc(end), _] = self.open.as_slice() { *end } else { "\n" };
         let command = after.split(end).next().and_then(|rest| rest.split("cd ").next()).unwrap_or_default();

@@ -141,7 +141,7 @@ fn exposes_path(module: &Path) -> bool {
     uses(module, "").iter().any(|it| it.access != Access::Read)
 }
 
-/// Scans a module on disk for path uses. `inner` is the module's directory within its package.
+/// Scans a module on disk for path uses. `subdir` is the module's directory within its package.
 fn uses(module: &Path, inner: &str) -> Vec<PathUse> {
     let files = Directory::open_following_symlink(module).and_then(|module| configuration(&module)).unwrap_or_default();
     let texts: Vec<String> = files.iter().map(|(_, text)| String::from_utf8_lossy(text).into_owned()).collect();

@@ -50,7 +50,8 @@ impl ProviderStore {
         Self { dir: base.join(STORES).join(name), is_shared: user.is_some() }
     }
 
-    /// Looks up the providers in the lock file in `dir`. Providers missing from the store are copied from `installed`.
+    /// Looks up the providers in the lock file in `dir`. Providers missing from the store are copied from
+    /// `installed_dir`.
     pub fn find(&self, dir: &Path, installed: &Path) -> io::Result<Providers> {
         let known: Vec<PathBuf> = children(&self.dir).collect();
         Providers::from_lock_file(dir, |release| {

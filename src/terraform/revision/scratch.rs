@@ -102,7 +102,8 @@ fn copy_state(from: &Directory, to: &Directory, name: &str) -> io::Result<()> {
     Ok(())
 }
 
-/// Marks the copied packages as installed. Otherwise they would be unpacked again, without the files that runs wrote there.
+/// Marks the copied packages as installed. Otherwise they would be unpacked again, without the files that runs wrote
+/// there.
 fn transfer_install_record(from: &Directory, to: &Directory) -> io::Result<()> {
     let modules = |dir: &Directory| dir.subdir(".terraform")?.subdir("modules").map(InstalledModules::new);
     let (Ok(from), Ok(to)) = (modules(from), modules(to)) else { return Ok(()) };

@@ -45,7 +45,7 @@ pub struct ModuleToSend {
 }
 
 impl ModuleToSend {
-    /// Packs the module `source`, whose package is `directory`, without the `private` files.
+    /// Packs the module `source`, whose package is `directory`, without `private_files`.
     pub fn pack(source: &str, directory: &Path, private: &[PathBuf]) -> Result<Self, PackError> {
         let directory = normalize_path(directory);
         // A source with `//` specifies its package explicitly, and the whole package is sent.

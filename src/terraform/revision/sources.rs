@@ -110,7 +110,7 @@ impl Sources {
         Some(self.read(path).ok()?.1.listing())
     }
 
-    /// The documents, backups and dotfiles that a package does not use, including those among its `removed` files.
+    /// The documents, backups and dotfiles that a package does not use, including those in `removed_paths`.
     pub fn unused(&self, path: &str, removed: BTreeSet<String>) -> BTreeSet<String> {
         let Ok((tree, files)) = self.read(path) else { return BTreeSet::new() };
         if removed.is_empty() { files.unused } else { files.find_unused(&tree, removed) }
@@ -161,7 +161,8 @@ impl Sources {
         self.observe(path, |_| {}, |_, _| {})
     }
 
-    /// Reads a package. `first` and `then` update its record of run-generated files before and after the read.
+    /// Reads a package. `before_read` and `after_read` update its record of run-generated files before and after the
+    /// read.
     fn observe(
         &self,
         path: &str,

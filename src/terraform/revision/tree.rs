@@ -79,13 +79,13 @@ impl Tree {
         Ok(Self { root: open_subdir(modules, key)?, is_local: false, excluded: Vec::new() })
     }
 
-    /// Lists the entries by name, with each directory before its contents. `enters_ignored` also lists the contents of
+    /// Lists the entries by name, with each directory before its contents. `include_ignored` also lists the contents of
     /// ignored directories.
     pub(super) fn list(&self, enters_ignored: bool) -> io::Result<Vec<Entry>> {
         self.list_where(enters_ignored, &|_| true)
     }
 
-    /// Lists the entries, skipping the paths that `is_listed` rejects and everything under them.
+    /// Lists the entries, skipping the paths that `path_filter` rejects and everything under them.
     pub(super) fn list_where(&self, enters_ignored: bool, is_listed: &dyn Fn(&Path) -> bool) -> io::Result<Vec<Entry>> {
         let root = rustix::fs::fstat(&self.root)?;
         let (above, rules) = (vec![(root.st_dev, root.st_ino)], IgnoreRules::default());

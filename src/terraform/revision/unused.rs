@@ -12,7 +12,7 @@ use super::selection::{Role, Uses, split};
 use super::tree::Kind;
 use crate::initialised::is_configuration;
 
-/// Returns the unused files among the `paths` of a package. `text` reads a file.
+/// Returns the unused files among the `paths` of a package. `read_text` reads a file.
 ///
 /// A backup or dotfile is used if a used file contains its name, as when a script loads `.env`.
 pub(super) fn find(paths: &BTreeSet<String>, uses: &Uses, text: impl Fn(&str) -> Option<String>) -> BTreeSet<String> {
@@ -63,7 +63,8 @@ fn packed_code(packed: &[u8]) -> io::Result<BTreeMap<String, (u8, bool, blake3::
     Ok(files.into_iter().filter(|(path, _)| !unused.contains(path)).map(describe).collect_map())
 }
 
-/// Whether this is the name of a dotfile, a saved plan or a backup, such as `main.tf.bak`, `push.sh-old2` or `main.tf.2026-01-31`.
+/// Whether this is the name of a dotfile, a saved plan or a backup, such as `main.tf.bak`, `push.sh-old2` or
+/// `main.tf.2026-01-31`.
 fn is_stray(name: &str) -> bool {
     static BACKUP: LazyLock<Option<Regex>> = LazyLock::new(|| {
         let suffixes = "bak|bk|bkp|backup|copy|old|orig|rej|save|tmp|rpmnew|rpmsave|dpkg-dist";

@@ -86,7 +86,7 @@ impl Item {
         Self { missing: Some(gap), ..Self::plain("") }
     }
 
-    /// Returns a nested value. `step` identifies it in error messages.
+    /// Returns a nested value. `segment` identifies it in error messages.
     fn inner(&self, value: Option<&Value>, step: &str) -> Self {
         let value = value.cloned().unwrap_or_default();
         let gap = if let Some(MissingValue::Dot) = self.missing {

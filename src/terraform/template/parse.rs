@@ -284,7 +284,7 @@ impl<'a> Parser<'a> {
         (Vec::new(), false)
     }
 
-    /// Parses a function call. `piped` is the number of extra arguments that it receives from the pipeline.
+    /// Parses a function call. `piped_count` is the number of extra arguments that it receives from the pipeline.
     fn call(&mut self, piped: usize) -> Result<Call, String> {
         self.rest = self.rest.trim_start_matches(WHITESPACE);
         let name = word(self.rest).ok_or("a function must follow `|`")?;

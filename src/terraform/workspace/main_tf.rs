@@ -56,7 +56,7 @@ fn terraform(parts: &CheckedTask<'_>, settings: &Settings, backend: &Backend) ->
     body
 }
 
-/// Arguments as references into the provider's variable, which keeps secrets out of this file.
+/// Renders a provider's arguments as references to its variable, which keeps secrets out of this file.
 fn provider(name: &str, instance: Option<&Provider>) -> Body {
     let mut body = Body::default();
     for (argument, value) in instance.map(|provider| by_name(&provider.args)).unwrap_or_default() {

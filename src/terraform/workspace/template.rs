@@ -22,7 +22,7 @@ pub(super) fn text(task: &TaskSpec) -> String {
     out.join("\n")
 }
 
-/// The queries of some blocks of one kind, inside their variable if they are rendered.
+/// Formats the queries for input blocks of the same kind. Rendered blocks are wrapped in their variable's assignment.
 fn section(blocks: &[InputData<'_>], rendered: bool) -> String {
     let calls = blocks.iter().map(|subject| match subject {
         InputData::Services(wanted) => services(wanted, rendered),

@@ -10,7 +10,7 @@ use super::super::arguments::sorted;
 use super::super::hcl::{Body, Expr};
 use super::names::CheckedTask;
 
-/// Values of the providers.
+/// Renders the provider arguments for `providers.auto.tfvars`.
 pub(super) fn providers(parts: &CheckedTask<'_>) -> Body {
     let mut body = Body::default();
     let configured = parts.providers.iter().filter_map(|(name, provider)| Some((*name, (*provider)?)));
@@ -34,7 +34,7 @@ pub(super) fn provider_value(provider: &Provider) -> Expr {
     Expr::Object(all.into_iter().collect())
 }
 
-/// Values of the task's own variables.
+/// Renders the task's non-sensitive variables for `variables.auto.tfvars`.
 pub(super) fn task_variables(parts: &CheckedTask<'_>, sensitive: &BTreeSet<String>) -> Body {
     let mut body = Body::default();
     for (name, value) in parts.variables.iter().filter(|(name, _)| !sensitive.contains(*name)) {

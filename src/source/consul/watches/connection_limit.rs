@@ -1,6 +1,7 @@
 //! Consul limits the connections from one address (`limits { http_max_conns_per_client }`) and refuses those above the
-//! limit. Other programs use some of them too, so the agent cannot know how many it may open. If Consul refuses some, all
-//! services are watched together for some time, which takes few connections. Then the configured number is tried again.
+//! limit. Other programs use some of them too, so the agent cannot know how many it may open. If Consul refuses some,
+//! all services are watched together for some time, which takes few connections. Then the configured number is tried
+//! again.
 
 use std::time::Duration;
 

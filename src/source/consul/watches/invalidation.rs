@@ -172,7 +172,7 @@ impl Watches {
     }
 }
 
-/// `count` times `each`, at least `INTERVAL_MIN`.
+/// Returns `count` times `per_item`, but at least `INTERVAL_MIN`.
 fn scaled_interval(each: Duration, count: usize) -> Duration {
     each.saturating_mul(u32::try_from(count).unwrap_or(u32::MAX)).max(INTERVAL_MIN)
 }

@@ -99,7 +99,7 @@ impl Collection {
         Ok(!page.items.is_empty())
     }
 
-    /// Inserts the current objects into `all` by name, and returns the stream of subsequent events.
+    /// Inserts the current objects into the map by name, and returns the stream of subsequent events.
     pub(super) async fn list<T: Object>(
         self,
         all: &mut BTreeMap<String, T>,

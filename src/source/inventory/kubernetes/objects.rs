@@ -170,7 +170,7 @@ impl Objects {
 }
 
 impl<T: Object> Event<T> {
-    /// Applies the event to the objects in `all`, and returns whether they changed.
+    /// Applies the event to the cached objects, and returns whether they changed.
     fn apply(self, all: &mut BTreeMap<String, T>) -> bool {
         match self {
             Self::Deleted(object) => all.remove(object.name()).is_some(),
@@ -421,7 +421,8 @@ impl Node {
         self.metadata.deleted_at.is_some() || self.spec.taints.iter().any(|taint| taint.key == SCALE_DOWN_TAINT)
     }
 
-    /// Whether the node has the exclusion label. The service controller ignores the label if Go reads its value as false.
+    /// Whether the node has the exclusion label. The service controller ignores the label if Go reads its value as
+    /// false.
     fn is_excluded(&self) -> bool {
         let value = self.metadata.labels.get(EXCLUDED_LABEL);
         value.is_some_and(|it| !["false", "False", "FALSE", "f", "F", "0"].contains(&it.as_str()))

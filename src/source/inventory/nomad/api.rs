@@ -177,7 +177,7 @@ impl Api {
         })
     }
 
-    /// Runs a blocking query for registration changes after the index `known`, and returns the current index.
+    /// Runs a blocking query for registration changes after `known_index`, and returns the current index.
     ///
     /// Do not cancel this: an abandoned query counts toward Nomad's per-client connection limit until its wait time
     /// expires.
@@ -194,7 +194,7 @@ impl Api {
         Ok(timeout(WAIT_LIMIT, query).await.map_err(timeout_error)??.0)
     }
 
-    /// Queries a client for the checks of an allocation. Waiting for a connection does not count toward `limit`.
+    /// Queries a client for the checks of an allocation. Waiting for a connection does not count toward `max_wait`.
     pub(super) async fn checks(&self, node: &str, allocation: &str, limit: Duration) -> Result<Report, Failure> {
         let mut silent_until = self.budget.lock_node(node).await;
         if silent_until.is_some_and(|until| Instant::now() < until) {

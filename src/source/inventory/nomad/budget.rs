@@ -103,7 +103,7 @@ impl<C: Clone> Budget<C> {
         Arc::clone(&self.blocking).try_acquire_owned().ok()
     }
 
-    /// Waits for the turn to query a Nomad client, so that an unresponsive one gets one request, not one per inventory.
+    /// Serializes queries to a Nomad client, so that an unresponsive one gets one request, not one per inventory.
     pub(super) async fn lock_node(&self, node: &str) -> OwnedMutexGuard<SilentUntil> {
         let turn = {
             let mut nodes = lock(&self.nodes);

@@ -1,9 +1,9 @@
 //! Decides which allocations to query for their checks, and which instances pass. Pure: time is an argument.
 //!
 //! - An instance passes if all of its service's checks succeeded when its client last responded.
-//! - While a check is `pending` and none fails, the instance keeps its last verdict, or is critical if it has none.
-//!   Nomad resets a check to `pending` when the job changes it and when the client restarts.
-//! - If the client has never responded, the instance has its inherited verdict, or else the health of its Nomad
+//! - While a check is `pending` and none fails, the instance keeps its last known health, or is critical if it has
+//!   none. Nomad resets a check to `pending` when the job changes it and when the client restarts.
+//! - If the client has never responded, the instance has its inherited health, or else the health of its Nomad
 //!   deployment.
 //! - A terminal or `unknown` allocation is critical. But `unknown` ones are retained if their service would have no
 //!   other instance, because it may be the servers that are partitioned.
@@ -45,7 +45,7 @@ struct AllocationState {
     registrations: BTreeSet<String>,
     /// When the allocation got its latest registration, or reconnected.
     since: Duration,
-    /// When the allocation was last queried after `since`.
+    /// When the allocation was last queried after `registered_at`.
     queried_at: Option<Duration>,
     /// The last check results.
     checks: Option<Vec<Check>>,
@@ -135,7 +135,7 @@ impl Health {
         self.select(|known| known.queried_at.is_none(), usize::MAX, now)
     }
 
-    /// The allocations whose checks may not be set up yet: those that are new since `started`, or are losing checks.
+    /// The allocations whose checks may not be set up yet: those that are new since `started_at`, or are losing checks.
     pub(super) fn queried_early(&self, started: Duration) -> ByNode {
         let is_early = |known: &AllocationState| {
             known.since >= started
