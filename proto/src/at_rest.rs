@@ -106,7 +106,7 @@ pub enum OpenError {
 }
 
 impl Keys {
-    /// Creates a key set. Every key can decrypt. If `seals` is set, the first key also encrypts.
+    /// Creates a key set. Every key can decrypt. If encryption is enabled, the first key also encrypts.
     pub fn new(keys: &[[u8; 32]], seals: bool) -> Self {
         let derive = |key: &[u8; 32]| DerivedKeys {
             id: KeyId::from_key(key),

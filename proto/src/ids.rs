@@ -60,7 +60,7 @@ impl MemberId {
         &self.text
     }
 
-    /// Whether `start` holds the entire ID and at least one padding byte.
+    /// Whether `prefix` holds the entire ID and at least one padding byte.
     #[inline]
     fn is_short(&self) -> bool {
         self.text.len() < size_of::<u64>()

@@ -21,14 +21,16 @@
 //! During a rotation, a cluster has several keys in a [`Ring`]. The last byte of the session is a *hint*, a keyed hash
 //! of the other seven. It identifies the key to agents that have it, and looks random to others. A process has one
 //! session per key ([`Encryptors`]), and [`SenderKeys`] chooses the key for each peer. Older agents send eight random
-//! bytes and no hint. Their datagrams are tried with every key, subject to a rate limit ([`Decryptor::refill_attempts`]).
+//! bytes and no hint. Their datagrams are tried with every key, subject to a rate limit
+//! ([`Decryptor::refill_attempts`]).
 //!
 //! # Replays
 //!
-//! [`Decryptor`] tracks the last 1,024 counters of each of the last 1,024 authenticated sessions. An attacker can replay a
-//! recorded datagram after its session is evicted, or to another receiver. This does not affect safety, because every
-//! message is idempotent: gossip is ordered by generation, bump and incarnation, and control messages by epoch,
-//! version, round and boot nonce. However, a replayed acknowledgment may mask a member failure for one probe period.
+//! [`Decryptor`] tracks the last 1,024 counters of each of the last 1,024 authenticated sessions. An attacker can
+//! replay a recorded datagram after its session is evicted, or to another receiver. This does not affect safety,
+//! because every message is idempotent: gossip is ordered by generation, bump and incarnation, and control messages by
+//! epoch, version, round and boot nonce. However, a replayed acknowledgment may mask a member failure for one probe
+//! period.
 
 mod ring;
 mod sealers;
@@ -247,8 +249,8 @@ impl fmt::Debug for Encryptor {
     }
 }
 
-/// The maximum number of decryption attempts between two calls of [`Decryptor::refill_attempts`], for datagrams that do not
-/// identify their key.
+/// The maximum number of decryption attempts between two calls of [`Decryptor::refill_attempts`], for datagrams that do
+/// not identify their key.
 pub const DECRYPT_ATTEMPTS_MAX: u32 = 512;
 
 /// Authenticates and decrypts datagrams from any number of senders.
@@ -287,8 +289,8 @@ impl Decryptor {
         self.sessions.retain(|fingerprint| fingerprint.is_none_or(|fingerprint| ring.contains(fingerprint)));
     }
 
-    /// Resets the budget of decryption attempts to [`DECRYPT_ATTEMPTS_MAX`]. Call this about ten times a second. The budget limits
-    /// the work that forged datagrams cause.
+    /// Resets the budget of decryption attempts to [`DECRYPT_ATTEMPTS_MAX`]. Call this about ten times a second. The
+    /// budget limits the work that forged datagrams cause.
     pub fn refill_attempts(&mut self) {
         self.attempts_left = DECRYPT_ATTEMPTS_MAX;
     }

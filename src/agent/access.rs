@@ -149,7 +149,7 @@ impl Authorizer {
         }
     }
 
-    /// Keeps the token table in sync with the store. `me` is this agent's ID.
+    /// Keeps the token table in sync with the store.
     pub async fn run(
         self: Arc<Self>,
         me: quorate_proto::MemberId,

@@ -24,7 +24,7 @@ const IDLE_MAX: Duration = Duration::from_secs(90);
 /// Interval for checking the idle timeout.
 const IDLE_CHECK: Duration = Duration::from_secs(5);
 
-/// Why a step failed.
+/// An error from saving or restoring a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BackupError {
     /// This agent is not the leader, or lost leadership during the transfer. Nothing changed.
@@ -33,7 +33,7 @@ pub enum BackupError {
     /// The file is not a valid snapshot. Nothing changed.
     #[error("the snapshot was rejected, and nothing has changed: {0}")]
     Invalid(String),
-    /// The state of the cluster does not allow it. Nothing changed.
+    /// The cluster's current state does not allow the operation. Nothing changed.
     #[error("{0}")]
     Conflict(String),
     /// This agent cannot read its own data.

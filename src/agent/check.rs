@@ -23,7 +23,7 @@ pub fn stored_id(path: &Path) -> Option<MemberId> {
     Store::owner(path).ok().flatten()
 }
 
-/// Checks that gossip and the control connections could listen.
+/// Checks that the gossip (UDP) and control (TCP) listeners can bind.
 pub fn network(bind: SocketAddr, advertise: Option<SocketAddr>) -> Result<(), StartError> {
     let bind = if advertise.is_some() { address::bind_address(bind, advertise, &[]) } else { bind };
     let refused = |what| move |source| StartError::Bind { addr: bind, what, source };

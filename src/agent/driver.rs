@@ -85,7 +85,7 @@ pub struct Agent {
 }
 
 impl Agent {
-    /// Starts all components. `seed` is the core's only source of randomness.
+    /// Starts all components. The seeds are the core's only source of randomness.
     pub async fn start(settings: Settings, seed: Seeds) -> Result<Self, StartError> {
         let (peer, channels) = PeerHandle::start(&settings, &seed).await?;
         let published = Published::new(&settings, &peer);
@@ -139,7 +139,7 @@ impl Agent {
     }
 }
 
-/// Builds the coordinator's settings. `is_shared` means that delegation is enabled and this agent is an executor.
+/// Builds the coordinator's settings. `delegation_enabled` also implies that this agent is an executor.
 fn coordinator_settings(settings: &Settings, delegation_enabled: bool) -> coordinator::Settings {
     let committing = settings.runs.terraform.providers.iter().filter(|provider| provider.flag("auto_commit"));
     coordinator::Settings {

@@ -91,7 +91,7 @@ fn key(epoch: Epoch) -> String {
     format!("{PREFIX}{:02}", epoch.0 % SLOTS)
 }
 
-/// Stores the new leadership term and how the previous one ended. `seen` lists the locally observed terms, oldest
+/// Stores the new leadership term and how the previous one ended. The locally observed terms must be sorted oldest
 /// first.
 pub(super) async fn record_term(replica: Replica, own: PastLeader, seen: Arc<Vec<PastLeader>>) {
     tokio::time::sleep(WRITE_DELAY).await;

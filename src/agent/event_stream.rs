@@ -17,7 +17,7 @@ use super::snapshot::ClusterSnapshot;
 /// Maximum number of retained entries: a few minutes' worth in a busy cluster.
 const ENTRIES_MAX: usize = 2_000;
 
-/// An event of the cluster.
+/// A leadership, membership or task event.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ClusterEvent {
     /// An agent became the leader.
@@ -71,7 +71,7 @@ struct Ring {
     entries: VecDeque<Entry>,
 }
 
-/// The latest events, in their order.
+/// A bounded, ordered buffer of recent events.
 #[derive(Debug, Default)]
 pub struct EventStream {
     ring: Mutex<Ring>,

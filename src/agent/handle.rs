@@ -59,7 +59,7 @@ pub struct Handle {
     pub objects: Arc<dyn TaskObjects>,
     /// Prometheus text, rendered at each call.
     pub metrics: Arc<dyn MetricsText>,
-    /// The access control.
+    /// Authenticates callers and resolves their roles.
     pub authorizer: Arc<Authorizer>,
 }
 

@@ -36,7 +36,7 @@ pub const PATH: &str = "/internal/keyring";
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for a change to reach all connected members.
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(5);
-/// Interval between two checks.
+/// Poll interval while waiting for propagation or re-encryption.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Watches the keyring register and applies each new value to this agent's keys.
@@ -81,7 +81,7 @@ pub enum KeyReference {
 /// Why a change failed, or may have failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum KeyringError {
-    /// There are no keys.
+    /// Gossip encryption is disabled.
     #[error(
         "this cluster's traffic is not encrypted, so there are no keys. To enable encryption, generate a key \
          with `quorate keygen`, set `encrypt_file` in every agent's `gossip` block, and restart all agents"
@@ -90,7 +90,7 @@ pub enum KeyringError {
     /// This agent is not the leader.
     #[error("this agent is not the leader")]
     NotLeader,
-    /// There is no agreement on keys in this mode.
+    /// With `leadership = "alive"`, there is no quorum to agree on keys.
     #[error(
         "with leadership = \"alive\" there is no quorum to agree on keys. Edit every agent's encrypt_file in \
          three steps, with a rolling restart after each: add the new key below the old one, move the new key \
@@ -218,7 +218,7 @@ impl KeyringService {
         Ok(listed.into_iter().map(|listed| (listed.member.id, listed.key_state)).collect_map())
     }
 
-    /// Changes the keys of the cluster. Only the leader can do this. `force`: even if available members are not ready.
+    /// Changes the cluster's keyring (leader only). With `force`, proceeds even if available members are not ready.
     pub async fn change(&self, requested: KeyringRequest, force: bool) -> Result<Changed, KeyringError> {
         if self.keys.ring().is_none() {
             return Err(KeyringError::Plain);

@@ -141,7 +141,7 @@ impl MemberHealthService {
         self.registration_warning.send_replace(warning);
     }
 
-    /// Returns past leaders, oldest first: the stored list combined with those that this agent has `seen`.
+    /// Returns past leaders, oldest first: the stored list combined with those that this agent observed.
     pub async fn leaderships(&self, seen: &[PastLeader]) -> Vec<PastLeader> {
         epochs::merge_terms(epochs::load_all(&self.replica).await, seen)
     }

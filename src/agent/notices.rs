@@ -156,7 +156,7 @@ impl Notifier {
         let is_first = stored.is_none();
         let mut delivered = stored.as_deref().and_then(Delivered::read).unwrap_or_default();
         if is_first {
-            // The next leader sends the notifications that this one cannot send any more.
+            // Store an empty history now, so that the next leader sends any notifications that this one misses.
             self.persist(lease, &delivered).await;
         }
         // Starts with the first entry of this epoch. The first entries repeat events of the previous epoch.
@@ -343,7 +343,7 @@ impl Notifier {
         })
     }
 
-    /// Returns the notification of this block about an entry, if there is one.
+    /// Returns this block's notification for an entry, if any.
     fn notification(&self, entry: &Entry, epoch: u64, delivered: &Delivered) -> Option<Notification> {
         let cluster = self.cluster.borrow().clone();
         let (kind, id, subject, text, detail) =
@@ -394,7 +394,7 @@ fn covered_by(entry: &Entry) -> Option<Kind> {
     }
 }
 
-/// Whether this is the end of a run of another epoch.
+/// Whether the entry reports the result of a run from another epoch.
 fn is_from_previous_epoch(entry: &Entry, epoch: u64) -> bool {
     matches!(&entry.happened, ClusterEvent::Task(event) if event.result().is_some_and(|run| run.epoch != epoch))
 }

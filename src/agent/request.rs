@@ -21,7 +21,7 @@ use tokio::sync::{mpsc, oneshot};
 /// Where the loop sends its response.
 pub type ReplyTo<T> = oneshot::Sender<Result<T, ChangeError>>;
 
-/// A message to the loop of the agent.
+/// A message to the agent's event loop.
 #[derive(Debug)]
 #[expect(clippy::large_enum_variant, reason = "most messages are requests, so a box would save nothing")]
 pub enum Message {
@@ -35,13 +35,13 @@ pub enum Message {
     ShowPlan(TaskName, ReplyTo<PlanDetail>),
     /// Read the stored files of a revision's module.
     ReadModule(Arc<roster::TaskRevision>, ReplyTo<quorate_core::revision::RevisionContent>),
-    /// Read this agent's own data about the tasks, while there is no leader.
+    /// Read the tasks from the local replica while there is no leader.
     LastKnown(ReplyTo<LastKnown>),
     /// Check that the loop is responsive.
     Pulse(ReplyTo<()>),
 }
 
-/// Why a message has no result.
+/// An error from a request to the event loop.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AgentRequestError {
     /// The agent responded with an error.

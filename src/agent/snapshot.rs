@@ -16,7 +16,7 @@ use super::past_leader::{LEADERSHIPS_MAX, PastLeader};
 /// The cluster as this agent sees it, with wall-clock times for display.
 #[derive(Debug, Clone)]
 pub struct ClusterSnapshot {
-    /// The view of the core.
+    /// The cluster core's view.
     pub view: View,
     /// Since when each member has been in its state, on this agent's wall clock.
     pub since: BTreeMap<MemberId, DateTime<Utc>>,
@@ -77,7 +77,7 @@ impl ClusterHistory {
         self.leaderships.clone()
     }
 
-    /// Builds a snapshot from a view. `leading` means that this agent's lease is valid.
+    /// Builds a snapshot from a view. `is_leader` means that this agent's lease is valid.
     pub(super) fn snapshot(&mut self, view: &View, leading: bool) -> Arc<ClusterSnapshot> {
         let now = clock::utc();
         for member in view.members.iter() {
@@ -175,7 +175,7 @@ impl ClusterHistory {
 const LOWEST_ID: &str = "lowest id alive";
 const LOWER_ID: &str = "the lower id";
 
-/// Explains the current choice of leader. `at_election` is the stored reason, whose ID comparison may be stale.
+/// Explains the current choice of leader. The ID comparison in the stored election reason may be stale.
 pub fn current_reason(at_election: &str, view: &View) -> String {
     let compares_ids = at_election == LOWEST_ID || at_election.starts_with(LOWER_ID);
     match &view.lower_id_explanation {

@@ -50,8 +50,8 @@ use self::server::listen::Listener;
 use self::server::{guard, respond};
 pub use self::server::{listen, tls};
 
-/// With this request header, a caller on the admin socket has only the permissions of its token. The response repeats the
-/// header, so that a client can recognize an older agent, which ignores it.
+/// With this request header, a caller on the admin socket has only the permissions of its token. The response repeats
+/// the header, so that a client can recognize an older agent, which ignores it.
 pub const USE_TOKEN_HEADER: &str = "x-quorate-use-token";
 
 /// How a follower handles requests that only the leader can handle.
@@ -125,7 +125,7 @@ pub struct Server {
 }
 
 impl Server {
-    /// The address with the real port.
+    /// Returns the listen address, including the port that was bound.
     pub fn addr(&self) -> &Addr {
         &self.addr
     }

@@ -21,8 +21,8 @@ pub(super) const CLOSE_MARGIN: Duration = Duration::from_secs(1);
 /// Maximum size of a request head in bytes. The largest real heads have tokens and cookies of some KiB.
 pub(super) const HEAD_BYTES: usize = 32 << 10;
 
-/// Timeout for reading a response that does not fit into the buffers of the kernel. It is the same as for sending a body
-/// of that size.
+/// Timeout for reading a response that does not fit into the buffers of the kernel. It is the same as for sending a
+/// body of that size.
 pub(super) const RESPONSE_TIMEOUT: Duration = STATE_BODY.timeout;
 
 /// Size of the kernel's send buffer. It is small enough to detect a client that does not read, and large enough for a
@@ -41,16 +41,16 @@ pub(super) const KEEP_ALIVE: Duration = Duration::from_mins(1);
 /// Timeout for the head of a request, so that slow clients do not keep their connections for long.
 pub(super) const REQUEST_HEAD_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The limits of a body.
+/// Size and time limits for a request body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Body {
-    /// The size, chunked or not.
+    /// Maximum size in bytes, with or without chunked encoding.
     pub(super) bytes: usize,
     /// Timeout for receiving the body.
     pub(super) timeout: Duration,
 }
 
-/// The usual limits (CTS reads a whole request within 15 s).
+/// The default limits (CTS reads a whole request within 15 s).
 pub(super) const BODY: Body = Body { bytes: 1 << 20, timeout: Duration::from_secs(15) };
 
 /// The limits for a request about a Terraform state that is sent to the leader as one message.

@@ -43,7 +43,7 @@ use super::handlers::{state_resources, wait};
 use super::limits::{DEPLOY_BODY, SNAPSHOT_BODY, STATE_BODY, STATE_CALL_BODY, STATE_CONTENT};
 use super::ui;
 
-/// The label of all requests about one Terraform state.
+/// The metrics label shared by all requests for a single Terraform state.
 const STATE: &str = "/v1/cluster/state/{name}";
 
 routes! {

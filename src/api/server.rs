@@ -63,7 +63,7 @@ pub(crate) struct Listening {
     pub(crate) limits: Limits,
 }
 
-/// The runtime for the thread of a server. It is small, because nothing on it blocks.
+/// Creates the runtime for a server thread. It is small, because nothing on it blocks.
 pub(crate) fn system() -> SystemRunner {
     System::with_tokio_rt(|| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(1).build();
@@ -86,7 +86,7 @@ where
     S::InitError: fmt::Debug,
     B: MessageBody + 'static,
 {
-    // A service of actix has a timer that wakes this thread twice a second. So it exists only while connections use it.
+    // An actix service has a timer that wakes this thread twice a second, so keep it only while connections use it.
     // `app` must have no routes with parameters, because actix leaks their names each time.
     let mut shared = Weak::new();
     let service = async || {
@@ -139,7 +139,7 @@ async fn sweep(connections: &Connections) {
     }
 }
 
-/// The connections of one address.
+/// The open connections of one listener.
 struct Connections {
     table: Rc<RefCell<Table>>,
     /// The tokens that close each connection.

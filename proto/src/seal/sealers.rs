@@ -2,7 +2,7 @@
 
 use super::{Encryptor, Fingerprint, Key, Ring, SealError};
 
-/// A [`Encryptor`] for each key of the ring.
+/// An [`Encryptor`] for each key of the ring.
 #[derive(Debug)]
 pub struct Encryptors {
     name: String,

@@ -150,7 +150,7 @@ impl Secret {
         Ok(())
     }
 
-    /// Verifies and decrypts `rest`, returning the kind and body.
+    /// Verifies and decrypts the payload, returning the kind and body.
     pub(super) fn decrypt(&self, header: &[u8; HEADER], rest: &[u8]) -> Result<Vec<u8>, DropReason> {
         let trailer_len = match self {
             Self::Sealed { .. } => TAG,

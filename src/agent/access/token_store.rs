@@ -191,7 +191,7 @@ impl Authorizer {
         if !tokens.contains_key(accessor) {
             return Err(TokenStoreError::Unknown(accessor.to_owned()));
         }
-        // This happens before a majority has stored it, so that a revoked token stops working immediately.
+        // Update the cache before the write commits, so that a revoked token stops working immediately.
         self.update_cached_token(tokens, accessor, None);
         known.clear();
         registers.replica.propose(epoch, vec![entry(accessor, None)]).await?;

@@ -232,7 +232,7 @@ impl Restores {
         outcome.map_err(|_| BackupError::Unknown)
     }
 
-    /// Returns the outcome of the restore that started in epoch `begun`.
+    /// Returns the outcome of the restore that started in the given epoch.
     pub async fn outcome(&self, id: u64, begun: Epoch) -> Result<Outcome, BackupError> {
         let epoch = self.cluster.leader_epoch()?;
         Ok(match self.last_restore().await {

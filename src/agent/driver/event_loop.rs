@@ -110,7 +110,7 @@ pub(super) struct EventLoop {
     reports_to: Option<Epoch>,
     published: Published,
     callers: Callers,
-    /// The runs that wait for a reply.
+    /// Reply channels for pending calls from runs.
     calls: BTreeMap<CallId, oneshot::Sender<Reply>>,
     completed: mpsc::UnboundedSender<Completion>,
     completions: mpsc::UnboundedReceiver<Completion>,
@@ -262,7 +262,7 @@ impl EventLoop {
                     // The coordinator has logged why the successor waits.
                     Event::TransferLeadership { after_runs: true, .. }
                         if was_transferring == leadership.is_transferring() => {}
-                    // A single agent that stops has no successor, so this is no reason for a warning.
+                    // A single agent that stops has no successor, so do not log a warning.
                     Event::LeaderChanged { leader: None, .. }
                         if leadership.is_stopping() && !self.settings.clustered => {}
                     event => event_log::log(event),
@@ -278,7 +278,7 @@ impl EventLoop {
         None
     }
 
-    /// Applies a new view. The member list is expensive in a large cluster, so it is built only if `leads` is set.
+    /// Applies a new view. The member list is expensive in a large cluster, so it is built only on the leader.
     fn handle_view(&mut self, is_leader: bool) {
         let view = self.peer.views.borrow_and_update().clone();
         let changed = is_leader.then(|| members::members(&view)).filter(|members| *members != self.members);

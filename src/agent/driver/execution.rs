@@ -55,14 +55,14 @@ pub(super) struct RunChannels {
     pub(super) successes: mpsc::UnboundedReceiver<Success>,
     pub(super) calls: mpsc::UnboundedReceiver<LeaderCall>,
     pub(super) log_reader: logs::LogReader,
-    /// The address of the listener for runs, when it is ready.
+    /// The address of the Terraform state listener, once it is ready.
     pub(super) state_listener_addr: watch::Sender<Option<SocketAddr>>,
-    /// The socket for that listener.
+    /// The Terraform state listener's socket.
     pub(super) state_socket: Option<TcpListener>,
 }
 
 impl Execution {
-    /// Starts the execution components. `runs` receives run-related requests from other members.
+    /// Starts the execution components. The channel delivers run-related requests from other members.
     pub(super) fn start(
         settings: &Settings,
         seed: &Seeds,
@@ -267,7 +267,7 @@ impl Execution {
     }
 }
 
-/// Whether the cluster stores the states when no backend is configured.
+/// Whether the cluster stores Terraform state when no backend is configured.
 pub(super) fn stores_states(settings: &Settings) -> bool {
     settings.network.is_some() && settings.cluster.mode == LeadershipMode::Quorum
 }

@@ -53,7 +53,7 @@ pub(super) struct Files {
     copies: Arc<LocalModuleReader>,
     health_report: watch::Sender<HealthReport>,
     module_reads: mpsc::UnboundedSender<ModuleRead>,
-    /// The number of the next report.
+    /// The sequence number of the next report.
     reports: Arc<AtomicU64>,
     /// Held during a regular comparison.
     comparison_lock: Arc<Mutex<()>>,
@@ -169,7 +169,7 @@ impl Files {
     }
 
     /// Compares the local files with the stored tasks in the background, because a module may have changed. Set
-    /// `is_due` after a leader change to start a comparison even if one is in progress.
+    /// `force` after a leader change to start a comparison even if one is in progress.
     pub(super) fn check(&self, coordinator: &Coordinator, is_due: bool) {
         let task_registry = coordinator.registry().clone();
         let is_leader = coordinator.snapshot().is_some();

@@ -19,7 +19,7 @@ use quorate_report::tasks_snapshot::TasksSnapshot;
 
 use crate::request::{ChangeError, LastKnown, ReplyTo};
 
-/// Responds without blocking the loop. `roster` is `None` on a witness. `until`: see [`last_known`].
+/// Responds without blocking the loop. `task_registry` is `None` on a witness. See [`last_known`] for the timestamps.
 pub(super) fn respond(
     replica: &Replica,
     task_registry: Option<TaskRegistry>,
@@ -38,8 +38,8 @@ pub(super) fn respond(
     });
 }
 
-/// Loads the tasks from local data. `current` is the last time that a leader was known, or `None` if there has been
-/// none since the process started at `began`.
+/// Loads the tasks from local data. `last_leader_at` is the last time that a leader was known, or `None` if there has
+/// been none since the process started at `started_at`.
 async fn last_known(
     replica: &Replica,
     task_registry: TaskRegistry,

@@ -49,7 +49,7 @@ pub(super) struct Probes {
 }
 
 impl Probes {
-    /// Starts the checks. `members` is `None` on a standalone agent or witness, which runs no checks.
+    /// Starts the checks. `member_health` is `None` on a standalone agent or witness, which runs no checks.
     pub(super) fn start(
         settings: &Settings,
         peer: &PeerHandle,
@@ -65,7 +65,7 @@ impl Probes {
             let (runner, replica) = (execution.runner.clone(), peer.replica.clone());
             let executor = execution.delegation_enabled.then(|| settings.runs.executor.clone());
             if settings.cluster.mode == LeadershipMode::Quorum && !settings.runs.terraform.is_cold_standby {
-                // Several agents of one machine may have the same `working_dir`.
+                // Several agents on one machine may share a `working_dir`.
                 let dir = settings.runs.working_dir.join(format!(".standby-{}", settings.id));
                 let contents = execution.revisions.contents.clone();
                 let standby = Standby { runner: runner.clone(), contents, dir, executor: executor.clone() };

@@ -27,7 +27,7 @@ use crate::past_leader::PastLeader;
 use crate::settings::Settings;
 use crate::snapshot::{ClusterHistory, ClusterSnapshot};
 
-/// The published state, and the data that only it needs.
+/// The channels that publish the agent's state, and the data needed to build that state.
 pub(super) struct Published {
     pub(super) history: ClusterHistory,
     pub(super) cluster: watch::Sender<Arc<ClusterSnapshot>>,
@@ -38,11 +38,11 @@ pub(super) struct Published {
     metrics: Arc<Metrics>,
     /// Agents whose files define tasks differently, while this agent is the leader.
     differences: BTreeMap<MemberId, BTreeMap<TaskName, DefinitionDiff>>,
-    /// The error of the disk, while it is full.
+    /// The write error, while the disk is full.
     disk_full: Option<String>,
     /// The progress update counter at the last publication.
     progress_version: u64,
-    /// `executors = "members"`.
+    /// Whether runs are delegated to members (`executors = "members"`).
     delegates: bool,
 }
 
@@ -136,7 +136,7 @@ impl Published {
         progress.update_count() != self.progress_version
     }
 
-    /// Counts an event of the cluster. Returns whether the state must be published again.
+    /// Updates metrics and disk status from a cluster event. Returns whether the state must be published again.
     pub(super) fn observe(&mut self, event: &Event) -> bool {
         match event {
             Event::DiskFull { why } => self.disk_full = Some(why.clone()),

@@ -12,7 +12,7 @@ fn check(name: &'static str, failure: Option<String>, success: impl Into<String>
     Check { name, passed, text: failure.unwrap_or_else(|| success.into()) }
 }
 
-/// Computes this process's health. `shows_tasks` means that it is the leader and has loaded the stored tasks.
+/// Computes this process's health. `tasks_loaded` means that it is the leader and has loaded the stored tasks.
 pub(super) fn health(view: &View, leadership: &LeadershipState, shows_tasks: bool, disk_full: Option<&str>) -> Health {
     let stopping = leadership.is_stopping().then_some("stopping");
     let ending = stopping.or(leadership.is_leaving().then_some("leaving the cluster permanently"));

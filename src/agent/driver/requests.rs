@@ -64,7 +64,7 @@ impl Callers {
     }
 }
 
-/// Responds with a task's plan and its text. `shown` holds the committed tasks if this agent is the leader.
+/// Responds with a task's plan and its text. `snapshot` holds the committed tasks if this agent is the leader.
 pub(super) fn show_plan(shown: Option<&Arc<Snapshot>>, replica: &Replica, task: TaskName, reply: ReplyTo<PlanDetail>) {
     match shown {
         None => return drop(reply.send(Err(ChangeError::NotLeader))),

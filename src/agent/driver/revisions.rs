@@ -117,7 +117,7 @@ impl Revisions {
     }
 
     /// Finds states that the local Terraform is too old for and, on the leader, looks for missing task modules. Set
-    /// `is_due` after a leader change or reload to scan even if a scan is in progress.
+    /// `force` after a leader change or reload to scan even if a scan is in progress.
     pub(super) fn refresh_health_report(&self, coordinator: &Coordinator, is_due: bool) {
         if coordinator.uses_local_config() || !is_due && self.refresh_lock.try_lock().is_err() {
             return;

@@ -94,7 +94,7 @@ impl Sources {
         self.renew_reports();
     }
 
-    /// Adds watches for these queries and keeps the existing ones. `new` covers only the added queries.
+    /// Adds watches for these queries and keeps the existing ones. `new_queries` covers only the added queries.
     pub(super) fn watch_also(&mut self, queries: BTreeSet<Query>, new: NewQueries) {
         let mut all_new = self.new_queries.lock().unwrap_or_else(PoisonError::into_inner);
         for query in &queries {

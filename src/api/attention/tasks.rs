@@ -77,7 +77,7 @@ fn obstacle_problem(kind: &str, task: &ClusterTaskBody, obstacle: &ObstacleBody)
 /// Reports a failure that no obstacle explains, for example while the task waits for a window or there is no leader.
 fn failure_problem(task: &ClusterTaskBody) -> Option<ProblemBody> {
     let run = failed_run(task)?;
-    // A disabled task is no problem, unless its resources are half destroyed.
+    // Ignore a disabled task, unless its resources are partially destroyed.
     if !task.enabled && Trigger::parse(&run.trigger) != Some(Trigger::Destroy) {
         return None;
     }

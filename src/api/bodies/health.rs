@@ -76,13 +76,13 @@ pub struct StandbyBody {
 }
 
 impl StandbyBody {
-    /// Builds the body, with reasons only for the tasks that `sees` accepts.
+    /// Builds the body, with reasons only for the tasks that the caller may read.
     pub fn from_report(report: &StandbyReport, sees: impl Fn(&String) -> bool) -> Self {
         let reasons = report.failed.clone().into_iter().filter(|(task, _)| sees(task)).collect_map();
         Self { ready: report.ready, pending: report.pending, failed: report.failed.len(), reasons }
     }
 
-    /// The number of all tasks.
+    /// Returns the total number of tasks.
     pub fn total(&self) -> usize {
         self.ready + self.pending + self.failed
     }

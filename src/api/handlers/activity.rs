@@ -37,7 +37,7 @@ fn drift_body(drift: &DriftState) -> DriftBody {
     }
 }
 
-/// The next times of a task's schedule. They take too long to compute for a list of thousands of tasks.
+/// Returns a schedule's upcoming run times. Too expensive to compute for a list of thousands of tasks.
 pub(super) fn schedule_body(name: &str, tasks: &TasksSnapshot) -> Option<ScheduleBody> {
     let spec = tasks.specs.iter().find(|spec| spec.name == name)?;
     let Upcoming { cron, timezone, local, next, warnings } =
@@ -45,7 +45,7 @@ pub(super) fn schedule_body(name: &str, tasks: &TasksSnapshot) -> Option<Schedul
     Some(ScheduleBody { cron, timezone, local, next, warnings })
 }
 
-/// Collects all known data of a task.
+/// Builds the full response body for a task.
 pub(super) fn task_body(task: &TaskReport, tasks: &TasksSnapshot) -> ClusterTaskBody {
     let stored = tasks.revisions.get(&task.name);
     let (changed, plan) = (stored.and_then(|it| it.record.changed.as_ref()), tasks.plans.get(&task.name));

@@ -15,7 +15,7 @@ use super::error::{ApiError, ApiResult, JSON, json};
 use super::schema;
 use crate::bodies::Reloaded;
 
-/// The metrics, in OpenMetrics for clients that ask for it.
+/// Serves the metrics, in OpenMetrics format if the client accepts it.
 pub(crate) fn metrics(at: &AtAgent<'_>, _: &Call<'_>) -> ApiResponse {
     let mut accepted = at.headers.get_all(header::ACCEPT).filter_map(|value| value.to_str().ok());
     let metrics = &at.api.handle.metrics;

@@ -22,7 +22,7 @@ pub(crate) struct Call<'a> {
     pub(crate) body: &'a [u8],
     pub(crate) request_id: &'a str,
     pub(crate) caller: &'a Caller,
-    /// The shape of errors that all methods of the path share.
+    /// The error body format, which all methods of the path share.
     pub(crate) shape: Shape,
     /// Whether the API supports any method on this path.
     pub(crate) is_known_path: bool,

@@ -75,7 +75,7 @@ pub(super) async fn with_details(
     response
 }
 
-/// The cluster now, or at the end of a long poll.
+/// Returns the cluster snapshot, after waiting if the request is a long poll.
 async fn poll(context: &ApiContext, call: &Call<'_>) -> ApiResult<Arc<ClusterSnapshot>> {
     let poll = LongPoll::parse(call.query)?;
     let Some(LongPoll { index, wait }) = poll else { return Ok(context.handle.cluster()) };
@@ -93,7 +93,7 @@ struct LongPoll {
 }
 
 impl LongPoll {
-    /// `None`: the request does not wait. As in Consul, `wait` has no effect without `index`.
+    /// Returns `None` if the request is not a long poll. As in Consul, `wait` has no effect without `index`.
     fn parse(query: &str) -> ApiResult<Option<Self>> {
         let (mut index, mut wait) = (None, limits::WAIT_DEFAULT);
         for (key, value) in form_pairs(query) {

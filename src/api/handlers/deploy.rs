@@ -35,7 +35,7 @@ pub(super) enum DeployMode {
 }
 
 impl DeployMode {
-    /// Parses the query. `planned` is the parameter that holds a plan ID, and `others` are the route's other
+    /// Parses the query. `plan_param` names the plan ID parameter, and `other_params` lists the route's other
     /// parameters. A mistyped parameter must not turn a plan into a change.
     pub(super) fn read(query: &str, planned: &str, others: &[&str]) -> ApiResult<Self> {
         let mut pairs = form_pairs(query);

@@ -25,7 +25,7 @@ const LINES_MAX: usize = 500;
 /// The timeout after which the diff algorithm accepts a non-minimal result.
 const SEARCH_MAX: Duration = Duration::from_millis(200);
 
-/// The changed lines of the Terraform files in two revisions. They may have secrets, so they are only for the `admin` role.
+/// Diffs the Terraform files of two revisions. The diff may contain secrets, so it requires the `admin` role.
 pub(super) async fn diff_modules(handle: &Handle, from: &Arc<TaskRevision>, to: &Arc<TaskRevision>) -> Vec<FileDiff> {
     let Some((before, after)) = from.module.as_ref().zip(to.module.as_ref()) else { return Vec::new() };
     if before.code_digest() == after.code_digest() {
@@ -69,7 +69,7 @@ fn diff_contents(task: &str, from: &RevisionContent, to: &RevisionContent) -> Ve
     diffs
 }
 
-/// Returns the Terraform files of the packages in `own` that differ in `other`, keyed by display name.
+/// Returns the Terraform files of the packages in `content` that differ in `other`, keyed by display name.
 fn changed_packages(task: &str, own: &RevisionContent, other: &RevisionContent) -> BTreeMap<String, String> {
     let mut texts = BTreeMap::new();
     for (key, packed) in &own.packages {
@@ -114,7 +114,7 @@ fn changed_parts(from: &str, to: &str) -> [String; 2] {
     shown.map(|text| truncate(&text, LINE_MAX))
 }
 
-/// Splits a string into chunks of at most `bytes_max` bytes.
+/// Splits a string into chunks of at most `max_bytes` bytes.
 fn split_chunks(mut text: &str, bytes_max: usize) -> impl Iterator<Item = &str> {
     std::iter::from_fn(move || {
         let (chunk, rest) = text.split_at(text.floor_char_boundary(bytes_max));

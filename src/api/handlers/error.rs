@@ -20,7 +20,7 @@ pub(crate) enum ApiError {
     /// This agent received a leader request but is not the leader. The server adds what it knows about the leader.
     #[error("no agent leads at the moment")]
     NotLeader,
-    /// An error in the shape of its route.
+    /// An error that uses its route's error format.
     #[error("{2}")]
     Status(StatusCode, ErrorCode, String),
     /// An error that CTS sends without `request_id`, although other errors of its route have one.
@@ -169,7 +169,7 @@ impl HandlerOutput for ApiResponse {
     }
 }
 
-/// The shape of an error's body.
+/// The format of an error response body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Shape {
     /// `{"error":{"message":"..."}}`, for the paths of CTS's first API.
@@ -195,12 +195,12 @@ pub(crate) fn text(status: StatusCode, body: &str) -> ApiResponse {
     }
 }
 
-/// An error in one of the shapes.
+/// Builds an error response in the given format.
 pub(crate) fn error(status: StatusCode, shape: Shape, message: &str, request_id: &str) -> ApiResponse {
     ApiError::new(status, message).to_response(shape, request_id)
 }
 
-/// The message in the body of an error.
+/// Extracts the message from an error response body.
 pub(crate) fn message(body: &[u8]) -> Option<String> {
     let body: serde_json::Value = serde_json::from_slice(body).ok()?;
     body["error"]["message"].as_str().map(str::to_owned)

@@ -40,7 +40,7 @@ pub(crate) async fn drain(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
     Ok(json(StatusCode::OK, &Drained { member: member.to_string(), drained, running, request_id: call.id() }))
 }
 
-/// The member in the request, and whether it is to be drained.
+/// Parses a drain request into the member ID and the desired drain state.
 pub(crate) fn parse_request(body: &[u8]) -> ApiResult<(MemberId, bool)> {
     let requested: DrainWanted = serde_json::from_slice(body).map_err(|error| {
         ApiError::invalid(format!(

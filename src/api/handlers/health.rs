@@ -48,7 +48,7 @@ fn dependency((of, failure): (Dependency, Option<&str>)) -> Check {
     Check { advisory: true, ..check(of.as_str(), failure.is_none(), &text) }
 }
 
-/// An advisory check: whether this agent has prepared all tasks. It gives the reasons for those that the caller may read.
+/// An advisory check that this agent has prepared all tasks. Lists failure reasons only for tasks the caller may read.
 fn standby(report: &StandbyReport, has_failed_check: bool, at: &AtAgent<'_>, call: &Call<'_>) -> Option<Check> {
     let roles = at.api.handle.authorizer.admit(&call.caller.identity).ok().map(|(_, roles)| roles);
     let body =

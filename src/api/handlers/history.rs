@@ -58,7 +58,7 @@ pub(crate) async fn list(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
     Ok(json(StatusCode::OK, &TaskHistory { request_id: call.id(), task: name.to_string(), revisions }))
 }
 
-/// What differs between two revisions, with the values that the API shows of a task.
+/// Returns the differences between two revisions, with values as they appear in the API's task object.
 pub(super) fn changes(at: &AtLeader<'_>, from: &TaskRevision, to: &TaskRevision) -> Vec<DefinitionChange> {
     // A variable that has become sensitive may still have the value that the earlier revision shows.
     let mut before = from.spec.clone();
@@ -94,7 +94,7 @@ fn values_per_block(task: &Value) -> BTreeMap<String, String> {
     all
 }
 
-/// The values in an object that are not empty, by their keys joined with dots.
+/// Flattens an object into its non-empty values, keyed by dotted path.
 fn flatten_values(path: &str, value: &Value) -> BTreeMap<String, String> {
     let text = match value {
         Value::Object(fields) => {

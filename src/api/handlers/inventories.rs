@@ -20,7 +20,7 @@ const PAGE_BYTES: usize = 2 << 20;
 /// The maximum number of skipped entries per page.
 const LEFT_OUT_MAX: usize = 1000;
 
-/// One page of the last valid response.
+/// Returns one page of the inventory's last valid response.
 pub(crate) async fn show(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
     let (name, inventory) = find(at, call)?;
     let after = call.value("after").map(|text| serde_json::from_str::<[String; 3]>(&text)).transpose();

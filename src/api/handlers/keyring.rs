@@ -85,7 +85,7 @@ async fn change(handle: &Handle, call: &Call<'_>, requested: KeyringRequest) -> 
     Ok(json(StatusCode::OK, &changed_body(&changed, call.request_id)))
 }
 
-/// The key and the fingerprint in a body. Errors do not repeat the input, because it may be a key.
+/// Parses the key and fingerprint from a request body. Errors do not repeat the input, because it may be a key.
 fn read(body: &[u8]) -> ApiResult<(Option<Key>, Option<String>)> {
     let NamedKey { key, fingerprint } = serde_json::from_slice(body)
         .map_err(|_| ApiError::invalid("a JSON object with \"key\" or \"fingerprint\" is expected"))?;

@@ -11,7 +11,7 @@ use super::patch::run_mode;
 use super::query::{flag, values};
 use crate::bodies::{DestroyResult, InspectResult, TerraformResult, TerraformWanted};
 
-/// The command in a request body.
+/// Parses the Terraform command from a request body.
 pub(crate) fn parse_command(body: &[u8]) -> ApiResult<TerraformCommand> {
     let expected = r#"the body must contain the arguments to `terraform`, such as {"args": ["state", "list"]}"#;
     let requested: TerraformWanted = serde_json::from_slice(body).map_err(|_| ApiError::invalid(expected))?;
@@ -59,7 +59,7 @@ fn parse_destroy(query: &str) -> ApiResult<ManualRun> {
     }
 }
 
-/// Waits for the end of a manual run.
+/// Requests a manual run and waits for it to finish.
 pub(super) async fn run(
     at: &AtLeader<'_>,
     call: &Call<'_>,

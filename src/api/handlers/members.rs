@@ -25,7 +25,7 @@ pub(crate) async fn force_leave(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult
     Ok(leave_response(&member, &at.cluster.view, at.handle, call))
 }
 
-/// The member in a request to force-leave.
+/// Parses the member ID from a force-leave request.
 pub(crate) fn parse_request(body: &[u8]) -> ApiResult<MemberId> {
     let ForceLeaveWanted { member } = serde_json::from_slice(body).map_err(|error| {
         ApiError::invalid(format!(r#"the request body must be a JSON object such as {{"member": "a2"}}: {error}"#))

@@ -51,7 +51,7 @@ impl PatchParams {
     }
 }
 
-/// A failed update, with the text and status of CTS.
+/// Converts a failed update to the error message and status that CTS returns.
 fn failure(name: &str, error: AgentRequestError) -> ApiError {
     let status = match error {
         AgentRequestError::Refused(ChangeError::Active(_) | ChangeError::Conflict(_) | ChangeError::Cancelled(_)) => {

@@ -53,7 +53,7 @@ fn respond(tasks: &TasksSnapshot, ended: Option<&Pause>, call: &Call<'_>) -> Api
     json(StatusCode::OK, &body)
 }
 
-/// The reason and the duration in the request. The body may be empty.
+/// Parses the reason and duration from a pause request. The body may be empty.
 pub(crate) fn parse_request(body: &[u8]) -> ApiResult<(String, Option<Duration>)> {
     let body = if body.trim_ascii().is_empty() { b"{}" } else { body };
     let PauseWanted { reason, duration } = serde_json::from_slice(body).map_err(|error| {

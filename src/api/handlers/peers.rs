@@ -13,7 +13,7 @@ use super::call::Call;
 use super::error::{ApiError, ApiResult, json};
 use super::refusal::no_leader;
 
-/// A request about Terraform state, for a run on the other agent.
+/// Handles a Terraform state request from a run on another agent.
 pub(crate) async fn state(handle: &Handle, call: &Call<'_>) -> ApiResult {
     match &handle.state {
         Some(service) => Ok(service.handle_peer_request(call.body, call.query == FORWARD_QUERY).await),

@@ -4,7 +4,7 @@ use std::str::FromStr;
 
 use super::error::{ApiError, ApiResult};
 
-/// The pairs of a query, decoded.
+/// Decodes a query string into key-value pairs.
 pub(crate) fn form_pairs(query: &str) -> Vec<(String, String)> {
     actix_web::web::Query::<Vec<(String, String)>>::from_query(query)
         .map_or_else(|_| Vec::new(), actix_web::web::Query::into_inner)

@@ -240,7 +240,7 @@ pub(crate) fn active_run_body(task: &str, run: &ActiveRun, context: &AtLeader<'_
     }
 }
 
-/// A run with the requests and changes that have caused it. Addresses are inputs, which need the operate role.
+/// Builds a run body with the requests and changes that caused it. Addresses are inputs, which need the operate role.
 fn with_reasons(
     id: RunId,
     task: &str,

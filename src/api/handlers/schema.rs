@@ -44,7 +44,7 @@ fn schema_by_name(name: &str) -> &'static Value {
 struct Violations(Vec<String>);
 
 impl Violations {
-    /// `place` is the JSON pointer of the value.
+    /// Records the schema violations of the value at the given JSON pointer.
     fn find(&mut self, value: &Value, schema: &Value, place: &str) {
         if let Some(reference) = schema["$ref"].as_str() {
             return self.find(value, schema_by_name(reference), place);

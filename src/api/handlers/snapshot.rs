@@ -16,7 +16,7 @@ use crate::bodies::{RequestId, SnapshotChecked, SnapshotHeader, SnapshotRestored
 /// The media type of a snapshot.
 pub(crate) const MEDIA: &str = "application/octet-stream";
 
-/// One request of a transfer. Its JSON is the query.
+/// One request of a transfer. It is sent as JSON in the query string.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 pub(crate) enum Step {
     /// Returns [`TransferStart`] with the size.
@@ -91,7 +91,7 @@ pub(crate) async fn check(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
     Ok(json(StatusCode::OK, &SnapshotChecked { cluster_name, warnings, request_id: call.id() }))
 }
 
-/// The options in the query of a client.
+/// Parses the restore options from a client's query string.
 pub(crate) fn options(query: &str) -> ApiResult<RestoreOptions> {
     let min_epoch = values(query, "min_epoch").next().map_or(Ok(0), |text| number("min_epoch", &text));
     Ok(RestoreOptions { force: flag(query, "force")?, min_epoch: min_epoch? })

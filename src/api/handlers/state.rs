@@ -20,7 +20,7 @@ const SIMILAR_MAX: usize = 5;
 /// Parses an operator's state request. Fails if a parameter is invalid.
 pub(crate) type Reader = fn(&Call<'_>) -> ApiResult<StateRequest>;
 
-#[expect(clippy::unnecessary_wraps, reason = "it is a `Reader`")]
+#[expect(clippy::unnecessary_wraps, reason = "the route table needs this signature")]
 pub(crate) fn list(_: &Call<'_>) -> ApiResult<StateRequest> {
     Ok(StateRequest::List)
 }
@@ -33,7 +33,7 @@ pub(crate) fn push(call: &Call<'_>) -> ApiResult<StateRequest> {
     Ok(StateRequest::Push { content: call.body.to_vec(), force: force(call)? })
 }
 
-#[expect(clippy::unnecessary_wraps, reason = "it is a `Reader`")]
+#[expect(clippy::unnecessary_wraps, reason = "the route table needs this signature")]
 pub(crate) fn history(_: &Call<'_>) -> ApiResult<StateRequest> {
     Ok(StateRequest::Show)
 }
@@ -44,12 +44,12 @@ pub(crate) fn restore(call: &Call<'_>) -> ApiResult<StateRequest> {
     Ok(StateRequest::Restore { version })
 }
 
-#[expect(clippy::unnecessary_wraps, reason = "it is a `Reader`")]
+#[expect(clippy::unnecessary_wraps, reason = "the route table needs this signature")]
 pub(crate) fn dismiss(_: &Call<'_>) -> ApiResult<StateRequest> {
     Ok(StateRequest::Dismiss)
 }
 
-/// Rejects another method or path below the state of a task.
+/// Rejects an unsupported method or path under a task's state endpoint.
 pub(crate) fn refuse(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
     Call { parameter: call.parameter.split('/').next().unwrap_or_default(), ..*call }.task()?;
     at_leader(at, call)

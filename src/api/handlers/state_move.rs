@@ -19,7 +19,7 @@ use super::query::form_pairs;
 use super::{access, manual, state};
 use crate::bodies::{RequestId, StatePushed};
 
-/// The new name in a query.
+/// Parses the destination task name from the `to` parameter.
 pub(crate) fn target(query: &str) -> ApiResult<String> {
     match form_pairs(query).into_iter().find(|(key, _)| key == "to") {
         Some((_, to)) if stored::is_task_name(&to) => Ok(to),
@@ -89,7 +89,7 @@ fn state_not_found(task: &str) -> ApiError {
     ApiError::not_found(format!("the cluster has no state for '{task}': see `quorate state list`"))
 }
 
-/// The states of the cluster, for one request.
+/// Request-scoped access to the Terraform states stored in the cluster.
 struct States<'a> {
     at: &'a AtLeader<'a>,
 }

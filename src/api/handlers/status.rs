@@ -1,4 +1,4 @@
-//! The status of tasks: in the form of CTS, and with their current activity.
+//! Task status endpoints: the CTS-compatible format, and an extended one with each task's current activity.
 
 use actix_web::http::StatusCode;
 use quorate_agent::handle::{ApiResponse, SourceFault, SourceReport};

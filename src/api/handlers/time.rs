@@ -2,12 +2,12 @@
 
 use chrono::{DateTime, Local, SecondsFormat, Utc};
 
-/// A time with nanoseconds and the offset of this agent, as CTS shows it.
+/// Formats a time with nanoseconds and this agent's UTC offset, as CTS does.
 pub(crate) fn nanos(at: DateTime<Local>) -> String {
     at.to_rfc3339_opts(SecondsFormat::Nanos, true)
 }
 
-/// A time in UTC with milliseconds.
+/// Formats a time in UTC with milliseconds.
 pub(crate) fn rfc3339(at: DateTime<Utc>) -> String {
     at.to_rfc3339_opts(SecondsFormat::Millis, true)
 }

@@ -7,7 +7,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 /// Everything but the unreserved characters of RFC 3986.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
 
-/// The method and path of a row, with the parameter and the query of one request.
+/// A route's method and path, with the path parameter and query string of one request.
 #[derive(Debug, Clone)]
 pub struct Endpoint {
     method: &'static str,

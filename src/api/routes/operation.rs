@@ -60,7 +60,7 @@ impl Operation {
         }
     }
 
-    /// The request for the handler.
+    /// Builds the argument that is passed to the handler.
     pub(crate) fn call<'a>(&'a self, request: &'a ApiRequest) -> Call<'a> {
         let (path, query) = request.target.split_once('?').unwrap_or((&request.target, ""));
         let ApiRequest { method, body, request_id, caller, .. } = request;

@@ -26,9 +26,9 @@ pub(crate) struct Route {
     pub(crate) handler: Handler,
     /// The name of the change in the audit trail.
     pub(super) action: Option<&'static str>,
-    /// The path in metrics and in the audit trail. The number of labels is limited, whatever clients send.
+    /// The path in metrics and in the audit trail. Fixed per route, so clients cannot raise label cardinality.
     pub(crate) label: &'static str,
-    /// The shape of its errors.
+    /// The format of its error responses.
     pub(crate) shape: Shape,
     pub(crate) body: Body,
     /// Whether the content type must be JSON.
@@ -97,7 +97,7 @@ pub(crate) enum WithoutLeader {
     NextLeader,
 }
 
-/// What a stream consists of.
+/// The kind of data that a route streams.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Streamed {
     Log,
@@ -218,7 +218,7 @@ impl Route {
     }
 }
 
-/// A function as a [`Handler`].
+/// Wraps a function in a [`Handler`].
 macro_rules! handler {
     (state fn $function:path) => { Handler::State($function) };
     (agent $($rest:tt)+) => { handler!(Agent: $($rest)+) };

@@ -1,7 +1,7 @@
 //! Writes the audit trail: one line per write request and per denied request.
 //!
-//! A [`PendingAuditLine`] tracks a request from its first byte to its response. If the client disconnects or the agent exits
-//! first, the line has the outcome `unknown`.
+//! A [`PendingAuditLine`] tracks a request from its first byte to its response. If the client disconnects or the agent
+//! exits first, the line has the outcome `unknown`.
 
 use std::net::IpAddr;
 
@@ -27,20 +27,20 @@ const REFUSALS: [u16; 3] = [401, 403, 429];
 /// Statuses whose messages Quorate generates itself. Other messages may contain client data or process output.
 const SAFE_TEXT_STATUSES: [u16; 8] = [401, 403, 404, 409, 423, 429, 503, 504];
 
-/// The kind of change that a request asks for.
+/// How a request is classified for auditing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Change {
-    /// A read.
+    /// A read that is logged only if it is denied.
     None,
     /// An audited read. Like denials, these lines are rate-limited per client.
     Read,
     /// An unknown path or method.
     Unknown,
-    /// A known change.
+    /// A request with an audit action, usually a write.
     Known,
 }
 
-/// The line for a request in progress. An empty draft writes nothing.
+/// The audit line for a request in progress. If empty, nothing is written.
 #[derive(Debug, Default)]
 pub(crate) struct PendingAuditLine(Option<Box<Inner>>);
 
@@ -71,7 +71,7 @@ impl PendingAuditLine {
         draft
     }
 
-    /// Creates the draft for a forwarded request without a caller, from an older agent without an audit trail.
+    /// Creates the audit line for a forwarded request without a caller, from an older agent without an audit trail.
     pub(crate) fn from_forwarded(
         trail: Option<&Trail>,
         handle: &Handle,
@@ -125,7 +125,7 @@ impl PendingAuditLine {
         }
     }
 
-    /// Moves the draft out, to finish it elsewhere.
+    /// Moves the pending line out, to finish it elsewhere.
     pub(crate) fn take(&mut self) -> Self {
         Self(self.0.take())
     }
@@ -201,7 +201,7 @@ impl Drop for PendingAuditLine {
 }
 
 impl Inner {
-    /// Data that only the body has: the name of the created task, and the new value of a flag.
+    /// Adds data that only appears in the request body: the name of the created task, and the new value of a flag.
     async fn add_from_body(&mut self, body: &[u8]) {
         match self.line.action.as_str() {
             "task.create" | "task.inspect" if self.line.task.is_none() => {
@@ -255,7 +255,7 @@ impl Inner {
     }
 }
 
-/// The kind of change that a request asks for, and the name of the action.
+/// Classifies a request and returns its audit action name.
 fn change(operation: &Operation, flags: &[&str]) -> (Change, &'static str) {
     match operation.action() {
         Some("task.create" | "task.update" | "task.destroy" | "task.deploy" | "task.rollback")
@@ -312,7 +312,7 @@ fn flags(query: &str) -> Vec<&'static str> {
     flags
 }
 
-/// The caller as the trail shows it, without secrets and their hashes.
+/// Formats the caller's identity for the audit trail, without secrets or their hashes.
 fn identity_json(identity: &Identity) -> Value {
     let kind = identity.kind();
     match identity {

@@ -17,7 +17,8 @@ use crate::{ApiContext, FollowerRequests, limits};
 /// The header that Consul clients use for a token.
 const CONSUL_TOKEN: &str = "x-consul-token";
 
-/// Checks a request before its body is read. Stores the identity in `caller` as far as it is known, also after a rejection.
+/// Checks a request before its body is read. Stores the identity in `caller` as far as it is known, also after a
+/// rejection.
 pub(crate) async fn check_request(
     request: &HttpRequest,
     context: &ApiContext,

@@ -6,8 +6,8 @@
 //! their state while the agent stops.
 //!
 //! Terraform (1.4 to 1.14) treats 200 and 204 as success; for `GET`, 204 and 404 mean "no state"; for `LOCK`, 423 and
-//! 409 are a rejection with lock information in the body. It retries after 5xx and broken connections, twice by default.
-//! Everything else is an error. After a rejected `POST` it writes `errored.tfstate` to its directory.
+//! 409 are a rejection with lock information in the body. It retries after 5xx and broken connections, twice by
+//! default. Everything else is an error. After a rejected `POST` it writes `errored.tfstate` to its directory.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
@@ -92,8 +92,8 @@ impl fmt::Debug for RunApiContext {
     }
 }
 
-/// Listens on a port of 127.0.0.1 (0: a free one) and serves in a separate thread until `shutdown` is canceled. Cancel it only
-/// after the end of the agent's runs.
+/// Listens on a port of 127.0.0.1 (0: a free one) and serves in a separate thread until `shutdown` is canceled. Cancel
+/// it only after the end of the agent's runs.
 pub fn serve_runs(
     port: u16,
     service: Arc<dyn StateService>,
@@ -144,7 +144,7 @@ async fn run(context: RunApiContext, listener: TcpListener) -> io::Result<()> {
     server::serve(listening, app, Arc::new(NoConnectionMetrics), shutdown).await
 }
 
-/// No metrics, because the metrics of connections are for the API only.
+/// A no-op metrics sink, because connection metrics cover only the API listener.
 #[derive(Debug)]
 struct NoConnectionMetrics;
 
@@ -176,7 +176,7 @@ async fn respond(request: HttpRequest, payload: web::Payload, context: web::Data
     response
 }
 
-/// The run that sends the request, and its task.
+/// Authenticates the run that sent the request. Returns its task name and state access.
 fn admit(request: &HttpRequest, context: &RunApiContext) -> Result<(String, StateAccess), Box<HttpResponse>> {
     context.guard.check(request).map_err(|why| Box::new(error_response(StatusCode::FORBIDDEN, &why.to_string())))?;
     let Some(task) = request.path().strip_prefix(PREFIX).filter(|task| !task.is_empty()) else {
@@ -288,7 +288,7 @@ async fn call_with_retries(context: &RunApiContext, call: StateCall, access: &St
     }
 }
 
-/// Makes one attempt and returns the leader's response. On failure or timeout, stores any known reason in `why`.
+/// Makes one attempt and returns the leader's response. On failure or timeout, stores any known reason in `last_error`.
 async fn try_call(
     context: &RunApiContext,
     call: &StateCall,

@@ -42,7 +42,7 @@ pub(crate) fn is_json(request: &HttpRequest) -> Result<(), BodyError> {
     if media.eq_ignore_ascii_case("application/json") { Ok(()) } else { Err(BodyError::NotJson(declared.to_owned())) }
 }
 
-/// The whole body, within its limits.
+/// Reads the whole body, enforcing the size limit and timeout.
 pub(crate) async fn read(request: &HttpRequest, mut payload: Payload, limit: Body) -> Result<Vec<u8>, BodyError> {
     let announced =
         request.headers().get(header::CONTENT_LENGTH).and_then(|value| value.to_str().ok()?.parse::<u64>().ok());

@@ -48,7 +48,7 @@ fn valid_names(names: Vec<String>) -> Vec<String> {
     names.into_iter().filter(good).take(NAMES_MAX).collect()
 }
 
-/// The name of a user, in the form of `passwd(5)`.
+/// Looks up a user name by UID in the contents of a `passwd(5)` file.
 fn user(users: &str, uid: u32) -> Option<String> {
     let lines = users.lines().map(|line| line.split(':').collect::<Vec<_>>());
     let mut fits = lines.filter(|fields| fields.get(2).and_then(|text| text.parse().ok()) == Some(uid));

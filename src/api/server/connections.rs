@@ -199,7 +199,7 @@ impl Table {
         ranked.min().map(|(_, id)| id)
     }
 
-    /// The connection to close. It belongs to the client with the most connections, which must be more than `held`.
+    /// Picks a connection to evict from the client with the most connections, if it has more than `threshold`.
     fn idlest_of_busiest_client(&self, held: usize) -> Option<Id> {
         let mut clients: Vec<_> = self.clients.iter().map(|(client, ids)| (ids.len(), *client)).collect();
         clients.order_by(|a, b| b.cmp(a));

@@ -22,13 +22,13 @@ use crate::{ApiContext, FollowerRequests, limits};
 
 /// The source of a stream.
 pub(crate) trait Source {
-    /// The request for the next chunk.
+    /// Returns the path and query that request the next chunk.
     fn target(&self) -> String;
     /// Whether the stream consists of server-sent events.
     fn is_events(&self) -> bool;
     /// Processes a chunk. Fails if it is not valid.
     fn handle_chunk(&mut self, body: &[u8], out: &mut StreamOutput) -> Result<(), serde_json::Error>;
-    /// The request for a chunk failed. `silent` is the time since the last chunk.
+    /// Handles a failed chunk request, given the time since the last chunk arrived.
     fn handle_refusal(&mut self, response: &ApiResponse, silent: Duration, out: &mut StreamOutput);
     /// Ends the stream because this agent is stopping.
     fn stop(&mut self, out: &mut StreamOutput);

@@ -1,4 +1,4 @@
-//! Keeps web pages away from an API without credentials.
+//! Protects an unauthenticated API from DNS rebinding and cross-site request forgery (CSRF).
 //!
 //! A page that an operator visits can make the operator's browser call the loopback in two ways. *DNS rebinding*: the
 //! page's host name resolves to 127.0.0.1, so the browser takes the agent for the page's server. The `Host` header
@@ -19,7 +19,7 @@ pub(crate) struct Guard {
     allowed: Vec<String>,
 }
 
-/// Why a request may come from a page of another site.
+/// Why a request was rejected as potentially cross-site.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CrossSiteError {
     #[error(
@@ -32,7 +32,7 @@ pub(crate) enum CrossSiteError {
 }
 
 impl Guard {
-    /// `addr` is the listener address, or `None` for a Unix socket, which browsers cannot reach. `allowed` are further
+    /// `addr` is the listener address, or `None` for a Unix socket, which browsers cannot reach. The list adds allowed
     /// host names for a listener on the loopback.
     pub(crate) fn new(addr: Option<SocketAddr>, allowed: &[String]) -> Self {
         let allowed = allowed.iter().map(|name| host_of(name).to_owned()).collect();

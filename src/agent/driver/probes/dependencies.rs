@@ -22,7 +22,7 @@ use super::needs::Requirements;
 use super::{PERIOD, Probe, ProbeResult};
 use crate::driver::sources::by_source;
 
-/// The interval of attempts to download Terraform.
+/// Interval between attempts to download Terraform.
 const DOWNLOAD_PERIOD: Duration = Duration::from_mins(5);
 
 /// Checks all sources of one kind concurrently.

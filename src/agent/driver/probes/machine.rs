@@ -72,7 +72,7 @@ impl Probe for MachineProbe {
     }
 }
 
-/// Checks each task. `delegates`: members execute the runs. Blocks on the disk.
+/// Checks each task's local requirements. Performs blocking disk I/O.
 fn check_tasks(
     runner: &Runner,
     working_dir: &Path,

@@ -26,7 +26,7 @@ pub(super) struct EarlierStates {
 
 impl std::fmt::Debug for EarlierStates {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("EarlierStates").field("new", &self.new).finish_non_exhaustive()
+        f.debug_struct("ExistingStates").field("new_queries", &self.new).finish_non_exhaustive()
     }
 }
 

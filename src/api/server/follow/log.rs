@@ -17,7 +17,7 @@ const TAIL_MAX: usize = 256;
 /// The parameters of a log stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct LogQuery {
-    /// As server-sent events.
+    /// Whether to send server-sent events instead of plain text.
     events: bool,
     /// Continue to the end of the run.
     follow: bool,
@@ -53,7 +53,7 @@ pub(super) struct Log {
     next: u64,
     /// The end of the text at the first request: without `follow`, the stream ends there.
     until: Option<u64>,
-    /// The last bytes before `next`.
+    /// The last bytes before `next_offset`.
     tail: String,
     /// A new leader's log length, if it is shorter than the client's. The leader receives the rest again if the run
     /// continues.
@@ -104,7 +104,7 @@ impl Log {
         Some(chunk)
     }
 
-    /// Ends the stream. `why`: the reason, if the log is not complete.
+    /// Ends the stream, with a reason if the log is incomplete.
     fn end(&self, why: Option<&str>, out: &mut StreamOutput) {
         out.is_finished = true;
         if self.wanted.events {
