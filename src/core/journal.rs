@@ -16,7 +16,7 @@ use crate::extensible::{self, UnknownFields, is_default};
 use crate::records::{self, Undecodable, Values};
 use crate::task::{Outcome, RunId, TaskName, Trigger};
 
-/// Clock bound ρ, as in `cluster::leadership`.
+/// The maximum relative clock drift, ρ, as in `cluster::leadership`.
 const RATE_BOUND: f64 = 0.01;
 /// Time allowed for killing and reaping processes after the grace period.
 const KILL_LATENCY: Duration = Duration::from_secs(1);
@@ -199,7 +199,7 @@ pub fn termination_time(grace: Duration) -> Duration {
     grace.mul_f64((1.0 + RATE_BOUND) / (1.0 - RATE_BOUND)) + KILL_LATENCY
 }
 
-/// Whether a run was probably killed, given that its guardian reported the exit `took` after the stop signal. Allows
+/// Whether a run was probably killed, given that its guardian reported the exit `elapsed` after the stop signal. Allows
 /// for the leader learning of the signal slightly late.
 pub fn exhausted_grace(grace: Duration, took: Duration) -> bool {
     took + (grace / 4).min(KILL_LATENCY) >= grace
@@ -209,10 +209,11 @@ pub fn exhausted_grace(grace: Duration, took: Duration) -> bool {
 ///
 /// A run has exited if its agent or guardian released the run's epoch, because a release is sent only when nothing is
 /// running. A release of the same epoch by another agent proves nothing, because that agent's claim merely failed. For
-/// the same reason, a release proves nothing about a delegated run, which has exited once its process is in `ended`.
+/// the same reason, a release proves nothing about a delegated run, which has exited once its process is in
+/// `exited_processes`.
 ///
-/// `over_for` returns how long ago an epoch's authority expired. That time is deducted from the wait, even if it
-/// elapsed under other leaders. Otherwise, frequent leader changes could block interrupted tasks forever.
+/// `time_since_superseded` returns how long ago an epoch's authority expired. That time is deducted from the wait, even
+/// if it elapsed under other leaders. Otherwise, frequent leader changes could block interrupted tasks forever.
 pub fn unfinished(
     journal: &Journal,
     released: &Released,

@@ -1,8 +1,8 @@
 //! Gossip encryption keys: the cluster keyring, each agent's local keys, and the allowed changes.
 //!
-//! The cluster keyring ([`ClusterKeyring`]) is stored in one register. The leader writes it and acknowledges a change once a
-//! majority has stored it. Every agent that sees it persists it to disk. Until the first change the register does not
-//! exist, and each agent uses its configured keys ([`LocalKeyring`]).
+//! The cluster keyring ([`ClusterKeyring`]) is stored in one register. The leader writes it and acknowledges a change
+//! once a majority has stored it. Every agent that sees it persists it to disk. Until the first change the register
+//! does not exist, and each agent uses its configured keys ([`LocalKeyring`]).
 //!
 //! A key rotation has three steps. Each is safe once all agents have seen the previous one:
 //!

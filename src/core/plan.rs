@@ -129,7 +129,7 @@ impl TerraformPlan {
         Self { headings: headings.map(str::to_owned).collect(), ..Self::default() }
     }
 
-    /// Whether this plan matches the reviewed plan whose [`Self::digest`] is `seen`.
+    /// Whether this plan matches the reviewed plan whose [`Self::digest`] is `reviewed`.
     pub fn matches(&self, seen: Digest, strictness: Strictness<'_>) -> bool {
         self.digest(strictness) == seen
     }
@@ -191,7 +191,7 @@ impl TerraformPlan {
         self
     }
 
-    /// Serializes the plan as JSON. If it exceeds `bytes_max`, only addresses, actions and a hash of the rest are
+    /// Serializes the plan as JSON. If it exceeds `max_bytes`, only addresses, actions and a hash of the rest are
     /// included.
     pub fn to_stored(&self, bytes_max: usize) -> String {
         let whole = json!(self).to_string();

@@ -83,7 +83,7 @@ pub struct Selection {
 }
 
 impl Selection {
-    /// Starts restoring into the cluster `own` from a snapshot of `source` taken at `epoch`.
+    /// Starts restoring into the cluster `cluster_id` from a snapshot of `source` taken at `epoch`.
     pub fn new(own: ClusterId, source: ClusterId, epoch: Epoch) -> Self {
         Self {
             own,
@@ -140,7 +140,7 @@ impl Selection {
         indexes.chain([records::PAUSE.put("", pause), records::RESTORE_POINT.put("", &point)]).collect()
     }
 
-    /// Builds the record that commits the restore. `last` is this cluster's previous restore.
+    /// Builds the record that commits the restore. `previous_restore` is this cluster's, not the snapshot's.
     pub fn decide(self, id: u64, staged: u64, epoch: Epoch, last: Option<Restore>) -> Restore {
         let mut lost: Vec<LostCluster> = Vec::new();
         for cluster in [self.source].into_iter().chain(last.into_iter().flat_map(|it| it.lost)).chain(self.earlier) {

@@ -220,7 +220,7 @@ impl ModuleSnapshot {
         [self.definition.digest(), self.variables].into_iter().chain(files).map(Digest::short)
     }
 
-    /// Turns this unvalidated module into the successor of the stored revision `before`.
+    /// Turns this unvalidated module into the successor of the stored revision `previous`.
     #[must_use]
     pub fn into_successor_of(mut self, before: Option<&Self>) -> Self {
         let Some(before) = before else { return Self { number: 1, ..self } };

@@ -304,7 +304,7 @@ impl TaskRegistry {
         self.tasks.get(name).cloned().unwrap_or_default()
     }
 
-    /// Edits a task, and queues it for [`Self::take_changes`] if it changed. `at` is in Unix seconds.
+    /// Edits a task, and queues it for [`Self::take_changes`] if it changed. `timestamp` is in Unix seconds.
     fn edit(&mut self, name: &TaskName, at: i64, change: impl FnOnce(&mut Task)) {
         let before = self.entry(name);
         let mut task = Task::clone(&before);

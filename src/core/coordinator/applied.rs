@@ -126,7 +126,8 @@ pub(super) fn keep_baseline(task: &TaskName, state: &mut State) {
     }
 }
 
-/// Deletes the guard baseline of a deleted Terraform state, or moves it to the task `to`, which inherits the state.
+/// Deletes the guard baseline of a deleted Terraform state, or moves it to the task `successor`, which inherits the
+/// state.
 pub(super) fn transfer_baseline(previous: &TaskName, to: Option<&TaskName>, state: &mut State) {
     let baseline = baseline(previous, state);
     if baseline.is_some() {

@@ -47,7 +47,7 @@ pub(super) struct Definitions {
     stores_full_revisions: bool,
     /// The tasks that are still stored in the format used before cluster version 7.
     legacy_tasks: BTreeMap<TaskName, LegacyTask>,
-    /// The tasks in `partial` that the previous leader may have defined differently.
+    /// The tasks in `legacy_tasks` that the previous leader may have defined differently.
     unconfirmed: BTreeMap<TaskName, UnconfirmedDefinition>,
 }
 
@@ -198,7 +198,7 @@ pub(super) fn reload(
 }
 
 /// Persists the queued registry changes, passes them to the scheduler, and returns the affected tasks. Triggers added
-/// and changed tasks, except `served`, for which the caller already has a run.
+/// and changed tasks, except `already_triggered`, for which the caller already has a run.
 pub(super) fn apply_registry_changes(
     served: Option<&TaskName>,
     runs: &mut Runs,

@@ -440,7 +440,7 @@ fn repeat_cancellation(task: &TaskName, run: RunId, runs: &mut Runs, state: &mut
     }
 }
 
-/// Whether a member is neither down nor has left, as far as this agent knows.
+/// Whether a member is alive or suspect in this agent's view, and its version allows it to execute runs.
 fn may_execute(id: &MemberId, state: &State) -> bool {
     let is_up = |state| matches!(state, MemberState::Alive | MemberState::Suspect);
     state.view.version.may_execute(id) && state.view.members.iter().any(|it| it.id == *id && is_up(it.state))

@@ -90,7 +90,7 @@ impl TaskEvent {
 }
 
 impl TaskEventKind {
-    /// Builds a run's end event, including whether the task recovered. `before` lists the earlier runs, latest first.
+    /// Builds a run's end event, including whether the task recovered. `earlier_runs` is ordered latest first.
     fn ended<'a>(event: &RunEvent, before: impl IntoIterator<Item = &'a RunEvent>) -> Self {
         // A pending plan is not a success yet, and an interrupted run says nothing about the task's health.
         let is_good = |event: &RunEvent| event.result == RunResult::Success;
@@ -108,7 +108,7 @@ pub struct Recap {
     pub previous_epoch: Option<u64>,
     /// The latest end events from that earlier epoch, oldest first.
     pub end_events: Vec<TaskEvent>,
-    /// Whether `ended` may be missing older events from its epoch.
+    /// Whether `end_events` may be missing older events from its epoch.
     pub is_truncated: bool,
     /// The members that are not alive, such as the previous leader.
     pub absent_members: Vec<MemberChange>,

@@ -103,7 +103,7 @@ pub struct CallId(pub u64);
 
 /// An operator request. Unless noted otherwise, only the leader serves it.
 #[derive(Debug, Clone)]
-#[expect(missing_docs, reason = "`by` is the caller; the other fields are named as in the API")]
+#[expect(missing_docs, reason = "the fields identify the caller or are named as in the API")]
 pub enum Request {
     /// Create a task. With [`RunMode::Inspect`], return its plan without changing anything.
     Create { by: Caller, spec: Box<TaskSpec>, run: RunMode },

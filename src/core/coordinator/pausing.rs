@@ -102,7 +102,7 @@ impl PauseState {
         Self::set(Some(pause), state);
     }
 
-    /// Lifts the pause and returns it. `by` is human-readable.
+    /// Lifts the pause and returns it. `resumed_by` is human-readable.
     pub(super) fn resume(by: &str, state: &mut State) -> Option<Arc<Pause>> {
         let ended = state.term.pause.current.clone()?;
         info!(by, "cluster resumed; tasks are catching up");

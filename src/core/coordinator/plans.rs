@@ -149,7 +149,8 @@ pub(super) fn delete_plan(task: &TaskName, state: &mut State) {
     }
 }
 
-/// Returns a task's plan if it is approved. `now` has the requesting run's inputs and review settings, if known.
+/// Returns a task's plan if it is approved. `current_basis` has the requesting run's inputs and review settings, if
+/// known.
 pub(super) fn approved_plan(task: &TaskName, now: Option<&PlanBasis>, state: &State) -> Option<ApprovedPlan> {
     let plan = state.term.plan(task).filter(|plan| plan.is_approved())?;
     let now = now.cloned().unwrap_or_else(|| unknown_basis(plan.id, current_review(task, state)));

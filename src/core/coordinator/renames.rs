@@ -27,8 +27,8 @@ use crate::task::{ObstacleKind, SavedHistory, TaskName, Trigger};
 
 const READING: &str = "the leader is reading the Terraform state of a removed task with the same module";
 
-/// Records the removed tasks that these new tasks may have been renamed from. `stored` provides the histories during
-/// failover.
+/// Records the removed tasks that these new tasks may have been renamed from. `stored_histories` provides the histories
+/// during failover.
 pub(super) fn detect_renames(added: &[TaskName], stored: Option<&BTreeMap<TaskName, SavedHistory>>, state: &mut State) {
     let history = |name: &TaskName| stored.and_then(|all| all.get(name)).or_else(|| state.tasks.view().history(name));
     if added.is_empty() || !state.settings.rules.is_enabled(Rule::RenameWaits) {
@@ -157,8 +157,8 @@ pub struct StatesRead {
     pub with_resources: Option<BTreeSet<TaskName>>,
 }
 
-/// Holds or releases each suspected rename. `may_run` returns whether a task may have a run in progress whose resources
-/// are not in any state yet.
+/// Holds or releases each suspected rename. `may_be_running` returns whether a task may have a run in progress whose
+/// resources are not in any state yet.
 pub(super) fn decide(read: &StatesRead, may_run: impl Fn(&TaskName) -> bool, state: &mut State) {
     let is_read = |task: &TaskName, rename: &Rename| {
         read.tasks.contains(task) && rename.from.iter().all(|previous| read.tasks.contains(&previous.name))
@@ -189,7 +189,7 @@ pub(super) fn decide(read: &StatesRead, may_run: impl Fn(&TaskName) -> bool, sta
     }
 }
 
-/// Updates all references to a task's Terraform state after it is deleted, or moved to the task `to`.
+/// Updates all references to a task's Terraform state after it is deleted, or moved to the task `successor`.
 pub(super) fn record_state_deleted(previous: &TaskName, to: Option<&TaskName>, cx: &mut Context<'_>) {
     super::applied::transfer_baseline(previous, to, cx.state);
     super::workspaces::record_state_deleted(previous, to, cx.state);

@@ -133,8 +133,7 @@ pub(super) fn last_run_without_stored_module(task: &TaskName, state: &State) -> 
     leader(state).stores_modules.then(|| (state.registry.spec_of(revision), agent.clone()))
 }
 
-/// Lists what the driver must read before this run gets its revision. `takes_edits` is whether the run picks up module
-/// edits.
+/// Lists what the driver must read before this run gets its revision.
 pub(super) fn required_reads(task: &TaskName, run: RunId, takes_edits: bool, state: &State) -> RunReads {
     let lacks_module = state.term.revisions.for_run(run).is_some_and(|revision| revision.module.is_none());
     let module = match state.term.callers.one_off_run(run).and_then(|one_off| one_off.submission.as_ref()) {
@@ -389,7 +388,7 @@ pub(super) fn number_of_event(event: &RunEvent, task: &Task) -> Option<u64> {
     event.revision_number.or_else(|| Some(task.revisions.iter().rfind(is_match)?.number))
 }
 
-/// Derives the outcomes of a task's revisions from its events. This covers the runs that [`record_outcome`] missed: those
+/// Derives the outcomes of a task's revisions from its events. This covers runs that [`record_outcome`] missed: those
 /// under an earlier release, and the one that created the task.
 pub(super) fn record_outcomes_in_history(name: &TaskName, state: &mut State) {
     let task = state.registry.entry(name);

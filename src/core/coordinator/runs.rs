@@ -237,7 +237,7 @@ impl Runs {
         self.attempts.iter().filter(|(_, attempt)| attempt.executor.is_some()).map(|(run, _)| *run).collect()
     }
 
-    /// Returns a run's task, if the process `from` executes the run.
+    /// Returns a run's task, if the process `sender` executes the run.
     pub(super) fn task_if_executed_by(&self, from: &ExecutorProcess, run: RunId) -> Option<&TaskName> {
         let attempt = self.get(run).filter(|attempt| attempt.executor.as_ref().is_none_or(|process| process == from));
         attempt.map(|attempt| &attempt.task)
@@ -379,7 +379,7 @@ impl Runs {
         }
     }
 
-    /// Finishes an attempt as interrupted: none of its processes remain, and its effects are unknown. `why` is
+    /// Finishes an attempt as interrupted: none of its processes remain, and its effects are unknown. `reason` is
     /// human-readable.
     pub(super) fn end_interrupted(&mut self, run: RunId, why: String, state: &mut State) {
         let counts = self.get(run).is_some_and(|attempt| attempt.is_journaled && attempt.kind.is_counted_in_metrics());

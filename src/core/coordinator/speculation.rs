@@ -1,4 +1,4 @@
-//! Decides which plans are [speculative](crate::task::speculative), and gives each a slot: a placeholder task with a
+//! Decides which plans are [speculative](crate::task::speculative), and runs each as a placeholder task with a
 //! name such as `web@plan-1`.
 
 use super::callers::{OneOffPurpose, RequestProgress, start_one_off_in};

@@ -135,7 +135,7 @@ impl State {
         self.recorder.defer(DeferredAction::Answer { id, result, otherwise: ChangeError::NotLeader });
     }
 
-    /// Starts publishing events, beginning with a recap of the data that this leader loaded.
+    /// Starts publishing events, beginning with a replay from the data that this leader loaded.
     pub(super) fn begin_events(&mut self, epoch: Epoch) {
         let found = self.snapshot();
         let recap = self.events.begin(epoch, &found);

@@ -48,8 +48,8 @@ pub(super) struct Successes {
 }
 
 impl Successes {
-    /// Records a success and schedules its broadcast to the voters. `is_own` means that this agent executed the run and
-    /// lost leadership.
+    /// Records a success and schedules its broadcast to the voters. `is_local` means that this agent executed the run
+    /// and lost leadership.
     pub(super) fn record(&mut self, success: Success, is_own: bool, at: DateTime<Local>) {
         let reported = ReportedSuccess { success, at, is_own, broadcasts_left: BROADCAST_COUNT };
         match self.reports.iter_mut().find(|it| it.success.run == success.run) {

@@ -231,8 +231,8 @@ impl LeadershipState {
 
     // Leadership transfer.
 
-    /// Starts or postpones the leadership transfer that the cluster requested. `after_runs` means that the transfer is
-    /// to a lower ID and must not interrupt any run.
+    /// Starts or postpones the leadership transfer that the cluster requested. `wait_for_runs` means that the transfer
+    /// is to a lower ID and must not interrupt any run.
     pub(super) fn transfer_leadership(
         &mut self,
         successor: Option<&MemberId>,
@@ -576,7 +576,7 @@ impl LeaderTerm {
     }
 }
 
-/// Returns the remaining cooldown of a member that stepped down at `at`. Both times are in Unix seconds.
+/// Returns the remaining cooldown of a member that stepped down at `stepped_down_at`. Both times are in Unix seconds.
 fn cooldown_left(at: i64, now: i64) -> Duration {
     STEP_DOWN_COOLDOWN.saturating_sub(Duration::from_secs(u64::try_from(now - at).unwrap_or_default()))
 }

@@ -132,7 +132,8 @@ fn forget_location(task: &TaskName, state: &mut State) {
     store(task, workspace, state);
 }
 
-/// Clears the location of a deleted or moved state. The destination task `to` inherits the expected state version.
+/// Clears the location of a deleted or moved state. The destination task `successor` inherits the expected state
+/// version.
 pub(super) fn record_state_deleted(previous: &TaskName, to: Option<&TaskName>, state: &mut State) {
     let version = state.term.workspaces.get(previous).and_then(|workspace| workspace.version().cloned());
     forget_location(previous, state);

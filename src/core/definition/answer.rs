@@ -17,7 +17,7 @@ pub(crate) struct QueryResult {
 
 impl QueryResult {
     /// Hashes a result. Most changes affect only a few instances, so the unchanged prefix and suffix reuse their hashes
-    /// from `before`.
+    /// from `previous`.
     pub(crate) fn new(data: Arc<Data>, before: Option<&Self>) -> Self {
         let (old, known) = before.map(|it| (it.data.instances(), it.hashes.as_slice())).unwrap_or_default();
         let new = data.instances();

@@ -24,7 +24,7 @@
 //!   fires once, immediately after the gap.
 //! - If the hour is `*` (`*/10 * * * *`), the schedule keeps its interval through a repeated hour and across a gap.
 //!
-//! System clock adjustments are handled in `tasks.rs`.
+//! System clock adjustments are handled in `task/timers.rs`.
 
 mod calendar;
 mod doubt;
@@ -139,7 +139,7 @@ impl Cron {
         offset.map_or_else(|| at.fixed_offset(), |offset| at.with_timezone(&offset))
     }
 
-    /// Returns the schedule's UTC offset at `at`, in seconds.
+    /// Returns the schedule's UTC offset at `timestamp`, in seconds.
     fn offset(&self, local: &impl TimeZone, at: i64) -> i64 {
         let of_local = || {
             let at = DateTime::from_timestamp(at, 0).unwrap_or_default().naive_utc();
@@ -195,7 +195,7 @@ impl FromStr for Cron {
     }
 }
 
-/// Returns the first second at which the UTC offset differs from `offset`. `within` spans at most a day.
+/// Returns the first second at which the UTC offset differs from `offset`. `range` spans at most a day.
 fn first_change(within: RangeInclusive<i64>, offset: i64, offset_at: &dyn Fn(i64) -> i64) -> Option<i64> {
     let (mut first, mut last) = within.into_inner();
     if offset_at(last) == offset {

@@ -140,8 +140,8 @@ impl TaskSpec {
         })
     }
 
-    /// Whether the task is a *pool*, which keeps running while one of its `services` sources is down. A pool has instances
-    /// and several conditions, or deprecated `service` blocks for several datacenters.
+    /// Whether the task is a *pool*, which keeps running while one of its `services` sources is down. A pool has
+    /// instances and several conditions, or deprecated `service` blocks for several datacenters.
     pub fn is_pool(&self) -> bool {
         self.services().any(|services| self.condition.is_repeated() || services.spans_datacenters())
     }
@@ -192,8 +192,8 @@ pub enum Condition {
     },
     /// No condition: the task runs when a new leader is elected, and on request.
     None,
-    /// Two or more `condition` blocks, each of which triggers the task. None of them is a schedule. Agents before cluster
-    /// version 8 cannot decode this variant, so they never run the task with only some of its sources.
+    /// Two or more `condition` blocks, each of which triggers the task. None of them is a schedule. Agents before
+    /// cluster version 8 cannot decode this variant, so they never run the task with only some of its sources.
     Multiple(Vec<Self>),
 }
 

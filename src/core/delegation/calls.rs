@@ -72,7 +72,7 @@ pub struct RunEnd {
 }
 
 impl RunEnd {
-    /// Creates the report for a run that never started. `why` is a human-readable reason.
+    /// Creates the report for a run that never started. `reason` is human-readable.
     pub fn not_started(why: String) -> Self {
         let outcome = WireOutcome::Interrupted(why);
         Self { outcome, fingerprint: None, counts: false, interrupted: false, exit_code: None }
@@ -136,7 +136,7 @@ pub enum Call {
     /// From an executor: all processes of the attempt have exited. The reply is `Done` once a majority has stored the
     /// result.
     Ended { from: ExecutorProcess, run: RunId, attempt: u32, end: RunEnd },
-    /// From an executor: the next chunk of the run's log, from byte `at` to byte `next`.
+    /// From an executor: the next chunk of the run's log, from byte `offset` to byte `next_offset`.
     Log { from: ExecutorProcess, run: RunId, at: u64, next: u64, text: String },
     /// From an executor: stores a plan that needs approval, as an encoded [`crate::records::plans::PlanRecord`].
     KeepPlan { from: ExecutorProcess, run: RunId, plan: Vec<u8> },
@@ -148,8 +148,8 @@ pub enum Call {
     Assign { epoch: Epoch, leader: MemberId, start: Vec<u8> },
     /// From the leader: cancels a run.
     Cancel { run: RunId, by: String, grace: Option<Duration> },
-    /// From an executor: requests the run's revision. The reply is `Done` if there is none. With `takes_edits`, edits
-    /// to the leader's local module files take effect.
+    /// From an executor: requests the run's revision. The reply is `Done` if there is none. With `picks_up_edits`,
+    /// edits to the leader's local module files take effect.
     Revision { from: ExecutorProcess, run: RunId, takes_edits: bool },
     /// From an executor: requests a revision's content.
     RevisionContent { from: ExecutorProcess, run: RunId, id: RevisionId },
@@ -179,7 +179,7 @@ pub enum Call {
 #[bincode(crate = "quorate_proto::bincode_derive")]
 #[expect(missing_docs, reason = "each variant's documentation covers its fields")]
 pub enum Reply {
-    /// To [`Call::Ask`] and [`Call::Begin`]: `runs` may continue for the remaining lease, `left`, plus `keep`. The
+    /// To [`Call::Ask`] and [`Call::Begin`]: `runs` may continue for `lease_remaining` plus `adoption_window`. The
     /// leader has not yet decided on the runs in `undecided`.
     Authority { epoch: Epoch, left: Duration, keep: Duration, runs: Vec<RunId>, undecided: Vec<RunId> },
     /// To [`Call::Log`]: the leader has this many bytes of the log.
@@ -200,6 +200,7 @@ pub enum Reply {
     /// To [`Call::Revision`]: the task must wait for this reason, so the run stops without failing. A release 0.3
     /// executor cannot decode this reply, and keeps retrying.
     Postponed(String),
-    /// To [`Call::Detached`]: the exits are stored. These runs must be killed, because their tasks no longer wait for them.
+    /// To [`Call::Detached`]: the exits are stored. These runs must be killed, because their tasks no longer wait for
+    /// them.
     Kill(Vec<RunId>),
 }

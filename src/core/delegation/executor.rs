@@ -75,8 +75,8 @@ pub struct DelegatedRuns {
 }
 
 impl DelegatedRuns {
-    /// Creates an empty set. `keep` is how long a run may outlive its lease (see [`super::DelegationTiming`]); a leader
-    /// may specify less.
+    /// Creates an empty set. `adoption_window` is how long a run may outlive its lease (see
+    /// [`super::DelegationTiming`]); a leader may specify less.
     pub fn new(rules: DelegationRules, keep: Duration) -> Self {
         Self { rules, adoption_window: keep, highest_epoch: Epoch::default(), by_id: BTreeMap::new() }
     }
@@ -119,8 +119,8 @@ impl DelegatedRuns {
         .collect()
     }
 
-    /// Handles a response received at `now` to a request sent at `asked`. `about` lists the attempts in the request.
-    /// Attempts assigned later are unaffected, even if they belong to the same runs.
+    /// Handles a response received at `now` to a request sent at `sent_at`. `attempts` lists the attempts in the
+    /// request. Attempts assigned later are unaffected, even if they belong to the same runs.
     pub fn handle_response(
         &mut self,
         response: &LeaderResponse,

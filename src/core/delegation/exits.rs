@@ -1,7 +1,8 @@
 //! The runs on this agent whose exit a leader may not know (docs/protocol.md, "Exit reports").
 //!
-//! A run becomes *detached* when its leader loses the lease or stops confirming it. The agent then reports the run until a
-//! leader acknowledges its exit. That leader can stop waiting for the run, have it killed, or repair what it did too late.
+//! A run becomes *detached* when its leader loses the lease or stops confirming it. The agent then reports the run
+//! until a leader acknowledges its exit. That leader can stop waiting for the run, have it killed, or rerun the task if
+//! the run outlived a later apply.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

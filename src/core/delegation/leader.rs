@@ -104,9 +104,9 @@ impl Delegations {
         is_match
     }
 
-    /// Records that a majority stored the run's journal entry, and allows the run to continue for `lasts` from `now`,
-    /// which includes the extra time for a failover. Returns `false` and removes the run if it was withdrawn in the
-    /// meantime.
+    /// Records that a majority stored the run's journal entry, and allows the run to continue for `duration` from
+    /// `now`, which includes the extra time for a failover. Returns `false` and removes the run if it was withdrawn in
+    /// the meantime.
     pub fn handle_journaled(&mut self, run: RunId, lasts: Duration, now: Duration) -> bool {
         let Some(tracked) = self.assignments.get_mut(&run) else { return false };
         if tracked.withdrawn {
@@ -134,7 +134,7 @@ impl Delegations {
         true
     }
 
-    /// Responds to an executor's poll. Runs that may continue are extended to `lasts` from `now`, which includes the
+    /// Responds to an executor's poll. Runs that may continue are extended to `duration` from `now`, which includes the
     /// extra time for a failover (D5).
     pub fn respond<'a>(
         &mut self,

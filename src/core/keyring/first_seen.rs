@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 
 use super::agreed::ClusterKeyring;
 
-/// Maps each configured key's fingerprint to the stored [`ClusterKeyring::revision`] when the agent first started with that
-/// key.
+/// Maps each configured key's fingerprint to the stored [`ClusterKeyring::revision`] when the agent first started with
+/// that key.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FirstSeen(BTreeMap<String, u64>);
 

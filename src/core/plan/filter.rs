@@ -21,7 +21,7 @@ pub struct PlanFilter {
     string: Option<OpenString>,
     skipped: Option<Skipped>,
     in_changes: bool,
-    /// The offset of the current resource in `kept`.
+    /// The offset of the current resource in `output`.
     resource: usize,
     is_unchanged: bool,
     /// A hash of the omitted change values, so that plans that differ only in those values do not match.
@@ -38,7 +38,7 @@ struct Skipped {
 }
 
 struct OpenString {
-    /// The string's offset in `kept`, after the opening quote.
+    /// The string's offset in `output`, after the opening quote.
     start: usize,
     after_backslash: bool,
     /// Length and hash of a string that is too long.

@@ -5,7 +5,7 @@ use serde_json::Value;
 /// The placeholder for a sensitive value.
 pub(super) const REDACTED: &str = "(sensitive value)";
 
-/// Redacts the sensitive parts of a value. `marks` mirrors the value's structure, and `true` redacts a whole subtree.
+/// Redacts the sensitive parts of a value. `markers` mirrors the value's structure, and `true` redacts a whole subtree.
 /// Terraform before 0.15.2 writes no markers, in which case everything is redacted.
 pub(super) fn redact(value: &mut Value, marks: Option<&Value>) {
     match (value, marks) {

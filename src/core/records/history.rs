@@ -91,7 +91,7 @@ pub fn entries(
     entries
 }
 
-/// Returns the writes for the events, of which `stored` are already persisted. The split between recent and older
+/// Returns the writes for the events, of which `stored_count` are already persisted. The split between recent and older
 /// events depends only on the total count, so all leaders agree on it.
 fn events(task: &str, saved_history: &SavedHistory, stored: u64) -> Vec<Entry> {
     let older = saved_history.count.saturating_sub(1) / NEWEST_MAX * NEWEST_MAX;

@@ -60,7 +60,7 @@ struct Requester {
 }
 
 impl Cancellation {
-    /// Records that the caller `by` is canceling a run.
+    /// Records that `caller` is canceling a run.
     pub fn new(cancelling: &Cancelling, by: Caller) -> Self {
         let event = &cancelling.event;
         let identity = (!by.identity.is_anonymous()).then(|| by.identity.to_string());
@@ -78,7 +78,7 @@ impl Cancellation {
         }
     }
 
-    /// Returns the canceled run, unless a later run superseded it. `newest` is the task's latest run in the journal.
+    /// Returns the canceled run, unless a later run superseded it. `latest_run` comes from the journal.
     pub fn into_cancelled_run(self, newest: Option<RunId>) -> Option<CancelledRun> {
         (newest == Some(self.run) || newest == self.before).then(|| CancelledRun {
             event: RunEvent {

@@ -21,7 +21,7 @@ pub struct SyncRecord {
     watched: u64,
     #[serde(skip_serializing_if = "is_default")]
     since: Option<Timestamp>,
-    /// Whether something other than `watched` differs.
+    /// Whether something other than `watched_data_hash` differs.
     #[serde(skip_serializing_if = "is_default")]
     needs_run: bool,
     /// The rest of the last successful run's desired state, if known.

@@ -58,7 +58,7 @@ impl StoredTasks {
         whole.chain(partial).map(|(name, record)| (name.clone(), record.due_since()))
     }
 
-    /// Returns a copy of the task registry `of` that contains these tasks.
+    /// Returns a copy of the task registry `base` that contains these tasks.
     pub fn registry(&self, of: &TaskRegistry) -> TaskRegistry {
         let mut tasks = self.tasks.clone();
         for (name, task) in self.legacy_tasks.iter().filter(|(name, _)| !self.tasks.contains_key(*name)) {
@@ -95,8 +95,8 @@ fn layers(task: &Task) -> impl Iterator<Item = &String> {
     task.revisions.iter().flat_map(|it| &it.layers).map(|layer| &layer.key)
 }
 
-/// Returns the writes that update the stored task from `before` to `task`, and assigns keys to new sets of module files
-/// (layers). `all` holds the other tasks, which may share this task's layers.
+/// Returns the writes that update the stored task from `old_task` to `task`, and assigns keys to new sets of module
+/// files (layers). `all_tasks` holds the other tasks, which may share this task's layers.
 pub fn write(name: &TaskName, before: &Task, task: &mut Task, all: &TasksByName) -> Vec<Entry> {
     let (mut entries, prefix) = (Vec::new(), prefix(name, &task.record));
     let mut stored: BTreeSet<String> = layers(before).cloned().collect_set();

@@ -53,7 +53,7 @@ impl Layer {
             }
             all.packages.extend(content.packages);
             all.lock = content.lock.or(all.lock);
-            // With a lock file of its own, a revision takes nothing from the task's directory.
+            // A revision that has its own lock file does not reuse the manifest in the task directory.
             all.manifest = content.manifest.or(all.manifest).or(all.lock.as_ref().map(|_| Vec::new()));
         }
         all.packages.retain(|key, _| module.packages.get(key).is_some_and(|package| package.is_stored));

@@ -138,7 +138,7 @@ impl<'a> Chains<'a> {
         self.0.values().copied().filter(move |other| other.name != *task && other.depends_on().any(|name| name == task))
     }
 
-    /// Returns the tasks reachable from `from` through `links`, each with its predecessor on the shortest path.
+    /// Returns the tasks reachable from `start` through `edges`, each with its predecessor on the shortest path.
     fn reachable_from<Names: Iterator<Item = &'a TaskName>>(
         &self,
         from: &'a TaskSpec,

@@ -39,7 +39,7 @@ pub(super) struct Instances {
 }
 
 impl Instances {
-    /// Hashes and compresses a list, reusing unchanged chunks from `similar`.
+    /// Hashes and compresses a list, reusing unchanged chunks from `previous`.
     pub(super) fn new(list: Arc<Vec<Instance>>, similar: Option<&Self>) -> Self {
         let mut buffer = String::new();
         let ids: Arc<[InstanceId]> = list.iter().map(|instance| id(instance, &mut buffer)).collect();
@@ -105,7 +105,7 @@ impl<'de> Deserialize<'de> for Instances {
     }
 }
 
-/// Returns the IDs in `all` that are not in `others`.
+/// Returns the IDs in `ids` that are not in `excluded`.
 pub(super) fn difference(all: &IdSet, others: &IdSet) -> BTreeSet<InstanceId> {
     if Arc::ptr_eq(all, others) { BTreeSet::new() } else { all.difference(others).copied().collect_set() }
 }

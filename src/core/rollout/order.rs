@@ -105,8 +105,7 @@ pub struct ChangedInputs {
 }
 
 impl Order {
-    /// Loads the stored progress for the leader of `epoch`. Records older than the epoch `restored` come from a
-    /// snapshot.
+    /// Loads the stored progress for the leader of `epoch`. Records older than `restore_epoch` come from a snapshot.
     pub fn new(stored: BTreeMap<TaskName, ChainProgress>, epoch: Epoch, restored: Epoch, rules: Rules) -> Self {
         let node = |(task, progress): (TaskName, ChainProgress)| {
             let announced = progress.started_after().clone();
@@ -216,8 +215,8 @@ impl Order {
         }
     }
 
-    /// Recomputes the inputs that may have changed. For a task that succeeded before it joined its chain, `had` returns
-    /// a predicate for the instances that it may have applied.
+    /// Recomputes the inputs that may have changed. For a task that succeeded before it joined its chain,
+    /// `applied_filter` returns a predicate for the instances that it may have applied.
     pub(crate) fn choose<Had: Fn(&Instance) -> bool>(
         &mut self,
         answers: &ResultsByQuery,
@@ -329,7 +328,7 @@ impl Order {
         self.nodes.iter().filter(|(_, node)| !node.position.output_providers.is_empty()).map(|(task, _)| task)
     }
 
-    /// Returns the tasks that may run before a task triggered at `triggered`: those whose outputs it consumes, and
+    /// Returns the tasks that may run before a task triggered at `triggered_at`: those whose outputs it consumes, and
     /// their ancestors. Each gets one attempt, so continuous changes cannot starve the task. None of them may delay a
     /// removal.
     pub fn upstream_tasks_to_wait_for(&self, task: &str, triggered: Duration) -> impl Iterator<Item = &TaskName> {

@@ -25,7 +25,7 @@ use crate::ids::{RunId, TaskName};
 /// Instances, grouped by the query that listed them.
 pub(super) type InstancesByQuery = Vec<(Query, Instances)>;
 
-/// One instance of a [`InstancesByQuery`].
+/// One instance in an [`InstancesByQuery`].
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ListedInstance<'a> {
     pub(super) query: &'a Query,

@@ -94,7 +94,7 @@ impl Targets {
         !self.changed.is_empty()
     }
 
-    /// Records a run that a previous leader started `ago` before now. `alive` identifies the run, unless it is
+    /// Records a run that a previous leader started `elapsed` before now. `active_run` identifies the run, unless it is
     /// guaranteed to have exited.
     pub fn inherit(
         &mut self,

@@ -170,7 +170,7 @@ pub struct WaitStatus {
 pub enum Hint {
     /// A known instance, pod or allocation has this similar name.
     CloseMatch(String),
-    /// The name is a mistake, unless an instance with this ID appears.
+    /// The name is invalid, unless an instance with this ID appears.
     Mistake(Mistake),
 }
 
@@ -364,8 +364,8 @@ impl Waits {
 }
 
 impl ActiveWait {
-    /// Returns the stage of a task whose source data is fresh and last changed at `changed`, or `None` if the task is
-    /// irrelevant to the goal.
+    /// Returns the stage of a task whose source data is fresh and last changed at `changed_at`, or `None` if the task
+    /// is irrelevant to the goal.
     fn evaluate(&mut self, task: &TaskFacts<'_>, changed: Option<Duration>, now: Duration) -> Option<WaitStage> {
         let is_done = match self.request.goal {
             Goal::Applied => self.has_applied(task, changed, now),

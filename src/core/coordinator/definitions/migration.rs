@@ -71,7 +71,7 @@ pub(super) fn check_definition(name: &TaskName, state: &mut State) {
 }
 
 /// Places a hold on a task if its stored module was generated for a different condition than the one in this leader's
-/// configuration. Releases the hold if the conditions match. `stored` is the registry before the failover.
+/// configuration. Releases the hold if the conditions match. `stored_registry` is the registry before the failover.
 pub(super) fn check_condition(name: &TaskName, stored: &TaskRegistry, state: &mut State) {
     if !state.term.definitions.legacy_tasks.contains_key(name) || unconfirmed_definition(name, state).is_some() {
         return;
@@ -103,7 +103,7 @@ pub(super) fn is_incomplete(name: &TaskName, state: &State) -> bool {
     lacks_definition || unconfirmed_definition(name, state).is_some() || is_held && has_other_condition(name, state)
 }
 
-/// Returns a task's `UnconfirmedDefinition` entry, unless an operator has changed or deleted the task since the failover.
+/// Returns a task's unconfirmed definition, unless an operator has changed or deleted the task since the failover.
 fn unconfirmed_definition<'a>(name: &TaskName, state: &'a State) -> Option<&'a UnconfirmedDefinition> {
     let unconfirmed_task = state.term.definitions.unconfirmed.get(name)?;
     let task = state.registry.entry(name);

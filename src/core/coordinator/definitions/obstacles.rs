@@ -110,7 +110,7 @@ fn pending_change_obstacle(name: &TaskName, task: &Task, state: &State) -> Optio
     })
 }
 
-/// Holds a task until an operator chooses between its revision and the leader's configuration. `why` completes the
+/// Holds a task until an operator chooses between its revision and the leader's configuration. `reason` completes the
 /// sentence "the configuration files ...".
 pub(super) fn hold_for_decision(task: &TaskName, why: &str, state: &mut State) {
     let command = decision_command(task, state);

@@ -27,7 +27,7 @@ impl Zone {
         self.name
     }
 
-    /// Returns the UTC offset in seconds at Unix time `at`.
+    /// Returns the UTC offset in seconds at a Unix timestamp.
     pub fn offset(&self, at: i64) -> i32 {
         let last = || self.rules.as_ref().as_ref().local_time_types().last();
         self.rules.find_local_time_type(at).ok().or_else(last).map_or(0, tz::LocalTimeType::ut_offset)

@@ -172,8 +172,8 @@ fn block(number: u64) -> &'static Record<Block> {
     &HISTORY_BLOCKS[usize::try_from(number % BLOCKS).unwrap_or_default()]
 }
 
-/// Returns the writes for a changed, non-empty history. `stored` is the event count at the last write. The size of the
-/// head register depends only on the total count, so every leader starts a block at the same event.
+/// Returns the writes for a changed, non-empty history. `stored_count` is the event count at the last write. The size
+/// of the head register depends only on the total count, so every leader starts a block at the same event.
 pub(in crate::records) fn entries(
     task: &str,
     saved_history: &SavedHistory,

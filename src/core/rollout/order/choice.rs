@@ -198,7 +198,7 @@ impl<'a> Chooser<'a> {
         waiting
     }
 
-    /// Returns when each entry was first seen: its time in `before`, or now.
+    /// Returns when each entry was first seen: its time in `previous`, or now.
     fn first_seen_times(
         &self,
         entries: &[ListedInstance<'_>],
@@ -241,7 +241,7 @@ impl<'a> Chooser<'a> {
         retained
     }
 
-    /// Returns the shortest `remove_within` among this task and the tasks between it and `later`.
+    /// Returns the shortest `remove_within` among this task and the tasks between it and `downstream`.
     fn removal_limit(&self, node: &ChainNode, later: &TaskName, instance: &Instance) -> Option<Duration> {
         let behind = node.position.later.iter().filter_map(|name| self.nodes.get(name));
         let between = behind.chain([node]).map(|it| &it.position).filter(|position| position.later.contains(later));

@@ -19,8 +19,8 @@ pub(super) struct ChainPosition {
     pub(super) output_providers: BTreeSet<TaskName>,
     /// The tasks that directly depend on this task.
     pub(super) dependents: BTreeSet<TaskName>,
-    /// The earlier and later tasks that have instances, if this task has some too. Tasks without instances may lie in
-    /// between.
+    /// The upstream and downstream tasks that have instances, if this task has some too. Tasks without instances may
+    /// lie in between.
     pub(super) earlier: BTreeSet<TaskName>,
     pub(super) later: BTreeSet<TaskName>,
     /// The task's queries that list instances.

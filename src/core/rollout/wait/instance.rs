@@ -126,8 +126,8 @@ impl InstanceName {
         Ok(InstanceMatches { services, is_host: (is_address || self.pod_instances.is_some()) && self.port.is_none() })
     }
 
-    /// Rejects an ID that several instances share. If `counts_applied` is set, this includes instances that are applied
-    /// but no longer listed.
+    /// Rejects an ID that several instances share. If `include_applied` is set, this includes instances that are
+    /// applied but no longer listed.
     pub(super) fn check_unique(
         &self,
         tasks: &[TaskFacts<'_>],

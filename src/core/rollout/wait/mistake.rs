@@ -39,7 +39,7 @@ pub enum Mistake {
 }
 
 impl Mistake {
-    /// Detects a mistake from the argument's syntax alone.
+    /// Detects an invalid argument from its syntax alone.
     pub fn in_syntax(text: &str) -> Option<Self> {
         if text.contains(['$', '"', '\'', '`']) || text.contains("{{") {
             Some(Self::Unexpanded)
