@@ -200,7 +200,7 @@ fn suggestion(args: &[OsString]) -> Option<String> {
     (!commands.is_empty()).then(|| format!("Did you mean 'quorate {}'?", commands.join("' or 'quorate ")))
 }
 
-/// Prints help, or clap's error. An unknown command gets a suggestion, or else the help for the command group `first`.
+/// Prints help, or clap's error. An unknown command gets a suggestion, or else the help for its command group.
 fn report_parse_error(error: &clap::Error, first: Option<&str>, given: &[OsString], program: Program) -> Exit {
     let text = program.substitute_name(&error.render().to_string());
     match error.kind() {

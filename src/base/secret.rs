@@ -137,7 +137,7 @@ pub fn without_credentials(address: &str) -> String {
 pub fn credentials_of(address: &str, is_secret: fn(&str) -> bool) -> Vec<String> {
     /// A shorter user or parameter may be a common word, so it is matched together with its delimiter.
     const TOKEN_MIN: usize = 12;
-    /// What Go escapes in a query.
+    /// The characters that Go escapes in a query string.
     const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
     let AddressCredentials { user, mut parameters } = AddressCredentials::find(address);
     parameters.retain(|it| address[..it.start - 1].rsplit(['?', '&']).next().is_some_and(is_secret));

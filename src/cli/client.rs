@@ -127,7 +127,7 @@ impl Client {
         self.json(&self.read(endpoint, &|request| request.json(body))?)
     }
 
-    /// Streams the response body to `take`. An error from `take` aborts the request and is returned as the inner error.
+    /// Streams the response body to a callback. A callback error aborts the request and becomes the inner error.
     pub(super) fn stream(
         &self,
         endpoint: Endpoint,
@@ -187,7 +187,7 @@ impl Client {
         )
     }
 
-    /// Streams a request body of `size` bytes in chunks from `next`. An empty chunk marks the end.
+    /// Streams a request body of `size` bytes in chunks from a callback. An empty chunk marks the end.
     pub(super) fn put_chunks(
         &self,
         endpoint: Endpoint,
@@ -221,7 +221,7 @@ impl Client {
         }
     }
 
-    /// Returns the body of a successful response. `complete` adds the request's headers and body.
+    /// Returns the body of a successful response. The callback adds the request's headers and body.
     fn read(
         &self,
         endpoint: Endpoint,

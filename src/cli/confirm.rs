@@ -15,7 +15,7 @@ pub(super) struct Approval {
 }
 
 impl Approval {
-    /// Prompts to confirm an action on a task, and prints a message if the user declines. `doing` describes the action,
+    /// Prompts to confirm an action on a task, and prints a message if the user declines. The action is a verb,
     /// such as "creating".
     pub(super) fn confirm_task(&self, question: &str, doing: &str, name: &str) -> Result<bool, Failure> {
         let name = clean(name);
@@ -27,8 +27,8 @@ impl Approval {
         self.auto_approve
     }
 
-    /// Prompts for confirmation. `action` describes the action if there is no input, and `cancelled` if the user
-    /// declines.
+    /// Prompts for confirmation. The action is described twice: for the error when there is no input, and for the
+    /// message when the user declines.
     pub(super) fn confirm(&self, question: &str, action: &str, cancelled: &str) -> Result<bool, Failure> {
         self.prompt(question, action, cancelled, print_stdout)
     }

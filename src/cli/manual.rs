@@ -22,8 +22,8 @@ pub(super) fn run(args: &ManualArgs, mut command: clap::Command) -> Result<(), F
     print_stdout(&format!("==> Wrote {written} pages to {}; view one with man -l FILE\n", args.dir.display()))
 }
 
-/// Writes a page for the command and for each of its subcommands, with names like those of git's pages. `typed` is the
-/// command as it is typed: `quorate step-down` has the page `quorate-step-down`.
+/// Writes a page for the command and each subcommand, and returns the page count. Pages are named like Git's:
+/// `quorate step-down` has the page `quorate-step-down`.
 fn write(command: &clap::Command, name: &str, typed: &str, dir: &Path) -> io::Result<usize> {
     let command = command.clone().display_name(name.to_owned()).bin_name(typed.to_owned());
     let page = Man::new(command.clone()).title(name.to_uppercase()).section("1").manual("Quorate");

@@ -20,7 +20,7 @@ pub(super) enum Program {
 }
 
 impl Program {
-    /// Detects the name from `called`, the first argument.
+    /// Detects the name from the first argument.
     pub(super) fn from_argv0(called: &OsStr) -> Self {
         if Path::new(called).file_name().is_some_and(|name| name == CTS) { Self::Cts } else { Self::Quorate }
     }

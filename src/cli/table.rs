@@ -78,7 +78,7 @@ impl Table {
         self.appended += 1;
     }
 
-    /// Adds an indented note below the last row, wrapped to at most `lines` lines.
+    /// Adds an indented note below the last row, wrapped and truncated to a maximum number of lines.
     pub(super) fn note(&mut self, style: Style, text: &str, lines: usize) {
         self.lines(style, wrap(&clean(text), WIDTH - 4, lines));
     }
@@ -151,7 +151,7 @@ pub(super) fn truncate(text: &str, width: usize) -> String {
     text.chars().take(width.saturating_sub(1)).chain(std::iter::once('…')).collect()
 }
 
-/// Wraps `text` to at most `lines` lines of `width` characters. Longer words are split.
+/// Wraps `text` at `width` characters, up to a maximum number of lines. Longer words are split.
 pub(super) fn wrap(text: &str, width: usize, lines: usize) -> Vec<String> {
     let mut wrapped: Vec<String> = Vec::new();
     for word in text.split_whitespace() {

@@ -33,7 +33,7 @@ const INTERVAL_MIN: Duration = Duration::from_secs(1);
 const REPORT_SPACING: Duration = Duration::from_millis(200);
 /// A report is valid for this many periods, so that a lost datagram changes nothing.
 const REPORT_PERIODS: u32 = 4;
-/// The largest report that fits a datagram with the longest header. TCP may be what is broken.
+/// The largest report that fits a datagram with the longest header. Reports use UDP, because TCP may be broken.
 const REPORT_BYTES: usize = 960;
 const UNCONFIRMED: &str = "the leader has not confirmed the voters yet";
 

@@ -309,13 +309,13 @@ impl Leadership {
         self.advance(now);
     }
 
-    /// Handles a failed blob request. `gone` means that the member at `from` does not have the blob.
+    /// Handles a failed blob request. The flag is set if the member at `from` does not have the blob.
     pub fn handle_blob_failed(&mut self, hash: BlobHash, from: SocketAddr, gone: bool, now: Now) {
         self.replication.handle_blob_failed(&mut self.node, hash, from, gone, now);
         self.advance(now);
     }
 
-    /// Handles a full disk. `why` is a human-readable reason. In-progress writes remain pending.
+    /// Handles a full disk, with a human-readable reason. In-progress writes remain pending.
     pub fn handle_disk_full(&mut self, why: &str, now: Now) {
         if self.node.disk.mark_full(why, &mut self.node.outputs) {
             self.election.handle_disk_full(&mut self.node, now);

@@ -23,7 +23,7 @@ pub(crate) enum Listener {
 }
 
 impl Listener {
-    /// Listens, and returns the real address.
+    /// Binds the listener, and returns it with the address that it was bound to.
     pub(crate) fn bind(addr: &Addr) -> io::Result<(Self, Addr)> {
         match addr {
             Addr::Tcp(addr) => {

@@ -23,7 +23,7 @@ use crate::handlers::time::rfc3339;
 use crate::routes::{Handler, Operation, Streamed};
 use crate::{ApiContext, USE_TOKEN_HEADER, ui};
 
-/// What follows the head of a response, instead of its body.
+/// A streamed body that replaces a response's buffered body.
 enum StreamedBody {
     Nothing,
     Stream(Box<OpenStream>),

@@ -16,7 +16,7 @@ pub(crate) const STALE: &str = "x-quorate-stale";
 /// Header with the time until which the response was known to be current, RFC 3339.
 pub(crate) const SINCE: &str = "x-quorate-stale-since";
 
-/// Responds from the local replica. Returns `otherwise`, the no-leader response, if the replica cannot be read in time.
+/// Responds from the local replica. Falls back to the no-leader response if the replica cannot be read in time.
 pub(crate) async fn from_local_replica(
     handle: &Handle,
     operation: &Operation,

@@ -177,7 +177,7 @@ impl Drop for TrackedStream {
     }
 }
 
-/// The received length of a head.
+/// Measures a request head (the request line and headers) as it arrives.
 #[derive(Debug, Default)]
 struct Head {
     bytes: usize,

@@ -130,7 +130,7 @@ pub(super) fn verify_handshake(
     }
 }
 
-/// Whether a certificate may act as a CA. `below` is the number of intermediates between it and the leaf.
+/// Whether a certificate may act as a CA. `depth` is the number of intermediates between it and the leaf.
 fn may_sign(authority: &X509Certificate<'_>, depth: usize) -> bool {
     let is_free = |extension: &ParsedExtension<'_>| !matches!(extension, ParsedExtension::NameConstraints(_));
     let basic = authority.basic_constraints().ok().flatten();

@@ -32,7 +32,7 @@ pub(super) struct Agents {
 }
 
 impl Agents {
-    /// Creates the list. `all` must not be empty.
+    /// Creates the list, which must not be empty.
     pub(super) fn new(all: Vec<Connection>) -> Self {
         Self { all, current: AtomicUsize::new(0) }
     }
@@ -81,7 +81,7 @@ impl Agents {
         self.current.load(Ordering::Relaxed)
     }
 
-    /// Returns the position of a live agent. The one at `from` has a head start of `patience`.
+    /// Returns the position of a live agent. The one at `from` has a head start of `max_wait`.
     async fn keep_or_replace(&self, from: usize, max_wait: Duration) -> Result<usize, ClientError> {
         let delayed = async {
             sleep(max_wait).await;

@@ -41,7 +41,7 @@ impl Origin {
     }
 }
 
-/// Returns the other agents in the comma-separated list `recorded`. Returns none if `address` is not in the list,
+/// Returns the other agents in a comma-separated list. Returns none if `address` is not in the list,
 /// because it may belong to another cluster.
 pub(super) fn alternatives<'a>(address: &str, recorded: &'a str) -> Result<Vec<&'a str>, ClientError> {
     let identity = |address: &str| Origin::parse(address).ok().and_then(|origin| Some((origin.url()?, origin.socket)));

@@ -92,7 +92,7 @@ fn refuse_terminal(stream: &File) -> io::Result<()> {
     if stream.is_terminal() { Err(io::Error::other("it is a terminal: use a file or a pipe")) } else { Ok(()) }
 }
 
-/// Verifies the entire file and rewinds it. The registers passed to `take` are valid only if verification succeeds.
+/// Verifies the entire file and rewinds it. Entries passed to the callback are valid only if verification succeeds.
 pub(super) fn verify(mut file: &File, mut take: impl FnMut(String, Vec<u8>)) -> Result<VerifiedSnapshot, String> {
     file.rewind().map_err(|error| error.to_string())?;
     let (mut reader, mut progress, mut header) = (Reader::default(), Progress::new("verifying"), None);

@@ -99,7 +99,7 @@ pub(super) fn reject(args: &DecideArgs) -> Result<(), Failure> {
     print_stdout(&format!("==> The plan for '{shown}' was rejected: nothing was changed\n"))
 }
 
-/// Shows the pending plan and prompts to confirm the action `what`. Returns the plan ID if confirmed.
+/// Shows the pending plan and prompts to confirm the action. Returns the plan ID if confirmed.
 fn confirmed_plan(
     client: &Client,
     args: &DecideArgs,

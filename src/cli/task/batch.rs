@@ -62,7 +62,7 @@ pub(super) struct Batch {
 }
 
 impl Batch {
-    /// Selects and lists the tasks. `left_out` returns the reason to skip a task, such as "disabled".
+    /// Selects and lists the tasks. The callback returns the reason to skip a task, such as "disabled".
     pub(super) fn select(
         client: &Client,
         patterns: &[String],
@@ -92,7 +92,7 @@ impl Batch {
         Ok(batch)
     }
 
-    /// Prompts once for all tasks. `more` is appended to the question.
+    /// Prompts once for all tasks, appending a suffix to the question.
     pub(super) fn is_approved(&self, approval: &Approval, more: &str) -> Result<bool, Failure> {
         let what = format!("{} {}", self.verb, count(self.tasks.len()));
         let question = format!("\n==> Do you want to {what}{more}?");
@@ -148,7 +148,7 @@ impl Batch {
         Ok(changing > 0)
     }
 
-    /// Prints the result. `done` describes the completed action, such as "disabled".
+    /// Prints the result, describing the action with a past participle such as "disabled".
     pub(super) fn finish(self, done: &str) -> Result<(), Failure> {
         self.print(&format!("==> {} {done}\n", count(self.tasks.len())))?;
         if self.json {

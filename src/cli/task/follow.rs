@@ -120,7 +120,7 @@ pub(super) fn follow(
     }
 }
 
-/// Fails if a task's latest revision is still rejected after the run `tried`. In that case the previous revision serves
+/// Fails if a task's latest revision is still rejected after the given run. In that case the previous revision serves
 /// the request, so this waits for that run first.
 pub(super) fn check_not_rejected(client: &Client, name: &str, tried: &RunBody) -> Result<(), Failure> {
     loop {

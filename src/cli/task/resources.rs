@@ -4,7 +4,7 @@ use quorate_api::bodies::ResourceChangeBody;
 
 use super::super::color::{Color, Style, clean};
 
-/// Renders one indented line per resource, plus a count of the `more` that are not listed.
+/// Renders one indented line per resource, plus a count of those that are not listed.
 pub(super) fn lines(resources: &[ResourceChangeBody], more: u64, indent: usize, color: Color) -> String {
     let line = |ResourceChangeBody { address, action, previous_address }: &ResourceChangeBody| {
         let (style, sign, word) = match action.as_str() {

@@ -66,7 +66,7 @@ impl MemberReports {
         self.reported.values().flat_map(|(faults, _)| faults).cloned()
     }
 
-    /// Returns the lagging members that have made no progress for `time`.
+    /// Returns the lagging members that have made no progress within the timeout.
     pub(super) fn stalled(&self, time: Duration, now: Duration) -> impl Iterator<Item = &MemberId> {
         self.lagging.iter().filter(move |(_, (_, since))| now >= *since + time).map(|(id, _)| id)
     }

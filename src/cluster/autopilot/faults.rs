@@ -39,8 +39,8 @@ pub(super) fn attribute(
     faults
 }
 
-/// The `live` voters that network faults keep from reaching `needed` voters, themselves included. Another leader would
-/// not help a voter that stores nothing.
+/// Returns the live voters that cannot reach a quorum (counting themselves) because of network faults. Storage faults
+/// are ignored, because a different leader would not fix them.
 pub(super) fn isolated_voters(faults: &[Fault], live: &[&MemberId], needed: usize) -> BTreeSet<MemberId> {
     let broken = || faults.iter().filter(|fault| fault.cause != Cause::Storage);
     let is_broken = |one, other| one != other && broken().any(|it| it.involves(one) && it.involves(other));

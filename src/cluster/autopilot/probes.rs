@@ -28,7 +28,7 @@ struct Path {
 }
 
 impl Path {
-    /// Zeros that fill a datagram even with the longest header, a jumbo frame, or an Ethernet frame. Retries have the
+    /// Returns padding that fills a datagram (UDP), or a jumbo or standard Ethernet frame (TCP). Retries have the
     /// largest size, so that a smaller probe never clears a fault.
     fn padding(self, protocol: Protocol) -> Vec<u8> {
         match protocol {

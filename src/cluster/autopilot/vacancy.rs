@@ -1,4 +1,4 @@
-//! The readiness rule that an agent applies by itself, also under a leader of an earlier release.
+//! A readiness rule that each agent evaluates locally, so that it also works if the leader runs an earlier release.
 
 use quorate_proto::identity::AgentRole;
 

@@ -149,7 +149,7 @@ pub fn leaders(events: &[(u8, Event)]) -> Vec<(u8, Epoch)> {
     events.iter().filter_map(gained).collect()
 }
 
-/// Runs the agents for `messages` messages or ten seconds. Returns whether the time ran out first.
+/// Runs the agents for a limited number of messages or ten seconds. Returns whether the time ran out first.
 pub fn run_agents(
     machines: &mut [(u8, Leadership)],
     from_second: u64,

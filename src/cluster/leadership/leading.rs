@@ -174,7 +174,7 @@ impl LeadershipTerm {
         Some((since + node.timing.grant, "disk does not answer"))
     }
 
-    /// Performs all work that is due. `may_hand_over` allows an optional leadership transfer to a lower ID.
+    /// Performs all work that is due. `may_transfer` allows an optional leadership transfer to a lower ID.
     pub(crate) fn advance(
         &mut self,
         node: &mut Node,

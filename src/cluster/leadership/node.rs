@@ -136,7 +136,7 @@ impl Node {
 
     // The disk.
 
-    /// Stores changes. The steps in `after` follow when they are on disk.
+    /// Stores changes, and runs the given steps once the changes are on disk.
     pub(crate) fn persist(&mut self, changes: Vec<Change>, after: Vec<AfterPersist>, now: Now) {
         let left = self.persist_then(changes, after, now);
         assert!(left.is_none(), "another component's step may be due immediately, so it needs `persist_then`");

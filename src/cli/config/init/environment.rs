@@ -20,7 +20,7 @@ pub(super) fn create(agents: &[String], authority: &Path) -> String {
 }
 
 /// Updates the agent list, preserving the operator's edits. `QUORATE_HTTP_ADDR` changes only if it points to a removed
-/// agent: one that the file lists, or one of the `founders` if the file has no list.
+/// agent: one that the file lists, or one of `initial_members` if the file has no list.
 pub(super) fn update(text: &str, agents: &[String], initial_members: &[String]) -> String {
     let Some(first) = agents.first() else { return text.to_owned() };
     let recorded = text.lines().find_map(|line| value(line, ALL_ADDRESSES));

@@ -31,7 +31,7 @@ pub(super) enum Successor<'a> {
     Applied(&'a str),
 }
 
-/// Finds the cluster's tasks that came from `directory` and are not among the names `defined` there.
+/// Finds the cluster's tasks that came from `directory` and are no longer defined there.
 /// `stores_state` tells whether a task's state is in the cluster, and not in another backend.
 pub(super) fn find(
     known: &[ClusterTaskBody],

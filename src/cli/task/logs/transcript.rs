@@ -99,7 +99,7 @@ impl Transcript {
         (missed > 0).then(|| LogMarker::Omitted(missed).to_string())
     }
 
-    /// Reports that the cluster did not store `ahead`, nor this many bytes before it.
+    /// Reports that the cluster did not store the printed text after `offset`, nor this many bytes before it.
     fn discard_ahead(&mut self, before: u64) -> Option<String> {
         let lost = before.saturating_add(std::mem::take(&mut self.ahead).len() as u64);
         (lost > 0).then(|| LogMarker::Lost(lost).to_string())

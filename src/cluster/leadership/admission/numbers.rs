@@ -28,8 +28,8 @@ const COUNT_MAX: u64 = 1 << 48;
 /// The maximum lease duration.
 const LEASE_MAX: Duration = Duration::from_hours(1);
 
-/// Returns the counter label of the first impossible number in a message. `written` is the last batch of this agent's
-/// leadership term.
+/// Returns the counter label of the first impossible number in a message. A leader also passes the last batch that it
+/// wrote, which no follower can have exceeded.
 fn implausible_number(
     acceptor: &Acceptor,
     header: &Header,

@@ -68,7 +68,7 @@ enum SenderStatus {
     Fine,
     /// A process that has exited.
     Late,
-    /// A stale copy. `known` is the directory's known transaction count, and `told` is whether to raise an alarm.
+    /// A stale copy, with the highest transaction count seen for the directory and whether to raise an alarm.
     OldCopy {
         known: u64,
         told: bool,

@@ -259,7 +259,7 @@ impl Claiming {
     }
 
     /// Accepts one page of a voter's registers. After the last page, merges them by the highest version per key, so
-    /// that no committed write is lost (R8). `next` is the hash bucket at which the next page starts. Returns whether
+    /// that no committed write is lost (R8). `next_bucket` is where the next page starts. Returns whether
     /// the claim made progress.
     pub(crate) fn merge_values(
         &mut self,

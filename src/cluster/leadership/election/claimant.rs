@@ -164,7 +164,7 @@ impl Election {
         }
     }
 
-    /// Handles one page of a voter's registers. `next` is the hash bucket at which the next page starts.
+    /// Handles one page of a voter's registers. `next_bucket` is the hash bucket at which the next page starts.
     pub(crate) fn handle_values(
         &mut self,
         node: &mut Node,

@@ -32,7 +32,7 @@ pub(crate) struct PreClaiming {
 }
 
 impl PreClaiming {
-    /// Sends the pre-claim to the voters. `why` is the human-readable reason for the claim.
+    /// Sends the pre-claim to the voters. The reason for the claim is human-readable.
     pub(super) fn begin(node: &mut Node, epoch: Epoch, why: String, now: Now) -> Self {
         let pre_claim = Self {
             epoch,

@@ -176,7 +176,7 @@ impl Releases {
     }
 
     /// Handles another agent's release: its lease has ended, its runs have exited, and it may specify a successor.
-    /// `leads` is whether this agent is an active leader.
+    /// `is_leader` is whether this agent is an active leader.
     pub(crate) fn handle_release(
         &mut self,
         node: &mut Node,

@@ -83,7 +83,7 @@ impl Succession {
         is_new
     }
 
-    /// Clears expired waits. `runs` is whether a locally granted lease is active. Returns the designated successor if
+    /// Clears expired waits. The flag is set if a locally granted lease is active. Returns the designated successor if
     /// it did not become the leader in time.
     fn expire_waits(&mut self, runs: bool, now: Duration) -> Option<MemberId> {
         self.withdrawn.retain(|_, w| w.until.is_none_or(|until| until > now));
@@ -291,7 +291,7 @@ impl Succession {
     }
 }
 
-/// Returns the voters that may become the leader and are not `excluded`, in order of preference.
+/// Returns the voters that may become the leader and are not excluded, in order of preference.
 fn candidates_except(node: &Node, excluded: impl Fn(&MemberId) -> bool) -> Vec<&MemberId> {
     let last_holder = node.acceptor.holder().map(|p| &p.id);
     let may = |id: &MemberId| {

@@ -121,7 +121,7 @@ impl Followers {
     }
 
     /// Selects the learners that forward the next round's messages to other learners. Each must have responded to the
-    /// last round and have batch `upto`.
+    /// last round and have batch `min_seq`.
     pub(super) fn appoint_relays(&mut self, node: &mut Node, epoch: Epoch, upto: Seq, now: Now) {
         let within = node.timing.renew * 3 / 2;
         let decides =
@@ -149,12 +149,12 @@ impl Followers {
         self.voter(voter).is_some_and(|follower| follower.round > round)
     }
 
-    /// Whether this voter responded in the last `within`.
+    /// Whether this voter responded within `max_age`.
     pub(crate) fn is_responsive(&self, voter: &Voter, within: Duration, now: Now) -> bool {
         self.has_replicated(&voter.id, voter.instance, Seq(0), within, now)
     }
 
-    /// Whether this member responded in the last `within`, and has all batches through `upto`.
+    /// Whether this member responded within `max_age`, and has all batches through `min_seq`.
     pub(crate) fn has_replicated(
         &self,
         id: &MemberId,

@@ -487,7 +487,7 @@ impl Acceptor {
         }
     }
 
-    /// Records that all batches of the promised epoch through `upto` are on disk.
+    /// Records that all batches of the promised epoch through `last_seq` are on disk.
     pub(crate) fn handle_caught_up(&mut self, epoch: Epoch, upto: Seq) {
         if epoch == self.promised() {
             self.applied.upto = self.applied.upto.max(upto);

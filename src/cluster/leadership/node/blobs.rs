@@ -3,7 +3,7 @@
 //! A missing blob is requested ([`Output::Fetch`]) from the member that sent the reference, and later from any member.
 //!
 //! A blob that no register references is retained for a while, because a lagging member may still
-//! request it and a failed claim may be retried, and is then deleted. The store deletes any remaining loose blobs when
+//! request it and a failed claim may be retried, and is then deleted. The store deletes any remaining unused blobs when
 //! it is opened.
 //!
 //! The driver transfers and stores blobs, and `replication` holds the messages that wait for them.
@@ -103,8 +103,8 @@ impl Blobs {
         self.unreferenced.insert(hash, now.mono);
     }
 
-    /// Returns the blobs to delete, and stops requesting unreferenced ones. `kept` blobs are referenced by a stored
-    /// value, and `busy` blobs by in-flight data. `oldest` is when the oldest unpersisted change was requested.
+    /// Returns the blobs to delete, and stops requesting unreferenced ones. A blob is retained while a stored value
+    /// or in-flight data references it. `oldest_pending_at` is when the oldest unpersisted change was requested.
     pub(crate) fn sweep(
         &mut self,
         kept: &BTreeSet<BlobHash>,

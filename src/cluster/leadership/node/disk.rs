@@ -31,7 +31,7 @@ pub(crate) struct Disk {
     pub(crate) busy_until: Duration,
 }
 
-/// A write that was requested.
+/// A write that was requested but is not on disk yet.
 #[derive(Debug, Clone, Hash)]
 pub(crate) struct PendingDiskWrite {
     since: Duration,
