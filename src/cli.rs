@@ -205,7 +205,7 @@ fn report_parse_error(error: &clap::Error, first: Option<&str>, given: &[OsStrin
     let text = program.substitute_name(&error.render().to_string());
     match error.kind() {
         ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => {
-            match output::print_stdout(&with_defaults(&text, first)) {
+            match output::print_stdout(&with_defaults(&mark_name_required(&text), first)) {
                 Ok(()) => Exit::Ok,
                 Err(failure) => failure.exit,
             }
@@ -242,6 +242,16 @@ fn report_parse_error(error: &clap::Error, first: Option<&str>, given: &[OsStrin
             Exit::Flags
         }
     }
+}
+
+/// Shows the task name as required if the usage line requires it. The name is optional for clap only so that the
+/// command can report a missing name in CTS's wording.
+fn mark_name_required(help: &str) -> String {
+    if !help.contains("[options] <task name>") {
+        return help.to_owned();
+    }
+    let ellipsis = if help.contains("or patterns") { "..." } else { "" };
+    help.replace("[TASK NAME]...", &format!("<TASK NAME>{ellipsis}")).replace("[TASK NAME]", "<TASK NAME>")
 }
 
 /// Puts the defaults in the help of task commands next to the flags, where CTS has them and scripts look for them.

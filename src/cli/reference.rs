@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use clap::{Arg, Command, CommandFactory as _};
 
-use super::{Cli, address};
+use super::{Cli, address, mark_name_required};
 
 const PAGE: &str = "docs/commands.md";
 /// Separates the handwritten part of the page from the generated part.
@@ -48,10 +48,13 @@ fn write_command(page: &mut String, command: &Command, parent: &str) {
     let path = format!("{parent} {}", command.get_name());
     let about = escape(&command.get_long_about().or(command.get_about()).unwrap().to_string());
     let level = "#".repeat(path.split(' ').count() + 1);
+    let section_start = page.len();
     let usage = command.clone().render_usage();
     writeln!(page, "\n{level} `{path}`\n\n{}.\n\n```text\n{usage}\n```", about.trim_end_matches('.')).unwrap();
     let (shared, own): (Vec<_>, Vec<_>) = command.get_arguments().partition(|arg| is_shared(arg));
     write_arguments(page, &own);
+    let section = page.split_off(section_start);
+    page.push_str(&mark_name_required(&section));
     if !shared.is_empty() {
         page.push_str("\nAccepts the [connection options](#connection-options).\n");
     }

@@ -30,8 +30,8 @@ pub(in crate::cli) struct RestoreArgs {
     /// Restore even if the cluster already has Terraform states, or the snapshot is incomplete
     #[arg(long)]
     force: bool,
-    /// Minimum leader election term (epoch) for the restored cluster. Set it above the old cluster's last epoch, from
-    /// `quorate leaders`. Only needed if a system clock was wrong during this or an earlier restore
+    /// Lowest epoch (election number) for the restored cluster. Only needed if a clock was wrong during this or an
+    /// earlier restore: set it above the highest QUORATE_EPOCH that your devices have seen, so they accept new runs
     #[arg(long, value_name = "N")]
     min_epoch: Option<u64>,
     #[command(flatten)]

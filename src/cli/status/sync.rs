@@ -69,6 +69,10 @@ pub(super) fn format_since(at: Option<&str>, now: DateTime<FixedOffset>) -> Stri
 pub(in crate::cli) fn explain(subject: &str, sync: &SyncBody, width: usize, now: DateTime<FixedOffset>) -> Vec<String> {
     let head = format!("{subject}behind{}", format_since(sync.since.as_deref(), now));
     match &sync.reason {
+        // The text already says that a run is in progress, so the obstacle's name would only repeat it.
+        Some(reason) if reason.name == "running" => {
+            wrap(&clean(&format!("{head}: {}", reason.text)), width, usize::MAX)
+        }
         Some(reason) => obstacle(&format!("{head} ({})", reason.name), reason, width, now),
         None => vec![clean(&head)],
     }

@@ -31,7 +31,7 @@ pub(super) struct PackedTask {
 }
 
 impl PackedTask {
-    /// Packs a task and prints any module warnings. The task files and variable files of all tasks are excluded from the
+    /// Packs a task and prints any module warnings. All task files and variable files are excluded from the
     /// module, because they may contain secrets.
     pub(super) fn pack(task: &TaskFile, all: &[TaskFile]) -> Result<Self, Failure> {
         let mut object = task.object.clone();
