@@ -32,7 +32,7 @@ pub(crate) fn leave(words: &[String], epoch: &str) -> std::io::Result<()> {
     file.write_all(format!("{at} {epoch} {agent}\n").as_bytes())
 }
 
-/// All marks so far, in the order in which they were written. An incomplete last line is ignored.
+/// All run starts so far, in the order in which they were written. An incomplete last line is ignored.
 pub(crate) fn read(file: &Path) -> Vec<RunStart> {
     let text = std::fs::read_to_string(file).unwrap_or_default();
     let complete = text.rfind('\n').map_or("", |end| &text[..end]);

@@ -45,7 +45,7 @@ impl History {
         }
     }
 
-    /// Those of these runs that have no result yet.
+    /// Returns an error for each of these runs that has no result yet.
     pub(crate) fn missing(&self, runs: &BTreeMap<String, BTreeSet<String>>) -> Vec<String> {
         let kept = runs.iter().filter(|(task, _)| TASKS.contains(&task.as_str()));
         let all = kept.flat_map(|(task, runs)| runs.iter().map(move |run| (task, run)));

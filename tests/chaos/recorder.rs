@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 /// How long a run may continue after its agent is cut off from every leader, in profile `lan`: a lease, the adoption
 /// window, the longest grace period (2 s), a second for the kill, and a margin for a busy machine.
 pub(crate) const AUTHORITY: Duration = Duration::from_millis(8_500);
-/// A task counts as forgotten when it is silent for this long while a majority is connected.
+/// A task counts as stalled when it is silent for this long while a majority is connected.
 const FORGOTTEN: Duration = Duration::from_secs(45);
 
 #[derive(Debug, Default)]

@@ -14,7 +14,7 @@ use crate::clients::call;
 use crate::recorder::Recorder;
 use crate::world::{HEALED, HOSTS, site_leader};
 
-/// One restore. Returns the errors.
+/// Saves and restores one snapshot. Returns the invariant violations.
 pub(crate) fn go_back(site: &mut Site, recorder: &Recorder, rng: &mut StdRng) -> Vec<String> {
     let file = site.path().join("chaos.snap").display().to_string();
     let (host, restore) = (rng.random_range(0..HOSTS), ["snapshot", "restore", "-force", "-auto-approve", &file]);

@@ -1,7 +1,7 @@
 //! Work for the tasks: changes in a real Consul, requested runs, and a task name that is deleted and used again.
 //!
 //! A client begins its next change or request only when the last one has had its effect. So no later trigger can hide
-//! a lost one: the client waits for ever, and [`Workload::end`] reports that.
+//! a lost one: the client waits forever, and [`Workload::end`] reports that.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -90,7 +90,7 @@ pub(crate) struct Progress {
     pub(crate) findings: BTreeSet<String>,
 }
 
-/// What the threads share.
+/// State shared by the workload threads.
 #[derive(Debug)]
 pub(crate) struct Shared {
     /// A directory that all agents can read.
@@ -98,7 +98,7 @@ pub(crate) struct Shared {
     agents: Vec<ApiClient>,
     consul: ApiClient,
     recorder: Recorder,
-    /// The command of the task that is created again and again.
+    /// The command of the task that is repeatedly recreated.
     command: Vec<String>,
     progress: Mutex<Progress>,
     /// Whether to stop starting new work.

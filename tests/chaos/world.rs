@@ -167,7 +167,7 @@ fn found(site: &mut Site, options: &Options, recorder: &Recorder, clocks: bool) 
     disks
 }
 
-/// Chooses `count` faults for the same time.
+/// Chooses `count` concurrent faults.
 fn choose(rng: &mut StdRng, count: usize, clocks: bool) -> Vec<Fault> {
     let mut now: Vec<Fault> = Vec::new();
     while now.len() < count {
@@ -201,7 +201,7 @@ fn left_out(site: &Site, rounds_apart: &mut [u32; HOSTS]) -> Option<String> {
     Some(format!("{} has known no leader after {ROUNDS_APART_MAX} rounds in a row", site[host].id))
 }
 
-/// After the last fault: one leader, all alive, and every task runs to its end.
+/// Waits after the last fault until there is one leader, all agents are alive, and the tasks complete a run.
 fn rest(site: &Site, recorder: &Recorder) {
     // Any agent may be the leader. After this many failures, the lowest ID must be alive for up to five minutes before
     // it regains leadership.
@@ -220,7 +220,7 @@ pub(crate) fn site_leader(site: &Site) -> Option<usize> {
     (0..HOSTS).find(|host| site[*host].leads())
 }
 
-/// A command that reports to the recorder for so many milliseconds.
+/// A command that reports to the recorder for `ms` milliseconds.
 fn work(recorder: &Recorder, ms: u32) -> Vec<String> {
     let program = std::env::current_exe().expect("this program").display().to_string();
     vec![program, "work".to_owned(), recorder.socket.display().to_string(), ms.to_string()]
