@@ -1,4 +1,4 @@
-//! One agent: its directory, its file, its process, its guardian.
+//! One agent: its directory, configuration file, process and guardian.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::Deref;
@@ -26,7 +26,7 @@ const TAIL: usize = 60;
 pub struct Agent {
     pub id: String,
     pub dir: PathBuf,
-    /// Unspecified for an agent that is in no cluster.
+    /// Unspecified for a standalone agent.
     pub gossip: SocketAddr,
     pub env: Vec<(String, String)>,
     /// A command that gets the agent's command line as its last arguments, and becomes the agent.
@@ -84,7 +84,7 @@ impl Agent {
         self.dir.join("log")
     }
 
-    /// All that the agent has ever logged.
+    /// Returns the agent's full log, across restarts.
     pub fn log(&self) -> String {
         std::fs::read_to_string(self.log_file()).unwrap_or_default()
     }
@@ -284,7 +284,7 @@ impl Drop for Agent {
     }
 }
 
-/// A long log without the lines of successful runs and those for debugging.
+/// Removes debug lines and lines about successful runs from a long log.
 fn without_routine(log: String) -> String {
     if log.lines().count() <= TAIL {
         return log;

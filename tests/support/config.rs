@@ -7,7 +7,7 @@ use crate::agent::Agent;
 use crate::programs::new_key;
 use crate::resource::Resource;
 
-/// `leadership`.
+/// The value of the `leadership` setting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mode {
     Quorum,
@@ -91,7 +91,7 @@ working_dir = "{dir}/tasks"
         )
     }
 
-    /// The block of that name.
+    /// Renders the `high_availability` block.
     pub(crate) fn high_availability(&self, gossip: SocketAddr, join: &[String]) -> String {
         let mode = match self.mode {
             Mode::Quorum => "quorum",

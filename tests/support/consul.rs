@@ -40,14 +40,14 @@ impl Consul {
             format!("ports {{ http = {http} dns = -1 grpc = -1 serf_lan = {serf} serf_wan = -1 server = {server} }}");
         let mut command = isolated(binary());
         command.args(["agent", "-dev", "-node=n1", "-bind=127.0.0.1", "-log-level=warn", "-disable-host-node-id"]);
-        // Each is a file of its own for Consul, which merges them.
+        // Consul treats each `-hcl` argument as a separate file and merges them.
         command.args(["-hcl", &ports, "-hcl", &format!("connect {{ enabled = false }} {more}")]);
         // With ACLs, Consul's agent writes its addresses only if it has a token.
         let awaits_addresses = token.is_none() || more.contains("agent = ");
         Self::run(command, tempfile::tempdir().unwrap(), ApiClient::local(http), token, awaits_addresses)
     }
 
-    /// A server that keeps its data when it is stopped. `more` has more keys of its configuration.
+    /// A server that keeps its data when it is stopped. Accepts extra configuration keys.
     pub fn on_disk(more: &Value, token: Option<&str>) -> Self {
         Self::on_disk_at(ApiClient::local(free_port()), more, token)
     }

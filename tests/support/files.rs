@@ -22,7 +22,7 @@ pub fn files_with(dir: &Path, text: &str) -> Vec<PathBuf> {
         let Ok(about) = fs::symlink_metadata(&path) else { continue };
         if about.is_dir() {
             match fs::read_dir(&path) {
-                // An agent that runs has removed it.
+                // A running agent removed the directory.
                 Err(error) if error.kind() == ErrorKind::NotFound => {}
                 entries => open.extend(entries.unwrap().map(|entry| entry.unwrap().path())),
             }

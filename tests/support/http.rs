@@ -41,7 +41,7 @@ impl Answer {
 }
 
 impl ApiClient {
-    /// For a port of the loopback.
+    /// Creates a client for a loopback port.
     pub fn local(port: u16) -> Self {
         Self { addr: ([127, 0, 0, 1], port).into(), namespace: None }
     }

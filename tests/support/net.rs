@@ -153,7 +153,7 @@ pub fn inside<T: Send>(namespace: &str, work: impl FnOnce() -> T + Send) -> T {
     })
 }
 
-/// Gives rules to the nftables of a namespace.
+/// Applies nftables rules in a namespace.
 pub fn nft(namespace: &str, rules: &str) {
     run("ip", &["netns", "exec", namespace, "nft", rules]);
 }

@@ -1,7 +1,7 @@
 //! Allocates ports for the processes of a test, so that test programs can run side by side.
 //!
 //! Each test program reserves a block of ports for as long as it lives. It holds a socket with the name of the block.
-//! The blocks are below the ports that the system hands out.
+//! The blocks are below the ephemeral port range.
 
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::os::linux::net::SocketAddrExt as _;

@@ -15,7 +15,7 @@ impl Process {
         Some(Self { pid, started: stat(pid)?.get(19)?.parse().ok()? })
     }
 
-    /// Whether it exists and is no zombie.
+    /// Whether the process exists and is not a zombie.
     pub fn is_alive(self) -> bool {
         Self::of(self.pid) == Some(self) && state(self.pid).is_some_and(|state| state != 'Z')
     }
@@ -41,13 +41,13 @@ pub fn marked(mark: &str) -> Vec<Process> {
     living(|pid| words(pid).contains(mark)).collect()
 }
 
-/// The guardian of an agent: its child of that name.
+/// Returns the agent's `guardian` child process.
 pub fn guardian_of(agent: u32) -> Option<Process> {
     let child = |pid: u32| stat(pid).and_then(|stat| stat.get(1)?.parse().ok()) == Some(agent);
     living(|pid| words(pid).split(' ').any(|word| word == "guardian") && child(pid)).next()
 }
 
-/// The arguments, with blanks between them.
+/// Returns a process's arguments, separated by spaces.
 pub fn words(pid: u32) -> String {
     let bytes = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     String::from_utf8_lossy(&bytes).replace('\0', " ")

@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 
 use crate::files::repository;
 
-/// With these variables, the shell of a developer would send a test to real servers.
+/// Variables that could point a test at real servers if inherited from a developer's shell.
 const NOT_INHERITED: [&str; 9] = [
     "CONSUL_HTTP_ADDR",
     "CONSUL_HTTP_TOKEN",

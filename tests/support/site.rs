@@ -56,7 +56,7 @@ impl Site {
         Self::on_hosts_and(founders, 0, profile, settle, tasks)
     }
 
-    /// Like `on_hosts`, with `more` hosts for other programs.
+    /// Like `on_hosts`, with extra hosts for other programs.
     pub fn on_hosts_and(
         founders: usize,
         more: usize,
@@ -145,7 +145,7 @@ impl Site {
         took
     }
 
-    /// Waits until `leader` and the agents in `among` all report `leader` as the leader.
+    /// Waits until `leader` and the listed agents all report `leader` as the leader.
     pub fn wait_leader(&self, leader: usize, among: &[usize]) -> Duration {
         let id = self.agents[leader].id.clone();
         eventually(&format!("{id} leads and everybody knows"), || {

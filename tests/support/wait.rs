@@ -19,7 +19,7 @@ pub fn until(what: &str, condition: impl FnMut() -> bool) {
     within(LONG_LIMIT, what, condition);
 }
 
-/// Waits until `look` finds something. Panics after [`LONG_LIMIT`].
+/// Waits until the closure returns `Some`. Panics after [`LONG_LIMIT`].
 #[track_caller]
 pub fn wait_for<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     let mut found = None;
