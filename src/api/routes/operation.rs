@@ -1,13 +1,14 @@
 //! Resolves a request to its route and path parameter.
 
-use quorate_agent::handle::ApiRequest;
+use quorate_agent::handle::{ApiRequest, RunMode};
 use quorate_core::access::{RequiredPermission, Role, Scope};
 
 use super::TABLE;
 use super::route::{BY_METHOD, Handler, Permission, Route, handler};
 use crate::handlers::call::Call;
 use crate::handlers::path::percent_decode;
-use crate::handlers::refusal;
+use crate::handlers::query::values;
+use crate::handlers::{patch, refusal};
 
 /// The fallback route for requests that match no row.
 const UNKNOWN: Route = Route::new("", "other", handler!(agent fn refusal::at_agent), BY_METHOD);
@@ -73,7 +74,7 @@ impl Operation {
         match self.action() {
             Some("task.inspect") => true,
             Some("task.create" | "task.update" | "task.deploy" | "task.rollback" | "task.upgrade" | "task.destroy") => {
-                self.call(request).value("run").is_some_and(|run| run.eq_ignore_ascii_case("inspect"))
+                patch::run_mode(values(self.call(request).query, "run")) == Ok(RunMode::Inspect)
             }
             _ => false,
         }

@@ -7,9 +7,8 @@ use std::net::IpAddr;
 
 use actix_web::HttpRequest;
 use actix_web::http::StatusCode;
-use quorate_agent::handle::{ApiRequest, ApiResponse, Caller, Handle, LastKnown, Message};
+use quorate_agent::handle::{ApiRequest, ApiResponse, Caller, Handle, LastKnown, Message, RunMode};
 use quorate_base::clock;
-use quorate_cluster::collections::Sort as _;
 use quorate_core::access::Identity;
 use quorate_report::audit::{Line, Outcome, Stage, Trail};
 use serde_json::{Value, json as object};
@@ -17,7 +16,7 @@ use serde_json::{Value, json as object};
 use crate::handlers::call::Call;
 use crate::handlers::error::{Shape, error, message};
 use crate::handlers::path::percent_decode;
-use crate::handlers::query::form_pairs;
+use crate::handlers::query::{flag, values};
 use crate::handlers::{executors, manual, members, patch, pause, state_move};
 use crate::routes::Operation;
 use crate::{ApiContext, limits};
@@ -86,7 +85,7 @@ impl PendingAuditLine {
         let Call { method, query, request_id, caller, shape, .. } = operation.call(request);
         let flags = flags(query);
         let moved_to = (operation.action() == Some("state.move")).then(|| state_move::target(query).ok()).flatten();
-        let (change, action) = change(operation, &flags);
+        let (change, action) = change(operation, request);
         let cluster = handle.cluster();
         let line = Line {
             time: clock::utc(),
@@ -256,13 +255,9 @@ impl Inner {
 }
 
 /// Classifies a request and returns its audit action name.
-fn change(operation: &Operation, flags: &[&str]) -> (Change, &'static str) {
+fn change(operation: &Operation, request: &ApiRequest) -> (Change, &'static str) {
     match operation.action() {
-        Some("task.create" | "task.update" | "task.destroy" | "task.deploy" | "task.rollback")
-            if flags.contains(&"run=inspect") =>
-        {
-            (Change::Known, "task.inspect")
-        }
+        Some(_) if operation.is_inspection(request) => (Change::Known, "task.inspect"),
         Some(action @ "task.history") => (Change::Read, action),
         Some(action) => (Change::Known, action),
         None if operation.is_read_only => (Change::None, "read"),
@@ -293,23 +288,14 @@ fn add_from_response(line: &mut Line, response: &[u8]) {
     }
 }
 
-/// The known flags of a query. The rest is not recorded.
+/// The known flags of a query, as the handlers parse them. The rest is not recorded.
 fn flags(query: &str) -> Vec<&'static str> {
-    let pairs = form_pairs(query);
-    let mut flags: Vec<_> = pairs
-        .iter()
-        .filter_map(|(key, value)| match (key.as_str(), value.as_str()) {
-            ("cancel", "" | "true" | "1") => Some("cancel"),
-            ("delete", "" | "true" | "1") => Some("delete"),
-            ("force", "" | "true" | "1") => Some("force"),
-            ("run", "now") => Some("run=now"),
-            ("run", "inspect") => Some("run=inspect"),
-            _ => None,
-        })
-        .collect();
-    flags.order();
-    flags.dedup();
-    flags
+    let run = match patch::run_mode(values(query, "run")) {
+        Ok(RunMode::Now) => Some("run=now"),
+        Ok(RunMode::Inspect) => Some("run=inspect"),
+        Ok(RunMode::Later) | Err(_) => None,
+    };
+    ["cancel", "delete", "force"].into_iter().filter(|name| flag(query, name) == Ok(true)).chain(run).collect()
 }
 
 /// Formats the caller's identity for the audit trail, without secrets or their hashes.
@@ -348,6 +334,20 @@ mod tests {
     fn only_the_switches_of_a_query_are_kept() {
         assert_eq!(flags("run=now&cancel=true&secret=x&force=maybe&cancel=1"), ["cancel", "run=now"]);
         assert_eq!(flags("run=s3cret"), Vec::<&str>::new());
-        assert_eq!(change(&Operation::parse("POST", "/v1/tasks"), &["run=inspect"]).1, "task.inspect");
+        assert_eq!(flags("run=NOW&force=false&force=true"), ["run=now"]);
+    }
+
+    #[test]
+    fn requests_that_only_plan_are_audited_as_inspections() {
+        let member = quorate_proto::MemberId::new("a1").unwrap();
+        for (target, action) in [
+            ("/v1/tasks?run=inspect", "task.inspect"),
+            ("/v1/tasks?run=INSPECT", "task.inspect"),
+            ("/v1/tasks/a/upgrade?run=inspect", "task.inspect"),
+            ("/v1/tasks?run=inspect&run=now", "task.create"),
+        ] {
+            let request = ApiRequest::from_member(&member, "POST", target, Vec::new());
+            assert_eq!(change(&Operation::from_forwarded(&request), &request).1, action, "{target}");
+        }
     }
 }
