@@ -71,8 +71,21 @@ pub(super) fn print_stdout(text: &str) -> Result<(), Failure> {
 /// are removed.
 pub(super) fn print_stdout_bytes(bytes: &[u8]) -> Result<(), Failure> {
     let cleaned = on_terminal().then(|| clean_output(&String::from_utf8_lossy(bytes)));
+    write_stdout(cleaned.as_ref().map_or(bytes, String::as_bytes))
+}
+
+/// Prints a terminal control sequence unchanged, followed by sanitized `text`.
+pub(super) fn print_with_control(control: &'static str, text: &str) -> Result<(), Failure> {
+    write_stdout(with_control(control, text).as_bytes())
+}
+
+fn with_control(control: &'static str, text: &str) -> String {
+    format!("{control}{}", clean_output(text))
+}
+
+fn write_stdout(bytes: &[u8]) -> Result<(), Failure> {
     let mut stdout = std::io::stdout().lock();
-    match stdout.write_all(cleaned.as_ref().map_or(bytes, String::as_bytes)).and_then(|()| stdout.flush()) {
+    match stdout.write_all(bytes).and_then(|()| stdout.flush()) {
         Ok(()) => Ok(()),
         Err(error) if error.kind() == ErrorKind::BrokenPipe => Err(Failure::new("")),
         Err(error) => Err(Failure::new(format!("cannot write to standard output: {error}"))),
@@ -119,5 +132,10 @@ mod tests {
             format_error("unable to enable 'x'\nno such task"),
             "==> Error: unable to enable 'x'\n    no such task\n"
         );
+    }
+
+    #[test]
+    fn a_redraw_keeps_its_control_sequence_and_sanitizes_the_text() {
+        assert_eq!(with_control("\x1b[H", "a\x1b[2J\n"), "\x1b[Ha [2J\n");
     }
 }

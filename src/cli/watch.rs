@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use super::client_error::ClientError;
-use super::output::{Failure, on_terminal, print_stdout};
+use super::output::{Failure, on_terminal, print_stdout, print_with_control};
 
 /// The retry interval while the agent is not responding.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -31,7 +31,7 @@ pub(super) fn watch(
     let mut index = None;
     let mut last = String::new();
     if in_place {
-        print_stdout("\x1b[2J")?;
+        print_with_control("\x1b[2J", "")?;
     }
     loop {
         let (text, key, pause) = match fetch(index) {
@@ -46,7 +46,7 @@ pub(super) fn watch(
         };
         // On a terminal, redraw even without changes to update relative times.
         if in_place {
-            print_stdout(&format!("{CLEAR_SCREEN}{text}"))?;
+            print_with_control(CLEAR_SCREEN, &text)?;
         } else if key != last {
             print_stdout(&text)?;
             last = key;
