@@ -191,7 +191,8 @@ fn show(args: &ShowArgs) -> Result<(), Failure> {
     }
     let (now, color) = (clock::wall().fixed_offset(), Color::detect());
     let changes = inputs::changes(&client, name);
-    let mut text = banner(&tasks, now) + &render_one(&tasks.tasks[position], &changes, now, color);
+    let leader = stale::unresponsive_leader(&client, &tasks);
+    let mut text = banner(&tasks, leader.as_deref(), now) + &render_one(&tasks.tasks[position], &changes, now, color);
     text.extend(current_inputs.map(|(_, current_inputs)| inputs::render(&current_inputs, color)));
     print_stdout(&text)
 }
@@ -206,9 +207,9 @@ fn one_as_json(task: Option<Value>, tasks: &ClusterTasksBody) -> Value {
 }
 
 /// Renders a banner if the data is stale or the cluster is paused.
-fn banner(tasks: &ClusterTasksBody, now: DateTime<FixedOffset>) -> String {
+fn banner(tasks: &ClusterTasksBody, leader: Option<&str>, now: DateTime<FixedOffset>) -> String {
     let pause = tasks.pause.as_ref().map(|pause| format!("The cluster is paused {}", super::pause::text(pause, now)));
-    let lines = stale::age(tasks, None, now).map(|age| format!("Tasks {age}")).into_iter().chain(pause);
+    let lines = stale::age(tasks, leader, now).map(|age| format!("Tasks {age}")).into_iter().chain(pause);
     lines.map(|line| clean(&line) + "\n\n").collect()
 }
 
@@ -518,5 +519,13 @@ RUN   ENDED                TOOK   TRIGGER    EPOCH  OUTCOME
         assert_eq!(failure.exit, Exit::Missing);
         assert!(one_name(&["a".to_owned(), "b".to_owned()], "enable").is_err());
         assert_eq!(one_name(&["a".to_owned()], "enable").unwrap(), "a");
+    }
+
+    #[test]
+    fn the_banner_reports_an_unresponsive_leader() {
+        let since = "2026-11-23T04:02:00Z";
+        let tasks = ClusterTasksBody { stale_since: Some(since.to_owned()), ..sample_tasks() };
+        let text = banner(&tasks, Some("a1"), DateTime::parse_from_rfc3339(since).unwrap());
+        assert!(text.contains("the leader a1 is not responding"), "{text}");
     }
 }

@@ -14,6 +14,7 @@ use crate::cli::client::Client;
 use crate::cli::color::{Color, Style};
 use crate::cli::list_args::ListArgs;
 use crate::cli::output::{Failure, on_terminal, pretty, print_message, print_stdout};
+use crate::cli::stale;
 use crate::cli::status::{activity, add_reason, format_end_time, holds, status, summary, sync};
 use crate::cli::table::{Table, cell, plain, yes_no};
 
@@ -38,11 +39,8 @@ pub(super) fn list(args: &TaskListArgs) -> Result<(), Failure> {
     if args.behind {
         // An empty list would wrongly suggest that all tasks are in sync.
         if response.stale_since.is_some() || response.tasks.iter().any(|task| task.sync.is_none()) {
-            let why = if response.stale_since.is_some() {
-                "the cluster has no leader"
-            } else {
-                "the leader is older than 0.3"
-            };
+            let why =
+                if response.stale_since.is_some() { "no leader is reachable" } else { "the leader is older than 0.3" };
             return Err(Failure::new(format!("cannot determine which tasks are behind, because {why}")));
         }
         response.tasks.retain(|task| sync::out_of_sync(task).is_some());
@@ -59,7 +57,7 @@ pub(super) fn list(args: &TaskListArgs) -> Result<(), Failure> {
     // When piped, print only the header and one line per task. Explanations go to standard error.
     let is_piped = !on_terminal();
     let print_prose = |text: &str| if text.is_empty() { Ok(()) } else { print_message(is_piped, text) };
-    print_prose(&banner(&response, now))?;
+    print_prose(&banner(&response, stale::unresponsive_leader(&client, &response).as_deref(), now))?;
     if response.tasks.is_empty() {
         return print_stdout(if args.behind { "no task is behind\n" } else { "no tasks configured\n" });
     }
