@@ -93,8 +93,12 @@ fn classify(obstacle: &Obstacle, task: &TaskReport) -> SummaryStatus {
         | Kind::StateLocked
         | Kind::Rejected => Blocked,
         // These can clear without an operator, for example at the next scheduled run.
-        Kind::FilesWait | Kind::Cancelled | Kind::StaleRun | Kind::FormerRun | Kind::RenameCheck => {
-            if obstacle.command().is_some() { Blocked } else { Waiting }
+        Kind::FilesWait | Kind::Cancelled | Kind::StaleRun => {
+            if obstacle.command().is_some() {
+                Blocked
+            } else {
+                Waiting
+            }
         }
         Kind::Paused
         | Kind::Window
@@ -102,6 +106,8 @@ fn classify(obstacle: &Obstacle, task: &TaskReport) -> SummaryStatus {
         | Kind::NoOutputs
         | Kind::EarlierTask
         | Kind::HandOver
+        | Kind::FormerRun
+        | Kind::RenameCheck
         | Kind::Target
         | Kind::BufferPeriod
         | Kind::Queued
