@@ -103,3 +103,16 @@ fn the_remaining_lease_is_computed_on_demand() {
     metrics.set_lease_end(None);
     has(&metrics.text(), "quorate_lease_remaining_seconds 0.0");
 }
+
+#[test]
+fn a_deleted_task_loses_its_planned_series() {
+    let metrics = Metrics::new();
+    for task in ["web", "old"] {
+        metrics.run_started(task);
+        metrics.run_finished(task, Outcome::Planned, Duration::from_secs(1));
+    }
+    metrics.runs.retain(|task| task == "web");
+    let text = metrics.text();
+    has(&text, "quorate_runs_finished_total{task=\"web\",outcome=\"planned\"} 1");
+    assert!(!text.contains("task=\"old\""), "{text}");
+}
