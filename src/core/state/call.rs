@@ -255,6 +255,26 @@ pub enum StateResponse {
     Broken(String),
 }
 
+impl fmt::Display for StateResponse {
+    /// Describes the response for an error message, without state contents or lock info.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Content { .. } | Self::Done | Self::Shown(_) | Self::Listed(_) => {
+                f.write_str("unexpected response from the leader")
+            }
+            Self::Nothing => f.write_str("it does not exist"),
+            Self::Locked { .. } => f.write_str("the state is locked by a run"),
+            Self::NoLeader(why) => write!(f, "there is no leader: {why}"),
+            Self::Fenced { why, .. }
+            | Self::Conflict(why)
+            | Self::Invalid(why)
+            | Self::Unknown(why)
+            | Self::Unavailable(why)
+            | Self::Broken(why) => f.write_str(why),
+        }
+    }
+}
+
 impl fmt::Debug for StateResponse {
     /// Omits state contents, which contain secrets.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -273,5 +293,16 @@ impl fmt::Debug for StateResponse {
             Self::Unavailable(why) => write!(f, "Unavailable({why})"),
             Self::Broken(why) => write!(f, "Broken({why})"),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn responses_are_displayed_as_plain_text() {
+        assert_eq!(StateResponse::Conflict("older serial".to_owned()).to_string(), "older serial");
+        assert_eq!(StateResponse::Locked { info: b"{}".to_vec() }.to_string(), "the state is locked by a run");
     }
 }

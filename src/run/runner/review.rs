@@ -121,7 +121,7 @@ impl PlanReview<'_> {
                 let file = self.run.wait_for(self.service.download(manifest)).await?;
                 file.map_err(|response| match response {
                     StateResponse::Broken(why) => Stopped::Failed(why),
-                    response => Stopped::Interrupted(format!("the approved plan cannot be read: {response:?}")),
+                    response => Stopped::Interrupted(format!("the approved plan cannot be read: {response}")),
                 })?
             }
             PlanSource::Stored(plan) | PlanSource::First(plan) => plan.file.clone(),
@@ -158,7 +158,7 @@ impl PlanReview<'_> {
                 }
                 Err(StateResponse::Invalid(_) | StateResponse::Unavailable(_)) => limit = UNSPLIT_MAX,
                 Err(response) => {
-                    return Err(Stopped::Interrupted(format!("the plan could not be stored: {response:?}")));
+                    return Err(Stopped::Interrupted(format!("the plan could not be stored: {response}")));
                 }
             }
         }

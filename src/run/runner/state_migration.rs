@@ -257,9 +257,7 @@ impl StateMigration<'_> {
     pub(super) async fn content(&self) -> Result<Vec<u8>, Stopped> {
         match self.request_state(StateCaller::Operator, StateRequest::Get { version: None }).await? {
             StateResponse::Content { content, .. } => Ok(content),
-            other => {
-                Err(Stopped::Interrupted(format!("the state in the cluster was modified concurrently: {other:?}")))
-            }
+            other => Err(Stopped::Interrupted(format!("the state in the cluster was modified concurrently: {other}"))),
         }
     }
 
@@ -278,7 +276,7 @@ impl StateMigration<'_> {
             let caller = StateCaller::Run { token, agent: self.run.me.clone() };
             let response = self.request_state(caller, request).await?;
             if response != StateResponse::Done {
-                return Err(Stopped::Failed(format!("the state in the cluster could not be changed: {response:?}")));
+                return Err(Stopped::Failed(format!("the state in the cluster could not be changed: {response}")));
             }
         }
         Ok(())
