@@ -60,7 +60,10 @@ pub(crate) async fn delete(at: &AtLeader<'_>, call: &Call<'_>) -> ApiResult {
     let states = States { at };
     let task = parse_task_name(call)?;
     states.check_unused(&task)?;
-    let summary = states.summary(&task).await?.ok_or_else(|| state_not_found(&task))?;
+    let summary = match states.summary(&task).await? {
+        Some(summary) => summary,
+        None => states.list_entry(&task).await?.ok_or_else(|| state_not_found(&task))?,
+    };
     states.remove(&summary, None).await?;
     Ok(json(StatusCode::OK, &RequestId { request_id: call.id() }))
 }
@@ -125,6 +128,15 @@ impl States<'_> {
             return Ok(None);
         };
         Ok(Some(*summary).filter(|it| !it.versions.is_empty() || !it.errored.is_empty()))
+    }
+
+    /// Returns the task's entry in the state list. A run that locked the state but never wrote it leaves an entry
+    /// without versions.
+    async fn list_entry(&self, task: &str) -> ApiResult<Option<StateSummary>> {
+        let StateResponse::Listed(states) = self.send_request(task, stored::StateRequest::List).await? else {
+            return Ok(None);
+        };
+        Ok(states.into_iter().find(|it| it.task == task))
     }
 
     async fn current(&self, task: &str) -> ApiResult<Option<(StateSummary, Vec<u8>)>> {

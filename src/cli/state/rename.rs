@@ -1,8 +1,8 @@
 //! `quorate state move` and `state delete`: the state of a task that was renamed or removed.
 
 use clap::Args;
-use quorate_api::bodies::TaskState;
-use quorate_api::endpoints::{DELETE_STATE, GET_STATE_HISTORY, MOVE_STATE};
+use quorate_api::bodies::{States, TaskState};
+use quorate_api::endpoints::{DELETE_STATE, GET_STATE_HISTORY, GET_STATES, MOVE_STATE};
 
 use super::super::address::Address;
 use super::super::client::Client;
@@ -77,7 +77,9 @@ pub(super) fn delete(args: &DeleteArgs) -> Result<(), Failure> {
         "==> Do you want to delete the state of '{task}' with all its versions?\n     - This cannot be undone; 'quorate state pull {task}' prints a copy.\n     - Its resources are not destroyed, and will no longer be managed by any task.\n"
     );
     // If there is no state, skip the prompt and let the agent report that.
-    let exists = !state.versions.is_empty() || !state.errored.is_empty();
+    let exists = !state.versions.is_empty()
+        || !state.errored.is_empty()
+        || client.fetch::<States>(GET_STATES).is_ok_and(|list| list.states.iter().any(|it| it.task == args.task));
     if exists && !args.approval.confirm_plan("", &question, &format!("deleting the state of '{task}'"), args.json)? {
         return Ok(());
     }
