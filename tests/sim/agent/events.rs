@@ -63,7 +63,7 @@ impl Told {
         shown.is_some() && (!is_json || RUN.get(&self.committed, task).unwrap().revision == shown)
     }
 
-    /// Checks and records an event. `stays` means that the task is never deleted. A deletion may remove a task's
+    /// Checks and records an event. A permanent task is never deleted. A deletion may remove a task's
     /// records in the same write.
     fn add(&mut self, TaskEvent { task, kind: what }: TaskEvent, stays: bool) -> Result<(), String> {
         match what {

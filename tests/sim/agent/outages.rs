@@ -13,7 +13,7 @@ use super::world::{Life, World};
 use crate::leadership::clock::Real;
 use crate::leadership::facts::Violation;
 
-/// `settle` grows to five minutes for an agent that has failed often.
+/// The time limit for failback. The `settle` period grows to five minutes for an agent that has failed often.
 const HANDS_BACK_WITHIN: Real = 330 * SECOND;
 
 #[derive(Debug, Default)]

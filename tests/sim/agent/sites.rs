@@ -99,7 +99,7 @@ impl World {
         self.read_source(life, scenario::query(), None);
     }
 
-    /// Responds to one query after a short delay. `asked` identifies a refresh for waiting callers.
+    /// Responds to one query after a short delay. A request time identifies a refresh for waiting callers.
     pub(super) fn read_source(&mut self, life: Life, query: Query, asked: Option<Duration>) {
         let delay = self.rng.range(MS, 40 * MS);
         self.later(life, delay, move |world| {

@@ -134,7 +134,7 @@ pub(super) struct Host {
     pub(super) generation: Generation,
     pub(super) process: Option<Process>,
     pub(super) guardians: Vec<Guardian>,
-    /// Whether the agent is stopped. `still` means that the whole machine is stopped.
+    /// Whether the agent is paused, and whether the whole machine is.
     pub(super) paused: bool,
     pub(super) still: bool,
     pub(super) pause: u32,
