@@ -257,7 +257,11 @@ impl Inner {
 /// Classifies a request and returns its audit action name.
 fn change(operation: &Operation, request: &ApiRequest) -> (Change, &'static str) {
     match operation.action() {
-        Some(_) if operation.is_inspection(request) => (Change::Known, "task.inspect"),
+        Some("task.create" | "task.update" | "task.destroy" | "task.deploy" | "task.rollback")
+            if operation.is_inspection(request) =>
+        {
+            (Change::Known, "task.inspect")
+        }
         Some(action @ "task.history") => (Change::Read, action),
         Some(action) => (Change::Known, action),
         None if operation.is_read_only => (Change::None, "read"),
@@ -338,12 +342,12 @@ mod tests {
     }
 
     #[test]
-    fn requests_that_only_plan_are_audited_as_inspections() {
+    fn the_action_follows_the_run_mode_that_the_handler_uses() {
         let member = quorate_proto::MemberId::new("a1").unwrap();
         for (target, action) in [
             ("/v1/tasks?run=inspect", "task.inspect"),
             ("/v1/tasks?run=INSPECT", "task.inspect"),
-            ("/v1/tasks/a/upgrade?run=inspect", "task.inspect"),
+            ("/v1/tasks/a/upgrade?run=inspect", "task.upgrade"),
             ("/v1/tasks?run=inspect&run=now", "task.create"),
         ] {
             let request = ApiRequest::from_member(&member, "POST", target, Vec::new());
