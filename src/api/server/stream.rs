@@ -189,10 +189,9 @@ impl Head {
     fn take(&mut self, bytes: &[u8]) -> bool {
         for byte in bytes {
             self.bytes += 1;
-            self.last.rotate_left(1);
-            self.last[3] = *byte;
+            self.last = [self.last[1], self.last[2], self.last[3], *byte];
             // A line may end without the carriage return.
-            if self.last == *b"\r\n\r\n" || self.last[2..] == *b"\n\n" {
+            if matches!(self.last, [b'\r', b'\n', b'\r', b'\n'] | [.., b'\n', b'\n']) {
                 return true;
             }
         }
